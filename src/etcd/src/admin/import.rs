@@ -59,7 +59,9 @@ pub async fn check_source(
     source: &mut Source,
     mut obstacle: impl FnMut(core::Error),
 ) -> Result<Check, Error> {
-    source.accounts.check_size().unwrap_or_else(&mut obstacle);
+    if let Err(error) = source.accounts.check_size() {
+        obstacle(error);
+    }
     let mut largest = 0;
     while let Some(kvs) = source.next_page().await? {
         for kv in &kvs {
@@ -101,7 +103,7 @@ pub async fn import(
     source: &mut Source,
     progress: impl FnMut(u64, u64),
 ) -> Result<ImportReport, Error> {
-    if (source.header.cluster_id, source.header.revision) == (client.cluster_id(), 1) {
+    if source.header.cluster_id == client.cluster_id() && source.header.revision == 1 {
         return Err(Error::of_source(&source.name, "it is an empty gateway of this cluster"));
     }
     source.accounts.check_size()?;
@@ -128,8 +130,11 @@ async fn copy(
 ) -> Result<ImportReport, Error> {
     let write = |step| gateway.write(Request::Import(step));
     while let Some(page) = source.next_page().await? {
-        for kvs in pieces(&page) {
+        let mut unwritten = page.as_slice();
+        while !unwritten.is_empty() {
+            let (kvs, rest) = unwritten.split_at(keys_in_next_write(unwritten));
             write(Import::Keys { run, kvs: kvs.to_vec() }).await?;
+            unwritten = rest;
         }
         progress(source.read_keys, source.all_keys);
     }
@@ -146,14 +151,14 @@ async fn copy(
     Ok(ImportReport { revision, ..report })
 }
 
-fn pieces(mut kvs: &[KeyValue]) -> impl Iterator<Item = &[KeyValue]> {
-    std::iter::from_fn(move || {
-        let mut bytes = 0;
-        let fits = |kv: &&KeyValue| {
-            bytes += kv.encoded_len();
-            bytes - kv.encoded_len() < WRITE_BYTES
-        };
-        let count = kvs.iter().take(WRITE_ITEMS).take_while(fits).count();
-        kvs.split_off(..count).filter(|piece| !piece.is_empty())
-    })
+/// How many of these keys the next request takes. It takes the first one whatever its size.
+fn keys_in_next_write(kvs: &[KeyValue]) -> usize {
+    let mut bytes = 0;
+    for (taken, kv) in kvs.iter().enumerate() {
+        if taken == WRITE_ITEMS || bytes >= WRITE_BYTES {
+            return taken;
+        }
+        bytes += kv.encoded_len();
+    }
+    kvs.len()
 }

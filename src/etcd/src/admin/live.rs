@@ -145,7 +145,9 @@ impl LiveEtcd {
             request.revision = page.header.unwrap_or_default().revision;
         }
         page.header = Header::at(request.revision);
-        if let Some(last) = page.kvs.last().filter(|_| page.more) {
+        if page.more
+            && let Some(last) = page.kvs.last()
+        {
             let fitting = PAGE_BYTES * page.kvs.len() / page.encoded_len();
             request.limit = fitting.clamp(1, PAGE_KEYS_MAX.min(4 * page.kvs.len())) as i64;
             request.key = [&last.key, &b"\0"[..]].concat().into();
@@ -200,17 +202,14 @@ impl LiveEtcd {
 
     async fn has_accounts(&self) -> Result<bool, Status> {
         let mut client = AuthClient::new(self.channel.clone());
-        let users = match self.call(Empty {}, async |request| client.user_list(request).await).await
-        {
+        let listed = self.call(Empty {}, async |request| client.user_list(request).await).await;
+        let users = match listed {
             Err(status) if status.code() == Code::Unimplemented => return Ok(false),
             // A gateway hides its users from restricted clients, also while they protect nothing.
             Err(status) if status.code() == Code::PermissionDenied => {
                 let asked = self.call(Empty {}, async |request| client.auth_status(request).await);
-                return if asked.await.is_ok_and(|own| !own.enabled) {
-                    Ok(false)
-                } else {
-                    Err(status)
-                };
+                let is_disabled = asked.await.is_ok_and(|auth| !auth.enabled);
+                return if is_disabled { Ok(false) } else { Err(status) };
             }
             listed => listed?.users,
         };

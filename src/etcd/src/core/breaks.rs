@@ -52,7 +52,7 @@ struct StoredPosition {
 
 /// What the stored position says about the data, at a moment without an open break.
 pub(crate) struct Inspection {
-    /// That moment.
+    /// The moment of the inspection.
     pub(crate) position: HistoryPosition,
     /// Whether a break may have changed the data since their last repair.
     pub(crate) needs_repair: bool,
@@ -171,9 +171,8 @@ impl CheckedStore {
         let now = txn.timestamp();
         let record = self.store.breaks().await?;
         // The row may be unreadable until a recovery ends.
-        if let Some(open) =
-            self.after(&record, HistoryPosition { timestamp: now, has_log: true }).next()
-        {
+        let present = HistoryPosition { timestamp: now, has_log: true };
+        if let Some(open) = self.after(&record, present).next() {
             return Err(refusal(open));
         }
         let row = txn.get(vec![CHECKED]).await?.pop();
@@ -276,8 +275,9 @@ impl CheckedStore {
         })
     }
 
-    /// Such a restore writes nothing under the prefix, or one snapshot of all its data. If earlier
-    /// data had to make room for those, their deletion is a break of its own.
+    /// Whether a break is a restore whose range covers the prefix. Such a restore writes nothing
+    /// under the prefix, or one snapshot of all its data. If earlier data had to make room for
+    /// those, their deletion is a break of its own.
     fn is_whole_restore(&self, found: &HistoryBreak) -> bool {
         let covers_end = found.end_key.is_empty() || self.range.end <= found.end_key;
         found.cause() == Cause::Restore && found.start_key <= self.range.start && covers_end

@@ -126,7 +126,8 @@ impl Gateway {
     pub fn has_alarm(&self) -> bool {
         let bytes = self.tail.head().bytes;
         let mut over_quota_at = self.tail.over_quota_at.lock();
-        over_quota_at.take_if(|at| bytes < *at);
+        // The alarm of the quota ends once the data are smaller than at the refused put.
+        over_quota_at.take_if(|bytes_at_refusal| bytes < *bytes_at_refusal);
         over_quota_at.is_some() || self.lacks_space()
     }
 
@@ -187,7 +188,8 @@ impl Gateway {
     pub async fn sync(&self) -> Result<Head> {
         self.tail.sync().await?;
         let head = self.tail.head();
-        require(!head.is_importing(), Error::Importing).map(|()| head)
+        require(!head.is_importing(), Error::Importing)?;
+        Ok(head)
     }
 
     /// Syncs, unless the cluster does not answer. Then the last view that is known has to do.
@@ -206,28 +208,35 @@ impl Gateway {
         F: Future<Output = Result<T>>,
     {
         loop {
-            let attempt = async {
-                let mut earlier = self.tail.view();
-                let quiet = self.tail.contact_time().saturating_sub(earlier.stamped_by);
-                if rows.is_empty() && quiet >= QUIET_TIME {
-                    let early = Box::pin(read(earlier.clone().windowed(&self.tail)));
-                    if let Some(found) = self.sync_during(early, earlier.head).await? {
-                        return found;
-                    }
-                } else {
-                    try_join(self.tail.sync(), earlier.prefetch(rows)).await?;
-                }
-                let mut view = self.tail.view();
-                require(!view.head.is_importing(), Error::Importing)?;
-                view.prefetched = earlier.prefetched;
-                view.prefetch(rows).await?;
-                read(view.windowed(&self.tail)).await
-            };
-            match attempt.await {
+            match self.try_read(rows, &read).await {
                 Err(error) => Box::pin(self.tail.recover(error)).await?,
                 done => return done,
             }
         }
+    }
+
+    /// Makes one attempt of [`Gateway::read`].
+    async fn try_read<T, F>(&self, rows: &[Bytes], read: &impl Fn(View) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let mut earlier = self.tail.view();
+        let since_last_record = self.tail.contact_time().saturating_sub(earlier.stamped_by);
+        if rows.is_empty() && since_last_record >= QUIET_TIME {
+            // The view is probably the newest, so the read runs beside the sync that confirms it.
+            let speculative = Box::pin(read(earlier.clone().windowed(&self.tail)));
+            if let Some(found) = self.sync_during(speculative, earlier.head).await? {
+                return found;
+            }
+        } else {
+            try_join(self.tail.sync(), earlier.prefetch(rows)).await?;
+        }
+
+        let mut view = self.tail.view();
+        require(!view.head.is_importing(), Error::Importing)?;
+        view.prefetched = earlier.prefetched;
+        view.prefetch(rows).await?;
+        read(view.windowed(&self.tail)).await
     }
 
     /// Like [`Gateway::read`], but without a cluster it reads the last view that it knows.
@@ -247,7 +256,8 @@ impl Gateway {
             return Err(refusal);
         }
         let view = self.tail.view();
-        match read(view.offline().unwrap_or_else(|| view.impatient(&self.tail.store))).await {
+        match read(view.offline().unwrap_or_else(|| view.with_read_timeout(&self.tail.store))).await
+        {
             Err(Error::Stalled) => Err(Error::NoLeader),
             outcome => outcome,
         }

@@ -41,8 +41,13 @@ pub(crate) const CLAIM_TAG: &[u8] = b"\0repair";
 /// The value of a row whose key says everything.
 pub(crate) const PRESENT: Bytes = Bytes::from_static(b"+");
 
-/// The length of a kind of key with one number and the slash after it.
-const FIRST_NUMBER_END: usize = 2 + 16 + 1;
+/// The length of the letter with which a key begins, and of the slash after it.
+const KIND_BYTES: usize = 2;
+const NUMBER_DIGITS: usize = 16;
+/// The length of a number and the slash after it.
+const NUMBER_BYTES: usize = NUMBER_DIGITS + 1;
+const FIRST_NUMBER_END: usize = KIND_BYTES + NUMBER_BYTES;
+const SECOND_NUMBER_END: usize = FIRST_NUMBER_END + NUMBER_BYTES;
 
 pub(crate) fn successor(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
@@ -53,13 +58,14 @@ pub(crate) fn all(kind: char) -> (Bytes, Bytes) {
     (format!("{kind}/").into(), format!("{kind}0").into())
 }
 
-/// No stored key is longer than the limit, so further bytes change no comparison.
+/// The key of the row with a client's key. An overlong key is cut: no stored key exceeds the limit,
+/// so further bytes change no comparison.
 pub(crate) fn value(key: &[u8]) -> Bytes {
     [b"k/", &key[..key.len().min(KEY_BYTES_MAX + 1)]].concat().into()
 }
 
 pub(crate) fn key_of_value(row: &Bytes) -> Bytes {
-    row.slice(2..)
+    row.slice(KIND_BYTES..)
 }
 
 pub(crate) fn lease(id: i64) -> Bytes {
@@ -68,7 +74,11 @@ pub(crate) fn lease(id: i64) -> Bytes {
 
 /// The id in the key of a lease's row.
 pub(crate) fn lease_id(key: &[u8]) -> Option<i64> {
-    key.starts_with(b"s/").then(|| number(key, 0).ok())?.filter(|id| lease(*id) == key)
+    if !key.starts_with(b"s/") {
+        return None;
+    }
+    let id = number(key, 0).ok()?;
+    if lease(id) == key { Some(id) } else { None }
 }
 
 pub(crate) fn attachment(id: i64, key: &[u8]) -> Bytes {
@@ -114,10 +124,11 @@ fn foreign(key: &[u8]) -> Error {
 
 /// The first number of a key has the index 0.
 pub(crate) fn number(key: &[u8], index: usize) -> Result<i64> {
-    let digits = key.get(2 + 17 * index..).and_then(|rest| rest.get(..16));
-    let number =
-        digits.and_then(|digits| u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok());
-    number.map(u64::cast_signed).ok_or_else(|| foreign(key))
+    let start = KIND_BYTES + NUMBER_BYTES * index;
+    let digits = key.get(start..start + NUMBER_DIGITS).ok_or_else(|| foreign(key))?;
+    let digits = str::from_utf8(digits).map_err(|_| foreign(key))?;
+    let number = u64::from_str_radix(digits, 16).map_err(|_| foreign(key))?;
+    Ok(number.cast_signed())
 }
 
 /// The place of a record in the log. The place of the next one follows from a head.
@@ -129,6 +140,7 @@ pub(crate) struct Position {
     pub(crate) sequence: u64,
 }
 
+// The kinds of the parts of a record.
 pub(crate) const EVENTS: u8 = b'e';
 pub(crate) const ROWS: u8 = b'r';
 pub(crate) const SUMMARY: u8 = b's';
@@ -143,7 +155,7 @@ impl Position {
     pub(crate) fn of(key: &[u8]) -> Result<(Position, u8)> {
         let first_revision = number(key, 0)?;
         let sequence = number(key, 1)?.cast_unsigned();
-        let kind = key.get(FIRST_NUMBER_END + 17).copied().unwrap_or_default();
+        let kind = key.get(SECOND_NUMBER_END).copied().unwrap_or_default();
         let position = Position { first_revision, sequence };
         let is_valid =
             (1..=STORED_NUMBER_MAX).contains(&first_revision) && key.starts_with(&position.start());
@@ -167,10 +179,13 @@ impl Position {
 /// If a key of the cluster is the summary of a record, returns the gateways' prefix and the range
 /// of their log.
 pub fn log_around(key: &[u8]) -> Option<(&[u8], (Bytes, Bytes))> {
-    let summary_bytes = FIRST_NUMBER_END + 17 + 1;
-    let (prefix, own) = key.split_at_checked(key.len().checked_sub(summary_bytes)?)?;
-    let is_summary = own.ends_with(&[b'/', SUMMARY]) && Position::of(own).ok()?.0.summary() == own;
-    is_summary.then(|| (prefix, log_of(prefix)))
+    let summary_bytes = SECOND_NUMBER_END + 1;
+    let (prefix, relative) = key.split_at_checked(key.len().checked_sub(summary_bytes)?)?;
+    if !relative.ends_with(&[b'/', SUMMARY]) {
+        return None;
+    }
+    let (position, _) = Position::of(relative).ok()?;
+    if position.summary() == relative { Some((prefix, log_of(prefix))) } else { None }
 }
 
 /// The range of the cluster's keys that has the log of a prefix.

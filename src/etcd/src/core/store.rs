@@ -119,16 +119,24 @@ impl Page {
     pub fn bytes(&self) -> usize {
         self.pairs.iter().map(|(key, value)| key.len() + value.len()).sum()
     }
+
+    /// The key at which the next page begins; `None` after the last page.
+    pub(crate) fn next_start(&self) -> Option<Bytes> {
+        if self.is_last {
+            return None;
+        }
+        self.pairs.last().map(|(key, _)| successor(key))
+    }
 }
 
 /// A transaction whose reads end with [`Error::Stalled`] after some time.
-pub(crate) struct Impatient {
+pub(crate) struct ReadTimeout {
     pub(crate) txn: Arc<dyn Transaction>,
     /// Starts the timer of one read.
     pub(crate) timer: Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>,
 }
 
-impl Impatient {
+impl ReadTimeout {
     fn limit<'a, T: 'a>(&self, read: BoxFuture<'a, Result<T>>) -> BoxFuture<'a, Result<T>> {
         let end = (self.timer)();
         Box::pin(async move {
@@ -140,7 +148,7 @@ impl Impatient {
     }
 }
 
-impl Transaction for Impatient {
+impl Transaction for ReadTimeout {
     fn timestamp(&self) -> u64 {
         self.txn.timestamp()
     }
@@ -212,11 +220,10 @@ impl Scanner {
         if self.page.is_empty()
             && let Some(rest) = &self.rest
         {
-            let Page { pairs, is_last } = self.txn.scan(rest.clone()).await?;
+            let page = self.txn.scan(rest.clone()).await?;
             let limit = rest.limit.map(|limit| PAGE_PAIRS_MAX.min(2 * limit));
-            let start = pairs.last().filter(|_| !is_last).map(|(key, _)| successor(key));
-            self.rest = start.map(|start| ScanOptions { start, limit, ..rest.clone() });
-            self.page = pairs.into();
+            self.rest = page.next_start().map(|start| ScanOptions { start, limit, ..rest.clone() });
+            self.page = page.pairs.into();
         }
         Ok(self.page.front())
     }

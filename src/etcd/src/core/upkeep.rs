@@ -20,8 +20,10 @@ use super::tasks::Tasks;
 
 /// The interval at which the end of the log is read, and leases are checked.
 const TICK: Duration = Duration::from_millis(400);
+const SPACE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Never ends. History is compacted when it has the age `history`, unless that is zero.
+/// Runs a gateway's background work, and never ends. History is compacted when it has the age
+/// `history`, unless that is zero.
 pub async fn upkeep(gateway: Gateway, history: Duration, log: Logger) {
     let tail = &gateway.tail;
     let mut tasks = Tasks::default();
@@ -31,7 +33,7 @@ pub async fn upkeep(gateway: Gateway, history: Duration, log: Logger) {
     tasks.start(expire_leases(&gateway, &log));
     tasks.start(finish_deletions(&gateway, &log));
     tasks.start(take_over_when_nearer(&gateway));
-    tasks.start(tail.space.probe(tail, &log));
+    tasks.start(probe_space(tail, &log));
     tasks.start(tail.store.refresh_record());
     tasks.start(store_positions(tail, &log));
     tasks.start(log_refusals(tail, &log));
@@ -85,10 +87,33 @@ async fn finish_deletions(gateway: &Gateway, log: &Logger) {
     let tail = &gateway.tail;
     let mut status = Status::new("continuing a large deletion", log);
     loop {
-        let is_due = tail.head().is_deleting && !tail.is_following();
-        if !is_due || !status.report(gateway.write(Request::ContinueDeletion).await.map(drop)) {
-            tail.store.sleep(TICK).await;
+        if tail.head().is_deleting && !tail.is_following() {
+            let step = gateway.write(Request::ContinueDeletion).await.map(drop);
+            if status.report(step) {
+                // Writes of keys wait for the deletion, so the next step follows at once.
+                continue;
+            }
         }
+        tail.store.sleep(TICK).await;
+    }
+}
+
+/// Keeps the alarm NOSPACE up to date, and logs when it changes.
+async fn probe_space(tail: &Tail, log: &Logger) {
+    let mut had_space = true;
+    loop {
+        let timestamp = tail.view.borrow().base.txn.timestamp();
+        // The reads of the log report a cluster that does not answer.
+        if let Ok(has_space) = tail.store.has_space(timestamp).await {
+            tail.space.note_probe(has_space);
+            match (had_space, has_space) {
+                (true, false) => warn!(log, "the stores have no space: puts are refused"),
+                (false, true) => info!(log, "the stores have space again"),
+                _ => {}
+            }
+            had_space = has_space;
+        }
+        tail.store.sleep(SPACE_PROBE_INTERVAL).await;
     }
 }
 

@@ -6,7 +6,6 @@
 //! response never overtakes an event.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::iter::repeat;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,37 +46,73 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Takes the events from the revision `next` on. They are cut into responses between revisions,
-    /// and also within one if the client joins fragments.
+    /// Returns the responses with this watcher's events of a step, from the revision `next` on.
     fn take(&mut self, id: i64, next: i64, step: &Step, part_bytes: usize) -> Vec<WatchResponse> {
-        let mut responses = Vec::<WatchResponse>::new();
-        let mut bytes = part_bytes;
-        let events = step
-            .records
-            .iter()
-            .flat_map(|record| record.events_in(&self.range).zip(repeat(record)));
-        for (event, record) in events {
-            let filter = if event.is_delete { Filter::Nodelete } else { Filter::Noput };
-            if event.revision() < next || self.request.filters.contains(&filter.into()) {
-                continue;
+        let mut responses = WatcherResponses {
+            watch_id: id,
+            part_bytes,
+            may_fragment: self.request.fragment,
+            list: Vec::new(),
+            last_bytes: 0,
+        };
+        for record in &step.records {
+            for event in record.events_in(&self.range) {
+                if event.revision() >= next && !self.filters_out(event) {
+                    responses.add(self.event_to_send(record, event));
+                }
             }
-            let header = Header::at(event.revision());
-            let unfinished = responses.last_mut().filter(|last| last.header == header);
-            if bytes >= part_bytes && (unfinished.is_none() || self.request.fragment) {
-                unfinished.into_iter().for_each(|last| last.fragment = true);
-                responses.push(WatchResponse { watch_id: id, ..WatchResponse::default() });
-                bytes = 0;
-            }
-            let has_previous = self.request.prev_kv && event.revision() > self.compacted;
-            let prev_kv = has_previous.then(|| record.value_before(event)).flatten();
-            let event = Event { is_delete: event.is_delete, kv: event.kv.clone(), prev_kv };
-            bytes += event.encoded_len();
-            let last = responses.last_mut().expect("there is a response");
-            last.header = header;
-            last.events.push(event);
         }
-        self.is_quiet &= responses.is_empty();
-        responses
+        if !responses.list.is_empty() {
+            self.is_quiet = false;
+        }
+        responses.list
+    }
+
+    fn filters_out(&self, event: &Event) -> bool {
+        let filter = if event.is_delete { Filter::Nodelete } else { Filter::Noput };
+        self.request.filters.contains(&filter.into())
+    }
+
+    fn event_to_send(&self, record: &Record, event: &Event) -> Event {
+        let has_previous = self.request.prev_kv && event.revision() > self.compacted;
+        let prev_kv = if has_previous { record.value_before(event) } else { None };
+        Event { is_delete: event.is_delete, kv: event.kv.clone(), prev_kv }
+    }
+}
+
+/// Packs the events of one watcher into responses of about `part_bytes`.
+struct WatcherResponses {
+    watch_id: i64,
+    part_bytes: usize,
+    /// Whether the client joins fragments. Otherwise a response ends only between two revisions.
+    may_fragment: bool,
+    list: Vec<WatchResponse>,
+    /// The size of the events in the last response.
+    last_bytes: usize,
+}
+
+impl WatcherResponses {
+    fn add(&mut self, event: Event) {
+        let header = Header::at(event.revision());
+        let is_full = self.last_bytes >= self.part_bytes;
+        match self.list.last_mut() {
+            None => self.begin_response(),
+            Some(last) if is_full && last.header != header => self.begin_response(),
+            Some(last) if is_full && self.may_fragment => {
+                last.fragment = true;
+                self.begin_response();
+            }
+            Some(_) => {}
+        }
+        self.last_bytes += event.encoded_len();
+        let last = self.list.last_mut().expect("there is a response");
+        last.header = header;
+        last.events.push(event);
+    }
+
+    fn begin_response(&mut self) {
+        self.list.push(WatchResponse { watch_id: self.watch_id, ..WatchResponse::default() });
+        self.last_bytes = 0;
     }
 }
 
@@ -185,8 +220,8 @@ struct WatchStream<'a> {
     /// The ids of watchers that a compaction has ended. They are in use until the client cancels.
     compacted: BTreeSet<i64>,
     next_id: i64,
-    /// The last revision of the last step in the stored log.
-    swept: i64,
+    /// The revision that the sweep of the stored log has reached, if one is under way.
+    swept: Option<i64>,
     /// The revision that the answer to a progress request must reach.
     requested_progress: Option<i64>,
 }
@@ -200,18 +235,16 @@ pub async fn watch(
     requests: impl Stream<Item = Result<WatchRequest>> + Unpin,
     responses: &mpsc::Sender<WatchResponse>,
 ) -> Result {
-    let watchers = BTreeMap::new();
-    let compacted = BTreeSet::new();
     let store = &gateway.tail.store;
     let mut stream = WatchStream {
         gateway,
         caller,
         responses,
-        watchers,
+        watchers: BTreeMap::new(),
         groups: BTreeMap::new(),
-        compacted,
+        compacted: BTreeSet::new(),
         next_id: 0,
-        swept: 0,
+        swept: None,
         requested_progress: None,
     };
     let mut requests = requests.fuse();
@@ -228,8 +261,7 @@ pub async fn watch(
             Some(request) = requests.next() => {
                 stream.skip_to(subscription.end());
                 let request = request?;
-                let reads_stored_log = matches!(&request.kind, Some(Kind::Create(own))
-                    if own.start_revision > 0 && gateway.is_only_stored(own.start_revision));
+                let reads_stored_log = stream.starts_in_stored_log(&request);
                 stream.on_request(request).await?;
                 if reads_stored_log {
                     let mut more = requests.by_ref().take_until(store.sleep(GATHER_TIME));
@@ -262,14 +294,20 @@ impl WatchStream<'_> {
         }
     }
 
-    /// No watcher has an unsent event up to this revision.
+    /// Whether a request creates a watcher whose first events are no longer in memory.
+    fn starts_in_stored_log(&self, request: &WatchRequest) -> bool {
+        let Some(Kind::Create(create)) = &request.kind else { return false };
+        create.start_revision > 0 && self.gateway.is_only_stored(create.start_revision)
+    }
+
+    /// Moves all groups past a revision up to which no watcher has an unsent event.
     fn skip_to(&mut self, revision: i64) {
         while let Some((&next, _)) = self.groups.range(..=revision).next() {
             self.advance(next, revision);
         }
     }
 
-    /// The group with the revision `next` has been sent all events up to `reached`.
+    /// Notes that the group with the revision `next` has been sent all events up to `reached`.
     fn advance(&mut self, next: i64, reached: i64) {
         let group = self.groups.remove(&next).expect("the group exists");
         self.groups.entry(reached + 1).or_default().merge(group);
@@ -307,8 +345,8 @@ impl WatchStream<'_> {
         let head = self.sync().await?;
         // The copies do not keep the buffer of the stream alive.
         let key = if request.key.is_empty() { &b"\0"[..] } else { &request.key };
-        (request.key, request.range_end) =
-            (Bytes::copy_from_slice(key), Bytes::copy_from_slice(&request.range_end));
+        request.key = Bytes::copy_from_slice(key);
+        request.range_end = Bytes::copy_from_slice(&request.range_end);
         let range = KeyRange::new(&request.key, &request.range_end);
         if let Some(cancel_reason) = self.refusal(&request, &range) {
             let response = WatchResponse { cancel_reason, ..about(NO_WATCHER, head.revision) };
@@ -366,36 +404,51 @@ impl WatchStream<'_> {
         let tail = &self.gateway.tail;
         // All steps end at the same revision, so that their watchers become one group.
         let newest = tail.head().revision;
-        // The revision goes back only if the data are replaced, and then events would be missed.
-        let later = self.groups.range(newest + 2..);
-        let ahead = later.flat_map(|(next, group)| {
-            group.ids().filter(|id| self.watchers[id].request.start_revision < *next)
-        });
-        for id in Vec::from_iter(ahead) {
+        for id in self.watchers_beyond(newest) {
             self.cancel(id, newest).await?;
         }
-        let behind = self.groups.range(..=newest).map(|(next, _)| *next);
-        let (stored, remembered): (Vec<i64>, Vec<i64>) =
-            behind.partition(|next| self.gateway.is_only_stored(*next));
-        // One sweep of the stored log serves all groups on its way. Older ones wait for the next.
-        let stored = &stored[stored.iter().position(|next| *next > self.swept).unwrap_or(0)..];
-        let steps = async {
-            for revision in remembered.rchunks(1) {
-                self.step(revision, newest).await?;
-            }
-            self.step(stored, newest).await
-        };
-        match steps.await {
-            Ok(reached) => self.swept = reached,
-            Err(error) => return tail.outlast(error).await.map(|()| 0),
+        if let Err(error) = self.step_all_groups(newest).await {
+            tail.outlast(error).await?;
+            // No view has this revision, so the stream tries again without waiting for an event.
+            return Ok(0);
         }
         Ok(self.groups.keys().next().map_or(newest, |next| newest.min(next - 1)))
     }
 
+    /// The watchers that have passed a revision above the newest. The revision goes back only if
+    /// the data are replaced, and then these watchers would miss events.
+    fn watchers_beyond(&self, newest: i64) -> Vec<i64> {
+        let mut ids = Vec::new();
+        for (&next, group) in self.groups.range(newest + 2..) {
+            // A watcher that still waits for its start revision has passed nothing.
+            ids.extend(group.ids().filter(|id| self.watchers[id].request.start_revision < next));
+        }
+        ids
+    }
+
+    /// Takes a step for each group whose events are in memory, and one shared step for the others.
+    async fn step_all_groups(&mut self, newest: i64) -> Result {
+        let behind = self.groups.range(..=newest).map(|(next, _)| *next);
+        let (stored, remembered): (Vec<i64>, Vec<i64>) =
+            behind.partition(|next| self.gateway.is_only_stored(*next));
+        for &next in remembered.iter().rev() {
+            self.step(&[next], newest).await?;
+        }
+        // One sweep of the stored log serves all groups on its way. Older ones wait for the next
+        // sweep, which begins when no group is left ahead of this one.
+        let first = match self.swept {
+            Some(swept) => stored.iter().position(|next| *next > swept).unwrap_or(0),
+            None => 0,
+        };
+        self.swept = self.step(&stored[first..], newest).await?;
+        Ok(())
+    }
+
     /// Takes a step for the first of these groups, and for the others that it reaches. Returns its
-    /// last revision, or 0 without a step.
-    async fn step(&mut self, revisions: &[i64], newest: i64) -> Result<i64> {
-        let (Some(&first), tail) = (revisions.first(), &self.gateway.tail) else { return Ok(0) };
+    /// last revision, or `None` if there is no group or the first one's events are compacted.
+    async fn step(&mut self, revisions: &[i64], newest: i64) -> Result<Option<i64>> {
+        let Some(&first) = revisions.first() else { return Ok(None) };
+        let tail = &self.gateway.tail;
         let groups: Vec<&Ranges> = revisions.iter().map(|next| &self.groups[next]).collect();
         let wants_values = || self.watchers.values().any(|watcher| watcher.request.prev_kv);
         let reading = Box::pin(self.gateway.read_step(first, newest, &groups, &wants_values));
@@ -404,7 +457,7 @@ impl WatchStream<'_> {
                 for id in Vec::from_iter(groups[0].ids()) {
                     self.cancel(id, tail.head().compacted.max(first + 1)).await?;
                 }
-                return Ok(0);
+                return Ok(None);
             }
             step => step?,
         };
@@ -420,7 +473,7 @@ impl WatchStream<'_> {
                 }
             }
         }
-        Ok(step.last_revision)
+        Ok(Some(step.last_revision))
     }
 
     /// Answers once all watchers have reached one revision. As in etcd, there is no answer without
@@ -441,15 +494,15 @@ impl WatchStream<'_> {
     async fn send_regular_progress(&mut self) -> Result {
         let newest = self.gateway.tail.head().revision;
         let mut due = Vec::new();
-        let all = self.groups.iter().flat_map(|(next, group)| group.ids().zip(repeat(next - 1)));
-        for (id, reached) in all {
-            let watcher = self.watchers.get_mut(&id).expect("it is in a group");
-            let has_begun = (watcher.request.start_revision..=newest).contains(&reached);
-            if std::mem::replace(&mut watcher.is_quiet, true)
-                && watcher.request.progress_notify
-                && has_begun
-            {
-                due.push(about(id, reached));
+        for (next, group) in &self.groups {
+            let reached = next - 1;
+            for id in group.ids() {
+                let watcher = self.watchers.get_mut(&id).expect("it is in a group");
+                let has_begun = (watcher.request.start_revision..=newest).contains(&reached);
+                if watcher.is_quiet && watcher.request.progress_notify && has_begun {
+                    due.push(about(id, reached));
+                }
+                watcher.is_quiet = true;
             }
         }
         for response in due {

@@ -18,14 +18,22 @@ type Listed = Result<Response<MembersResponse>, Status>;
 impl Service {
     /// The URL at which a client has reached the main port. Some clients do not name the port.
     fn dialed_url<R>(&self, request: &Request<R>) -> Option<String> {
-        let of_json = || request.metadata().get("host")?.to_str().ok()?.parse::<Authority>().ok();
-        let authority = request.extensions().get::<Uri>()?.authority().cloned().or_else(of_json)?;
-        let own_port = || self.members.membership.own.name.rsplit(':').next()?.parse().ok();
-        let port = authority.port_u16().or_else(own_port)?;
+        let authority: Authority = match request.extensions().get::<Uri>()?.authority() {
+            Some(authority) => authority.clone(),
+            // A call that has arrived as JSON names the host in a header.
+            None => request.metadata().get("host")?.to_str().ok()?.parse().ok()?,
+        };
         // An authority that was invalid has been replaced by underscores.
-        let is_usable =
-            !authority.host().starts_with('_') && self.config.listen_client_urls.is_empty();
-        is_usable.then(|| format!("{}://{}:{port}", self.config.main_scheme(), authority.host()))
+        if authority.host().starts_with('_') || !self.config.listen_client_urls.is_empty() {
+            return None;
+        }
+        let port = authority.port_u16().or_else(|| self.advertised_port())?;
+        Some(format!("{}://{}:{port}", self.config.main_scheme(), authority.host()))
+    }
+
+    fn advertised_port(&self) -> Option<u16> {
+        let address = &self.members.membership.own.name;
+        address.rsplit(':').next()?.parse().ok()
     }
 
     async fn admit_root<R>(

@@ -25,11 +25,13 @@ impl Service {
     async fn run_campaign(
         &self,
         call: &Call,
-        (name, mut lease): (Bytes, i64),
+        name: Bytes,
+        mut lease: i64,
         value: Option<Bytes>,
     ) -> Result<CampaignResponse, Status> {
         let open = self.count_watch();
         let caller = call.identity.clone();
+        // The sender is dropped with the call, which tells the task that its client has left.
         let (_waiting, has_left) = oneshot::channel::<()>();
         let campaign = tokio::spawn(async move {
             let OpenWatch(service) = &open;
@@ -59,7 +61,7 @@ impl Lock for Service {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
         let (call, LockRequest { name, lease }) = self.admit("Lock", request).await?;
         let CampaignResponse { header, leader } =
-            self.run_campaign(&call, (name, lease), None).await?;
+            self.run_campaign(&call, name, lease, None).await?;
         Ok(Response::new(LockResponse { header, key: leader.unwrap_or_default().key }))
     }
 
@@ -83,7 +85,7 @@ impl Election for Service {
     ) -> Result<Response<CampaignResponse>, Status> {
         let (call, CampaignRequest { name, lease, value }) =
             self.admit("Campaign", request).await?;
-        self.run_campaign(&call, (name, lease), Some(value)).await.map(Response::new)
+        self.run_campaign(&call, name, lease, Some(value)).await.map(Response::new)
     }
 
     async fn proclaim(

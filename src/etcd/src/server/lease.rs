@@ -6,7 +6,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::service::Service;
+use super::service::{Call, Service};
 use crate::api::lease_server::Lease;
 use crate::api::{
     Acknowledgement, Empty, GrantRequest, LeaseId, LeaseResponse, LeasesResponse,
@@ -20,6 +20,11 @@ const RENEWALS_MAX: usize = 1024;
 /// A renewal that is under way takes about this much memory.
 const RENEWAL_BYTES: usize = 1 << 10;
 
+fn random_positive_id() -> i64 {
+    let without_sign_bit = random() >> 1;
+    without_sign_bit.max(1).cast_signed()
+}
+
 impl Service {
     pub(super) async fn grant(
         &self,
@@ -27,8 +32,20 @@ impl Service {
         ttl: i64,
         caller: &Identity,
     ) -> core::Result<LeaseResponse> {
-        let id = if id == 0 { (random() >> 1).max(1).cast_signed() } else { id };
+        let id = if id == 0 { random_positive_id() } else { id };
         self.change_lease(id, core::Request::Grant { id, ttl }, caller).await
+    }
+
+    /// Answers one request of a stream of renewals.
+    async fn renew(
+        &self,
+        call: &Call,
+        request: Result<LeaseId, Status>,
+    ) -> core::Result<LeaseResponse> {
+        let LeaseId { id } = request.map_err(|status| Error::Limit(status.message().to_owned()))?;
+        let mut memory = call.caller.reservation();
+        memory.resize(RENEWAL_BYTES);
+        self.change_lease(id, core::Request::Renew { id }, &call.identity).await
     }
 
     async fn change_lease(
@@ -71,15 +88,8 @@ impl Lease for Service {
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let (call, requests) = self.admit("LeaseKeepAlive", request).await?;
         Ok(Response::new(self.stream(call, |service, call, responses| async move {
-            let service = &service;
-            let call = &call;
-            let renew = |request: Result<LeaseId, Status>| async move {
-                let id = request.map_err(|status| Error::Limit(status.message().to_owned()))?.id;
-                let mut memory = call.caller.reservation();
-                memory.resize(RENEWAL_BYTES);
-                service.change_lease(id, core::Request::Renew { id }, &call.identity).await
-            };
-            let mut renewals = requests.map(renew).buffered(RENEWALS_MAX);
+            let mut renewals =
+                requests.map(|request| service.renew(&call, request)).buffered(RENEWALS_MAX);
             while let Some(renewal) = renewals.next().await {
                 responses.send(renewal?).await.map_err(|_| Error::Stopped)?;
             }

@@ -71,8 +71,13 @@ impl Maintenance for Service {
         let (head, _) = self.gateway.heads();
         let own_id = self.members.own_id();
         let leader = self.members.leader(&known);
-        let no_leader = (leader == 0).then(|| Error::NoLeader.to_string());
-        let alarm = self.gateway.has_alarm().then(|| format!("memberID:{own_id} alarm:NOSPACE"));
+        let mut errors = Vec::new();
+        if leader == 0 {
+            errors.push(Error::NoLeader.to_string());
+        }
+        if self.gateway.has_alarm() {
+            errors.push(format!("memberID:{own_id} alarm:NOSPACE"));
+        }
         Ok(Response::new(StatusResponse {
             header: self.header(head.revision),
             version: ETCD_VERSION.to_owned(),
@@ -84,7 +89,7 @@ impl Maintenance for Service {
             raft_index: head.sequence,
             raft_applied_index: head.sequence,
             raft_term: TERM,
-            errors: no_leader.into_iter().chain(alarm).collect(),
+            errors,
             is_learner: known.roster.get(own_id).is_ok_and(|own| own.member.is_learner),
         }))
     }

@@ -52,7 +52,7 @@ const CONNECT_PAUSE: Duration = Duration::from_millis(200);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a gateway that ends tries to tell the scheduler.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same if the stores have not answered for some time, so that the scheduler may be gone too.
+/// A gateway that is cut off from the stores tries only this long: the scheduler may be gone too.
 const CUT_OFF_LEAVE_TIMEOUT: Duration = Duration::from_millis(300);
 /// The shortest time between two reads of the log for the sake of watches.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(2);
@@ -64,48 +64,70 @@ pub fn serve(
     config: Config,
     port: Port,
     log: Logger,
-    mut shutdown: BoxFuture<'static, ()>,
+    shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), String>> {
-    Box::pin(async move {
-        let Budget { pool_bytes, limits } = Budget::divide(config.memory_budget_bytes);
-        let limits = config.with_request_limits(limits);
-        let memory = MemoryLimits::new(pool_bytes, config.message_bytes_max());
-        let mut ports = Ports::open(port, &config, memory, &log).await?;
-        let is_node = ports.main_kind == PortKind::Node;
-        let as_client = match is_node {
-            // A node has the certificate of a server, and its clients' calls hold its memory.
-            true => config.security.on_behalf_of(Principal::OwnClient),
-            false => config.security.clone(),
-        };
-        let own = own_report(&config, ports.address);
-        let opening = Box::pin(open(&config, &as_client, limits, ports.address, &own, &log));
-        let Opened { client, registration, gateway, work } = tokio::select! {
-            opened = opening => opened?,
-            () = ports.answer_probes() => unreachable!("probes are answered for ever"),
-            () = &mut shutdown => return Ok(()),
-        };
-
-        let members = Members::new(&gateway, &client, &config, own, is_node);
-        let shared = Arc::new(Shared::new(gateway, client.clone(), members, &config, &log)?);
-        let service = Service { shared, port: ports.main_kind };
-        let mut tasks = start_tasks(&service, work).await;
-        info!(log, "gateway listens"; "address" => %ports.address, "prefix" => &config.prefix,
-            "revision" => service.gateway.heads().0.revision);
-        (config.on_ready)(&log);
-        tokio::select! {
-            ended = Box::pin(ports.serve(&service)) => ended?,
-            () = stop_after(shutdown, &service) => {}
-        }
-        tasks.shutdown().await;
-        // An interrupted commit is completed, and leaves no lock.
-        client.wait_for_background_tasks(CLOSE_TIMEOUT).await;
-        let is_cut_off = service.gateway.is_cut_off();
-        registration.leave(if is_cut_off { CUT_OFF_LEAVE_TIMEOUT } else { LEAVE_TIMEOUT }).await;
-        Ok(())
-    })
+    Box::pin(run(config, port, log, shutdown))
 }
 
-/// Starts all that no call asks for, and enters the roster.
+async fn run(
+    config: Config,
+    port: Port,
+    log: Logger,
+    mut shutdown: BoxFuture<'static, ()>,
+) -> Result<(), String> {
+    let Budget { pool_bytes, limits } = Budget::divide(config.memory_budget_bytes);
+    let limits = config.with_request_limits(limits);
+    let memory = MemoryLimits::new(pool_bytes, config.message_bytes_max());
+    let mut ports = Ports::open(port, &config, memory, &log).await?;
+
+    // Until the cluster is reached, the ports answer only probes.
+    let as_client = security_as_client(&config, ports.main_kind);
+    let own = own_report(&config, ports.address);
+    let opening = Box::pin(open(&config, &as_client, limits, ports.address, &own, &log));
+    let Opened { client, registration, gateway, work } = tokio::select! {
+        opened = opening => opened?,
+        () = ports.answer_probes() => unreachable!("probes are answered for ever"),
+        () = &mut shutdown => return Ok(()),
+    };
+
+    let is_node = ports.main_kind == PortKind::Node;
+    let members = Members::new(&gateway, &client, &config, own, is_node);
+    let shared = Arc::new(Shared::new(gateway, client, members, &config, &log)?);
+    let service = Service { shared, port: ports.main_kind };
+    let tasks = start_tasks(&service, work).await;
+
+    info!(log, "gateway listens"; "address" => %ports.address, "prefix" => &config.prefix,
+        "revision" => service.gateway.heads().0.revision);
+    (config.on_ready)(&log);
+    tokio::select! {
+        ended = Box::pin(ports.serve(&service)) => ended?,
+        () = stop_after(shutdown, &service) => {}
+    }
+
+    leave_cluster(&service, tasks, registration).await;
+    Ok(())
+}
+
+/// The credentials with which the gateway calls stores and schedulers.
+fn security_as_client(config: &Config, main_port: PortKind) -> Security {
+    if main_port == PortKind::Node {
+        // A node has the certificate of a server, and its clients' calls hold its memory.
+        config.security.on_behalf_of(Principal::OwnClient)
+    } else {
+        config.security.clone()
+    }
+}
+
+/// Ends the background work of a gateway that no longer serves, and then its registration.
+async fn leave_cluster(service: &Service, mut tasks: JoinSet<()>, registration: Registration) {
+    tasks.shutdown().await;
+    // An interrupted commit is completed, and leaves no lock.
+    service.client.wait_for_background_tasks(CLOSE_TIMEOUT).await;
+    let timeout = if service.gateway.is_cut_off() { CUT_OFF_LEAVE_TIMEOUT } else { LEAVE_TIMEOUT };
+    registration.leave(timeout).await;
+}
+
+/// Starts the background work, and enters the roster.
 async fn start_tasks(service: &Service, work: BoxFuture<'static, ()>) -> JoinSet<()> {
     let Shared { gateway, client, config, log, .. } = &**service;
     let mut tasks = JoinSet::new();
@@ -181,8 +203,10 @@ async fn open(
         };
         match opened.await {
             Err(Error::Cluster(error)) if error.is_retryable() => {
-                if std::mem::replace(&mut last_reason, error.to_string()) != last_reason {
-                    warn!(log, "waiting for the cluster"; "reason" => &last_reason);
+                let reason = error.to_string();
+                if reason != last_reason {
+                    warn!(log, "waiting for the cluster"; "reason" => &reason);
+                    last_reason = reason;
                 }
                 tokio::time::sleep(CONNECT_PAUSE).await;
             }
@@ -191,7 +215,7 @@ async fn open(
     }
 }
 
-/// While somebody watches, reads the log as soon as a gateway has written it that pushes nothing.
+/// While watches are open and no writer pushes its records here, reads the log after each write.
 async fn follow_for_watches(service: Service, client: Client, prefix: String) {
     let mut signal = client.write_signal(WatchRange::prefix(format!("{prefix}l/")));
     let mut streams = service.watch_streams.subscribe();

@@ -21,9 +21,9 @@ const PROBES: [(&str, &[&str]); 2] = [
     ("/livez", &["serializable_read"]),
     ("/readyz", &["data_corruption", "serializable_read", "linearizable_read", "non_learner"]),
 ];
-/// A store's histogram, and etcd's name for the same.
-const LOG_SYNCS: (&str, &str) =
-    ("flotilla_log_sync_duration_seconds", "etcd_disk_wal_fsync_duration_seconds");
+/// A store's histogram of the syncs of its log, which a node also shows under etcd's name.
+const LOG_SYNCS: &str = "flotilla_log_sync_duration_seconds";
+const LOG_SYNCS_IN_ETCD: &str = "etcd_disk_wal_fsync_duration_seconds";
 
 /// What `/metrics` shows on a port.
 #[derive(Clone)]
@@ -35,11 +35,12 @@ pub(super) enum MetricsSource {
 
 pub(super) fn add(mut router: Router, service: &Service, source: MetricsSource) -> Router {
     for (path, checks) in PROBES {
-        let singles = checks.chunks(1).map(|one| (format!("{path}/{}", one[0]), one));
-        for (path, checks) in singles.chain([(path.to_owned(), checks)]) {
-            let service = service.clone();
-            router = router.route(&path, get(async move |uri: Uri| probe(&service, checks, &uri)));
+        // Each check also has a path of its own.
+        for name in checks {
+            router =
+                add_probe(router, service, &format!("{path}/{name}"), std::slice::from_ref(name));
         }
+        router = add_probe(router, service, path, checks);
     }
     let for_health = service.clone();
     let for_metrics = service.clone();
@@ -56,6 +57,16 @@ pub(super) fn add(mut router: Router, service: &Service, source: MetricsSource) 
         .route("/health", get(async move |uri: Uri| health(&for_health, &uri)))
         .route("/version", get(async move || as_json(StatusCode::OK, &version)))
         .route("/metrics", get(metrics))
+}
+
+fn add_probe(
+    router: Router,
+    service: &Service,
+    path: &str,
+    checks: &'static [&'static str],
+) -> Router {
+    let service = service.clone();
+    router.route(path, get(async move |uri: Uri| probe(&service, checks, &uri)))
 }
 
 fn parameters(uri: &Uri) -> impl Iterator<Item = &str> {
@@ -98,7 +109,8 @@ fn probe(service: &Service, checks: &[&str], uri: &Uri) -> Response {
         return (StatusCode::SERVICE_UNAVAILABLE, lines).into_response();
     }
     let is_verbose = parameters(uri).any(|own| own.starts_with("verbose"));
-    if is_verbose { lines + "ok\n" } else { "ok\n".to_owned() }.into_response()
+    let body = if is_verbose { lines + "ok\n" } else { "ok\n".to_owned() };
+    body.into_response()
 }
 
 fn check(service: &Service, name: &str) -> Result<(), String> {
@@ -116,9 +128,9 @@ async fn node_metrics(node: &SharedPort, request: Request) -> String {
     let response = node.metrics_page(request.map(Body::new)).await;
     let page = response.into_body().collect().await.unwrap_or_default().to_bytes();
     let page = String::from_utf8_lossy(&page);
-    let (own_name, etcd_name) = LOG_SYNCS;
-    let syncs: String = page.split_inclusive('\n').filter(|line| line.contains(own_name)).collect();
-    syncs.replace(own_name, etcd_name) + &page
+    let syncs: String =
+        page.split_inclusive('\n').filter(|line| line.contains(LOG_SYNCS)).collect();
+    syncs.replace(LOG_SYNCS, LOG_SYNCS_IN_ETCD) + &page
 }
 
 fn gateway_metrics(service: &Service, acceptor: &Acceptor) -> String {

@@ -65,9 +65,16 @@ impl Meta {
 
     pub(super) fn decode(bytes: &[u8; META_BYTES]) -> Option<Meta> {
         let mut rest = &bytes[..];
-        let [magic, version, page_bytes, _] = std::array::from_fn(|_| rest.get_u32_le());
-        let [root, _, free_list, pages, transaction, sum] =
-            std::array::from_fn(|_| rest.get_u64_le());
+        let magic = rest.get_u32_le();
+        let version = rest.get_u32_le();
+        let page_bytes = rest.get_u32_le();
+        let _flags = rest.get_u32_le();
+        let root = rest.get_u64_le();
+        let _root_counter = rest.get_u64_le();
+        let free_list = rest.get_u64_le();
+        let pages = rest.get_u64_le();
+        let transaction = rest.get_u64_le();
+        let sum = rest.get_u64_le();
         let is_valid =
             magic == MAGIC && version == VERSION && sum == checksum(&bytes[..CHECKED_META_BYTES]);
         is_valid.then_some(Meta { page_bytes, root, free_list, pages, transaction })

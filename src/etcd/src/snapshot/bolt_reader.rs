@@ -39,21 +39,26 @@ impl Node {
     fn decode(&self) -> Option<Content> {
         let mut header = self.bytes.get(8..HEADER_BYTES)?;
         let kind = header.get_u16_le();
-        let mut data_end = HEADER_BYTES + ELEMENT_BYTES * usize::from(header.get_u16_le());
-        let table = self.bytes.get(HEADER_BYTES..data_end)?.chunks(ELEMENT_BYTES);
+        let elements = usize::from(header.get_u16_le());
+        let table = self.bytes.get(HEADER_BYTES..HEADER_BYTES + ELEMENT_BYTES * elements)?;
         match kind {
-            LEAF => {}
-            BRANCH if data_end > HEADER_BYTES => {
-                return Some(Content::Children(
-                    table.map(|own| (&own[8..]).get_u64_le()).collect(),
-                ));
+            LEAF => self.decode_leaf(table),
+            BRANCH if elements > 0 => {
+                Some(Content::Children(table.chunks(ELEMENT_BYTES).map(child_id).collect()))
             }
-            _ => return None,
+            _ => None,
         }
+    }
+
+    /// `table` has the elements of the leaf, which say where its keys and values are.
+    fn decode_leaf(&self, table: &[u8]) -> Option<Content> {
+        let mut data_end = HEADER_BYTES + table.len();
         let mut elements = Vec::new();
-        for (index, mut element) in table.enumerate() {
-            let [_, offset, key_bytes, value_bytes] =
-                std::array::from_fn(|_| element.get_u32_le() as usize);
+        for (index, mut element) in table.chunks(ELEMENT_BYTES).enumerate() {
+            let _flags = element.get_u32_le();
+            let offset = element.get_u32_le() as usize;
+            let key_bytes = element.get_u32_le() as usize;
+            let value_bytes = element.get_u32_le() as usize;
             let key_start = HEADER_BYTES + ELEMENT_BYTES * index + offset;
             let value_start = key_start + key_bytes;
             // bbolt writes the data of a leaf without gaps.
@@ -69,6 +74,13 @@ impl Node {
         }
         Some(Content::Elements(elements))
     }
+}
+
+/// The node to which an element of a branch points.
+fn child_id(mut element: &[u8]) -> u64 {
+    let _offset = element.get_u32_le();
+    let _key_bytes = element.get_u32_le();
+    element.get_u64_le()
 }
 
 pub(super) struct BoltReader<F> {
@@ -139,9 +151,10 @@ impl<F: Read + Seek> BoltReader<F> {
                 Content::Children(ids) => unread.extend(ids.into_iter().rev()),
                 Content::Elements(elements) => {
                     for element in elements {
-                        if std::mem::replace(&mut last_key, element.key.clone()) >= element.key {
+                        if element.key <= last_key {
                             return Err(invalid());
                         }
+                        last_key = element.key.clone();
                         visit(element)?;
                     }
                 }

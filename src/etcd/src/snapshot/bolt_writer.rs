@@ -85,7 +85,8 @@ impl BoltWriter<'_> {
         })
     }
 
-    /// No level is left empty, so its last branch gets this child's successor as a second one.
+    /// Adds a node to a level, after writing the level as a branch if it is full. So no level is
+    /// left empty, and with the node that `add_bucket` adds last, each branch has several children.
     fn add_child(&mut self, level: usize, child: Child) -> io::Result<()> {
         if level == self.levels.len() {
             self.levels.push(Vec::new());

@@ -33,9 +33,9 @@ pub struct EtcdFile<F = File> {
     /// The number of keys at that revision.
     pub keys: u64,
     pub leases: BTreeMap<i64, ImportedLease>,
-    /// They have no secret.
+    /// The users and roles. etcd's file has no secret for tokens, so that field is empty.
     pub accounts: StoredAccounts,
-    /// Without one, a damaged value goes unnoticed.
+    /// Without a checksum, a damaged value goes unnoticed.
     pub has_checksum: bool,
 }
 
@@ -44,26 +44,31 @@ struct Version {
     /// Counts the versions of the file.
     number: u64,
     offset: u64,
-    /// A deletion has none.
+    /// The size of its `KeyValue` in the file; 0 for a deletion.
     bytes: u64,
 }
 
 impl Version {
     fn encode(&self) -> Vec<u8> {
         let mut encoded = Vec::new();
-        [self.number, self.offset, self.bytes]
-            .into_iter()
-            .for_each(|number| encoded.put_u64(number));
+        encoded.put_u64(self.number);
+        encoded.put_u64(self.offset);
+        encoded.put_u64(self.bytes);
         encoded
+    }
+
+    fn decode(mut encoded: &[u8]) -> Version {
+        Version { number: encoded.get_u64(), offset: encoded.get_u64(), bytes: encoded.get_u64() }
     }
 
     /// Returns the newest version of the next key that exists.
     fn next_newest(versions: &mut Merge) -> io::Result<Option<Version>> {
         while let Some((key, encoded)) = versions.next().transpose()? {
-            let mut encoded = &encoded[..];
-            let [number, offset, bytes] = std::array::from_fn(|_| encoded.get_u64());
-            if bytes > 0 && versions.next_key() != Some(&key) {
-                return Ok(Some(Version { number, offset, bytes }));
+            let version = Version::decode(&encoded);
+            let is_newest = versions.next_key() != Some(&key);
+            let is_deletion = version.bytes == 0;
+            if is_newest && !is_deletion {
+                return Ok(Some(version));
             }
         }
         Ok(None)

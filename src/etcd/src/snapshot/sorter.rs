@@ -56,9 +56,9 @@ impl Sorter {
         self.unsorted.sort_unstable();
         self.unsorted_bytes = 0;
         let mut writer = BufWriter::with_capacity(BUFFER_BYTES, file);
-        for bytes in self.unsorted.drain(..).flat_map(<[_; 2]>::from) {
-            writer.write_all(&bytes.len().to_ne_bytes())?;
-            writer.write_all(&bytes)?;
+        for (key, value) in self.unsorted.drain(..) {
+            write_bytes(&mut writer, &key)?;
+            write_bytes(&mut writer, &value)?;
         }
         writer.flush()
     }
@@ -82,6 +82,11 @@ impl Read for StoredRun {
         self.offset += bytes as u64;
         Ok(bytes)
     }
+}
+
+fn write_bytes(writer: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
+    writer.write_all(&bytes.len().to_ne_bytes())?;
+    writer.write_all(bytes)
 }
 
 fn read_bytes(reader: &mut impl Read) -> io::Result<Vec<u8>> {

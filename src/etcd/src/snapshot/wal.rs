@@ -52,11 +52,12 @@ pub(super) fn last_write(dir: &Path) -> io::Result<u64> {
 fn last_write_in(mut file: impl Read) -> io::Result<Option<u64>> {
     let mut last = None;
     loop {
-        let mut length = [0; 8];
-        let length = match file.read_exact(&mut length) {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => 0,
-            outcome => outcome.map(|()| u64::from_le_bytes(length) & LENGTH_MASK)?,
-        };
+        let mut header = [0; 8];
+        match file.read_exact(&mut header) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(last),
+            outcome => outcome?,
+        }
+        let length = u64::from_le_bytes(header) & LENGTH_MASK;
         // The unused rest of a file has zeros.
         if length == 0 {
             return Ok(last);

@@ -77,8 +77,9 @@ impl Tokens {
         Tokens { gateway, time_to_live, used: Mutex::new(used) }
     }
 
-    /// It works without a cluster, so that operators can log in to look at an outage. The token for
-    /// a password that was changed meanwhile is valid only for such a view.
+    /// Begins a login. Without a cluster it uses the last known accounts, so that operators can log
+    /// in during an outage. If the password was changed meanwhile, the token ends as soon as the
+    /// gateway learns of that.
     pub async fn challenge(&self, user: &str) -> Result<Challenge> {
         let head = self.gateway.sync_unless_cut_off().await?;
         let accounts = self.gateway.tail.accounts();
@@ -118,7 +119,10 @@ impl Tokens {
         let (signed, signature) = token.split_once('.')?;
         let accounts = self.gateway.tail.accounts();
         // Anybody can sign with an empty key.
-        let key = (!accounts.stored.secret.is_empty()).then(|| accounts.stored.key())?;
+        if accounts.stored.secret.is_empty() {
+            return None;
+        }
+        let key = accounts.stored.key();
         hmac::verify(&key, signed.as_bytes(), &BASE64.decode(signature).ok()?).ok()?;
         let claims = Claims::decode(&BASE64.decode(signed).ok()?[..]).ok()?;
         let age = Duration::from_millis(self.now_ms().saturating_sub(claims.issued_ms));

@@ -44,10 +44,12 @@ impl Op {
             self.visit(&mut |range, _| is_allowed &= may_read(rights, &range));
         }
         require(is_allowed, Error::PermissionDenied)?;
-        match self {
-            Op::Txn(txn) => Writes::of(&txn.success).and(Writes::of(&txn.failure)).map(drop),
-            _ => Ok(()),
+        if let Op::Txn(txn) = self {
+            // Collecting the writes of a branch finds its duplicate keys.
+            Writes::of(&txn.success)?;
+            Writes::of(&txn.failure)?;
         }
+        Ok(())
     }
 
     fn check_form(&self, ops_max: usize) -> Result {
@@ -69,8 +71,11 @@ impl Op {
                 let longest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
                 let left = ops_max.checked_sub(longest).ok_or(Error::TooManyOps)?;
                 require(txn.compare.iter().all(|own| !own.key.is_empty()), Error::EmptyKey)?;
-                let mut ops = txn.success.iter().chain(&txn.failure);
-                ops.try_for_each(|own| own.op.as_ref().ok_or(Error::KeyNotFound)?.check_form(left))
+                for request in txn.success.iter().chain(&txn.failure) {
+                    let op = request.op.as_ref().ok_or(Error::KeyNotFound)?;
+                    op.check_form(left)?;
+                }
+                Ok(())
             }
         }
     }
@@ -101,17 +106,20 @@ impl Op {
         }
     }
 
-    /// Calls `found` for every range that may be read or written, with the lease of a put or 0.
-    pub(crate) fn visit(&self, found: &mut impl FnMut(KeyRange, i64)) {
+    /// Calls `found` for every range that may be read or written, with the lease if a put has one.
+    pub(crate) fn visit(&self, found: &mut impl FnMut(KeyRange, Option<i64>)) {
         match self {
-            Op::Range(range) => found(range.keys(), 0),
-            Op::Put(put) => found(KeyRange::new(&put.key, &Bytes::new()), put.lease),
-            Op::Delete(delete) => found(KeyRange::new(&delete.key, &delete.range_end), 0),
+            Op::Range(range) => found(range.keys(), None),
+            Op::Put(put) if put.lease == 0 => found(KeyRange::of_key(&put.key), None),
+            Op::Put(put) => found(KeyRange::of_key(&put.key), Some(put.lease)),
+            Op::Delete(delete) => found(KeyRange::new(&delete.key, &delete.range_end), None),
             Op::Txn(txn) => {
-                txn.compare
-                    .iter()
-                    .for_each(|own| found(KeyRange::new(&own.key, &own.range_end), 0));
-                txn.ops().for_each(|op| op.visit(found));
+                for compare in &txn.compare {
+                    found(KeyRange::new(&compare.key, &compare.range_end), None);
+                }
+                for op in txn.ops() {
+                    op.visit(found);
+                }
             }
         }
     }
@@ -137,19 +145,20 @@ impl<'a> Writes<'a> {
             {
                 let DeleteRequest { key, range_end, .. } = delete;
                 let end = if range_end.is_empty() { successor(key) } else { range_end.clone() };
-                writes.delete((key.clone(), end));
+                writes.delete(key.clone(), end);
             }
         }
         for op in ops.clone() {
             if let Op::Txn(txn) = op {
                 let success = Writes::of(&txn.success)?;
                 let failure = Writes::of(&txn.failure)?;
-                success.puts.union(&failure.puts).try_for_each(|key| writes.put(key))?;
-                success
-                    .deletes
-                    .into_iter()
-                    .chain(failure.deletes)
-                    .for_each(|own| writes.delete(own));
+                // Only one of the two branches runs, so both may put the same key.
+                for key in success.puts.union(&failure.puts) {
+                    writes.put(key)?;
+                }
+                for (start, end) in success.deletes.into_iter().chain(failure.deletes) {
+                    writes.delete(start, end);
+                }
             }
         }
         for op in ops {
@@ -160,16 +169,19 @@ impl<'a> Writes<'a> {
         Ok(writes)
     }
 
-    fn delete(&mut self, (mut start, mut end): (Bytes, Bytes)) {
+    /// Adds a deleted range, and merges it with those that it overlaps.
+    fn delete(&mut self, mut start: Bytes, mut end: Bytes) {
         if start >= end {
             return;
         }
-        while let Some((other, _)) =
-            self.deletes.range::<Bytes, _>(..&end).next_back().filter(|own| *own.1 > start)
+        while let Some((other_start, other_end)) =
+            self.deletes.range::<Bytes, _>(..&end).next_back()
+            && *other_end > start
         {
-            let other = other.clone();
-            end = end.max(self.deletes.remove(&other).expect("it was just found"));
-            start = start.min(other);
+            let other_start = other_start.clone();
+            let other_end = self.deletes.remove(&other_start).expect("it was just found");
+            start = start.min(other_start);
+            end = end.max(other_end);
         }
         self.deletes.insert(start, end);
     }

@@ -9,7 +9,7 @@ use security::Rights;
 use crate::core::error::{Error, Result, require};
 use crate::core::keys::{self, PRESENT};
 use crate::core::state::clock::CLOCK_STEP_MAX;
-use crate::core::state::draft::Draft;
+use crate::core::state::draft::{Draft, Progress};
 use crate::core::state::kept::KEPT_TIME_MAX;
 use crate::core::state::lease::{Lease, TTL_SECONDS_MAX, kept_by};
 use crate::core::state::view::View;
@@ -59,15 +59,21 @@ impl Lease {
     }
 }
 
+/// Changes the rows of a lease. Without `old` the lease is created, and without `new` deleted.
 pub(crate) fn replace(draft: &mut Draft, id: i64, old: Option<Lease>, new: Option<Lease>) {
-    for (lease, value) in [(old, None), (new, Some(PRESENT))] {
-        lease
-            .iter()
-            .for_each(|own| draft.set((keys::deadline(own.deadline_ms, id), value.clone())));
+    if let Some(old) = old {
+        draft.set((keys::deadline(old.deadline_ms, id), None));
+    }
+    if let Some(new) = new {
+        draft.set((keys::deadline(new.deadline_ms, id), Some(PRESENT)));
     }
     draft.set((keys::lease(id), new.map(|lease| lease.encode_to_vec().into())));
     let head = &mut draft.view.head;
-    head.leases = (head.leases + u64::from(new.is_some())).saturating_sub(old.is_some().into());
+    match (old, new) {
+        (None, Some(_)) => head.leases += 1,
+        (Some(_), None) => head.leases = head.leases.saturating_sub(1),
+        _ => {}
+    }
 }
 
 /// Returns the granted seconds.
@@ -107,28 +113,31 @@ fn fate(view: &View, id: i64, lease: Lease) -> Fate {
         return Fate::Released(lease.granted());
     }
     let kept = view.kept.lock();
+    if !kept.is_closed(id, lease) {
+        return Fate::Stays;
+    }
     // The moment of a draft is rounded down to a millisecond.
     let now = view.stamped_by + Duration::from_millis(1);
-    match kept.time_left(id, now).filter(|_| kept.is_closed(id, lease)) {
+    match kept.time_left(id, now) {
         None => Fate::Stays,
         Some(Duration::ZERO) => Fate::Ends,
         Some(left) => Fate::Released(left),
     }
 }
 
-/// Revokes or releases a lease that is due. Returns whether nothing is left to do.
-pub(crate) async fn expire(draft: &mut Draft, id: i64) -> Result<bool> {
-    let Some(lease) = Lease::read(&draft.view, id).await? else { return Ok(true) };
+/// Revokes or releases a lease that is due.
+pub(crate) async fn expire(draft: &mut Draft, id: i64) -> Result<Progress> {
+    let Some(lease) = Lease::read(&draft.view, id).await? else { return Ok(Progress::Finished) };
     match fate(&draft.view, id, lease) {
         Fate::Stays => {}
         Fate::Released(left) => replace(draft, id, Some(lease), Some(lease.released(draft, left))),
         Fate::Ends => return end(draft, id, lease).await,
     }
-    Ok(true)
+    Ok(Progress::Finished)
 }
 
-/// Returns whether the lease is gone. Otherwise it has expired, and [`expire`] does the rest.
-pub(crate) async fn revoke(draft: &mut Draft, id: i64, rights: &Rights) -> Result<bool> {
+/// If its keys are too many for one step, the lease is left expired, and [`expire`] does the rest.
+pub(crate) async fn revoke(draft: &mut Draft, id: i64, rights: &Rights) -> Result<Progress> {
     let lease = Lease::live(&draft.view, id).await?.ok_or(Error::LeaseNotFound)?;
     if !rights.prefix.is_empty() {
         attached_keys(&draft.view, id, rights).await?;
@@ -137,7 +146,7 @@ pub(crate) async fn revoke(draft: &mut Draft, id: i64, rights: &Rights) -> Resul
 }
 
 /// Deletes a lease with its keys, or as many of them as one request may change.
-async fn end(draft: &mut Draft, id: i64, lease: Lease) -> Result<bool> {
+async fn end(draft: &mut Draft, id: i64, lease: Lease) -> Result<Progress> {
     let mut attachments = draft.view.scan(keys::attachments(id), PAGE_PAIRS_FIRST);
     let mut reader = draft.view.clone();
     let mut group = REVOKE_KEYS_FIRST;
@@ -150,20 +159,21 @@ async fn end(draft: &mut Draft, id: i64, lease: Lease) -> Result<bool> {
         }
         if attached.is_empty() {
             replace(draft, id, Some(lease), None);
-            return Ok(true);
+            return Ok(Progress::Finished);
         }
         reader.prefetch(&attached.iter().map(|key| keys::value(key)).collect::<Vec<_>>()).await?;
         let mut bytes = 1;
         for key in attached {
             if draft.is_step_full() {
                 replace(draft, id, Some(lease), Some(Lease::new(draft, 0, 0)));
-                return Ok(false);
+                return Ok(Progress::Unfinished);
             }
             let missing = || Error::Damaged(format!("the lease {id:x} has a key that is missing"));
             let kv = reader.key_value(&key).await?.ok_or_else(missing)?;
             bytes += kv.encoded_len();
             draft.delete(kv)?;
         }
+        // The next group is sized by the mean size of these keys, and grows at most fourfold.
         group = (REVOKE_BYTES * group / bytes).clamp(1, REVOKE_KEYS_MAX.min(4 * group));
     }
 }

@@ -14,7 +14,7 @@ use crate::core::keys::{self, KeyRange};
 use crate::core::state::cache::Cache;
 use crate::core::state::cursor::Cursor;
 use crate::core::state::meter::Meter;
-use crate::core::state::record::value_row;
+use crate::core::state::record::{Head, value_row};
 use crate::core::state::view::{View, key_value};
 use crate::core::store::PAGE_PAIRS_FIRST;
 
@@ -72,38 +72,78 @@ impl KeyCursor {
 /// The view of a range at an older revision: each key has what the first later event replaced.
 /// `unlogged` are the events of the view that are in no record yet.
 async fn undo(view: &View, unlogged: &[Event], request: &RangeRequest) -> Result<View> {
-    let mut old = view.clone();
     let range = request.keys();
-    let mut undone = BTreeSet::new();
-    old.add_layer();
-    // Only the first keys keep their values in memory: as many as the request can read.
-    let mut whole = BTreeMap::new();
-    let mut bytes = 0;
-    let mut take = |event: &Event| {
-        if event.revision() <= request.revision || !undone.insert(event.key().to_vec()) {
-            return Ok(());
-        }
-        old.set(value_row(event.key(), event.prev_kv.as_ref()));
-        if let Some(kv) = &event.prev_kv {
-            let bare = KeyValue { key: Bytes::new(), value: Bytes::new(), ..*kv };
-            whole.insert(kv.key.to_vec(), (bare, kv.value.len()));
-            bytes += kv.value.len();
-            view.meter.keep(kv.value.len())?;
-        }
-        if whole.len() > request.values_max() {
-            let (key, (bare, value_bytes)) = whole.pop_last().expect("it is not empty");
-            old.set(value_row(&key, Some(&bare)));
-            bytes -= value_bytes;
-            view.meter.discard(value_bytes);
-        }
-        view.meter.check_size(bytes)
-    };
+    let mut rewind = Rewind::new(view, request);
     let mut history = view.history(request.revision + 1).await?;
     while let Some(record) = history.next().await? {
-        record.events_in(&range).try_for_each(&mut take)?;
+        for event in record.events_in(&range) {
+            rewind.undo(event)?;
+        }
     }
-    unlogged.iter().filter(|event| range.contains(event.key())).try_for_each(take)?;
-    Ok(old)
+    for event in unlogged.iter().filter(|event| range.contains(event.key())) {
+        rewind.undo(event)?;
+    }
+    Ok(rewind.view)
+}
+
+/// A view on its way back to the revision of a request.
+struct Rewind<'a> {
+    view: View,
+    request: &'a RangeRequest,
+    /// The keys that are back at that revision.
+    restored: BTreeSet<Vec<u8>>,
+    /// Only the first of them keep their values in memory: as many as the request can read.
+    held: BTreeMap<Vec<u8>, HeldValue>,
+    /// The size of all held values.
+    held_bytes: usize,
+}
+
+struct HeldValue {
+    bytes: usize,
+    /// The revisions, version and lease of the key, which stay when its value is dropped.
+    metadata: KeyValue,
+}
+
+impl<'a> Rewind<'a> {
+    fn new(view: &View, request: &'a RangeRequest) -> Rewind<'a> {
+        let mut view = view.clone();
+        view.add_layer();
+        Rewind { view, request, restored: BTreeSet::new(), held: BTreeMap::new(), held_bytes: 0 }
+    }
+
+    /// Restores what an event has replaced. The events must come in the order of the log.
+    fn undo(&mut self, event: &Event) -> Result {
+        if event.revision() <= self.request.revision {
+            return Ok(());
+        }
+        let is_first_of_key = self.restored.insert(event.key().to_vec());
+        if !is_first_of_key {
+            return Ok(());
+        }
+        self.view.set(value_row(event.key(), event.prev_kv.as_ref()));
+        if let Some(previous) = &event.prev_kv {
+            self.hold_value(previous)?;
+        }
+        if self.held.len() > self.request.values_max() {
+            self.drop_last_value();
+        }
+        self.view.meter.check_size(self.held_bytes)
+    }
+
+    fn hold_value(&mut self, kv: &KeyValue) -> Result {
+        let bytes = kv.value.len();
+        let metadata = KeyValue { key: Bytes::new(), value: Bytes::new(), ..*kv };
+        self.held.insert(kv.key.to_vec(), HeldValue { bytes, metadata });
+        self.held_bytes += bytes;
+        self.view.meter.keep(bytes)
+    }
+
+    fn drop_last_value(&mut self) {
+        let (key, last) = self.held.pop_last().expect("it is not empty");
+        self.view.set(value_row(&key, Some(&last.metadata)));
+        self.held_bytes -= last.bytes;
+        self.view.meter.discard(last.bytes);
+    }
 }
 
 impl RangeRequest {
@@ -119,23 +159,46 @@ impl RangeRequest {
 
     /// Whether the limit applies in the order of the keys.
     pub(crate) fn reads_in_order(&self) -> bool {
-        let by_mod = [self.min_mod_revision, self.max_mod_revision];
-        let by_create = [self.min_create_revision, self.max_create_revision];
-        self.is_unsorted() && [by_mod, by_create] == [[0; 2]; 2]
+        let has_revision_filter = self.min_mod_revision != 0
+            || self.max_mod_revision != 0
+            || self.min_create_revision != 0
+            || self.max_create_revision != 0;
+        self.is_unsorted() && !has_revision_filter
     }
 
+    /// The most keys that the result may have; `usize::MAX` if the request sets no limit.
     fn limit(&self) -> usize {
         usize::try_from(self.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
     }
 
     /// The number of keys, from the first one on, whose values may matter.
     fn values_max(&self) -> usize {
-        match self.sort_target() {
-            _ if self.count_only => 0,
-            target if self.keys_only && target != SortTarget::Value => 0,
-            _ if self.reads_in_order() => self.limit().saturating_add(1),
-            _ => usize::MAX,
+        if self.count_only || self.ignores_values() {
+            0
+        } else if self.reads_in_order() {
+            self.limit().saturating_add(1)
+        } else {
+            usize::MAX
         }
+    }
+
+    /// Whether the request neither returns values nor sorts by them.
+    fn ignores_values(&self) -> bool {
+        self.keys_only && self.sort_target() != SortTarget::Value
+    }
+
+    /// The number of pairs that the first page of the scan asks for.
+    fn first_page_pairs(&self, head: &Head) -> u64 {
+        if self.count_only || !self.reads_in_order() {
+            return PAGE_PAIRS_FIRST;
+        }
+        if self.limit() < usize::MAX {
+            // One key beyond the limit shows whether there are more.
+            return self.limit() as u64 + 1;
+        }
+        let mean_pair_bytes = head.bytes / head.keys.max(1);
+        let fitting = LIST_PAGE_BYTES / mean_pair_bytes.max(1);
+        fitting.min(head.keys.saturating_mul(2)).max(PAGE_PAIRS_FIRST)
     }
 
     fn admits(&self, kv: &KeyValue) -> bool {
@@ -184,16 +247,7 @@ impl RangeReader {
     ) -> Result<RangeReader> {
         let head = &view.head;
         let range = request.keys();
-        let expected = match request.limit() {
-            _ if request.count_only || !request.reads_in_order() => PAGE_PAIRS_FIRST,
-            usize::MAX => {
-                let pair_bytes = head.bytes / head.keys.max(1);
-                (LIST_PAGE_BYTES / pair_bytes.max(1))
-                    .min(head.keys.saturating_mul(2))
-                    .max(PAGE_PAIRS_FIRST)
-            }
-            limit => limit as u64 + 1,
-        };
+        let expected = request.first_page_pairs(head);
         let cursor = match request.revision {
             revision if revision > head.revision => return Err(Error::FutureRevision),
             revision if revision <= 0 || revision == head.revision => {
@@ -205,8 +259,9 @@ impl RangeReader {
                 KeyCursor::new(&old, &range, expected).await?
             }
         };
-        // The revisions of a draft may never be committed.
-        let paging = (request.limit > 0 && !range.is_one_key() && unlogged.is_empty()).then(|| {
+        let is_page = request.limit > 0 && !range.is_one_key();
+        // The revisions of a draft may never be committed, so their counts must not be cached.
+        let paging = (is_page && unlogged.is_empty()).then(|| {
             let revision = if request.revision > 0 { request.revision } else { head.revision };
             Paging { cache: Arc::clone(&view.cache), revision, keys: None }
         });
@@ -223,10 +278,13 @@ impl RangeReader {
         let Some(mut kv) = self.cursor.next().await? else { return Ok(None) };
         self.count += 1;
         if let Some(Paging { keys, .. }) = &mut self.paging {
-            keys.get_or_insert_with(|| (kv.key.clone(), Bytes::new())).1 = kv.key.clone();
+            match keys {
+                Some((_, last)) => *last = kv.key.clone(),
+                None => *keys = Some((kv.key.clone(), kv.key.clone())),
+            }
         }
-        // etcd takes these from its index, which has neither values nor leases.
-        if self.request.keys_only && self.request.sort_target() != SortTarget::Value {
+        // etcd answers such a request from its index, which has neither values nor leases.
+        if self.request.ignores_values() {
             let key = kv.key.to_vec().into();
             kv = KeyValue { key, value: Bytes::new(), lease: 0, ..kv };
         }

@@ -12,7 +12,7 @@ use crate::core::error::{Error, Result, require};
 use crate::core::identity::Identity;
 use crate::core::keys::{self, KeyRange, PRESENT};
 use crate::core::state::accounts::StoredAccounts;
-use crate::core::state::draft::Draft;
+use crate::core::state::draft::{Draft, Progress};
 use crate::core::state::lease::Lease;
 use crate::core::state::record::{Head, value_row};
 use crate::core::state::view::View;
@@ -109,8 +109,12 @@ pub(crate) enum Outcome {
 /// Adds the rows that the single keys and the leases of an operation have.
 pub(crate) fn rows_of_op(op: &Op, rows: &mut Vec<Bytes>) {
     op.visit(&mut |range: KeyRange, lease| {
-        rows.extend(range.is_one_key().then(|| keys::value(&range.start)));
-        rows.extend((lease != 0).then(|| keys::lease(lease)));
+        if range.is_one_key() {
+            rows.push(keys::value(&range.start));
+        }
+        if let Some(id) = lease {
+            rows.push(keys::lease(id));
+        }
     });
 }
 
@@ -193,19 +197,20 @@ impl Request {
             Request::Grant { id, ttl } => reply.ttl = lease::grant(draft, id, ttl).await?,
             Request::Renew { id } => reply.ttl = lease::renew(draft, id).await?,
             Request::Revoke { id } => {
-                if !Box::pin(lease::revoke(draft, id, &caller.rights)).await? {
+                let progress = Box::pin(lease::revoke(draft, id, &caller.rights)).await?;
+                if progress == Progress::Unfinished {
                     return Ok(Outcome::Continued(Request::Expire { id }));
                 }
             }
             Request::Expire { id } => {
-                if !Box::pin(lease::expire(draft, id)).await? {
+                if Box::pin(lease::expire(draft, id)).await? == Progress::Unfinished {
                     return Ok(Outcome::Continued(Request::Expire { id }));
                 }
             }
             // Any change makes the writer commit the record.
             Request::Tick | Request::TakeOver => head.log_weight += 1,
             Request::Import(ref step) => {
-                if !Box::pin(import(draft, step)).await? {
+                if Box::pin(import(draft, step)).await? == Progress::Unfinished {
                     let begin = Import::Begin { run: draft.view.head.import };
                     return Ok(Outcome::Continued(Request::Import(begin)));
                 }
@@ -218,7 +223,8 @@ impl Request {
 /// Every compaction sets a new mark, so none happens by age while a client compacts more often.
 fn compact(head: &mut Head, revision: i64) {
     head.compacted = head.compacted.max(revision);
-    (head.mark_revision, head.mark_ms) = (head.revision, physical_ms(head.timestamp));
+    head.mark_revision = head.revision;
+    head.mark_ms = physical_ms(head.timestamp);
 }
 
 pub(crate) fn is_compaction_due(head: &Head, timestamp: u64, age_ms: u64) -> bool {
@@ -243,8 +249,8 @@ pub(crate) fn check_imported(kv: &KeyValue) -> Result {
     Ok(())
 }
 
-/// Returns whether the step is complete.
-async fn import(draft: &mut Draft, step: &Import) -> Result<bool> {
+/// Executes a step of an import. Only [`Import::Begin`] may need several records.
+async fn import(draft: &mut Draft, step: &Import) -> Result<Progress> {
     let head = &mut draft.view.head;
     if let Import::Keys { run, .. }
     | Import::Leases { run, .. }
@@ -263,15 +269,15 @@ async fn import(draft: &mut Draft, step: &Import) -> Result<bool> {
             head.keys = 0;
             head.bytes = 0;
             let rows_before = draft.rows.len();
-            let is_clear = clear(draft).await?;
+            let progress = clear(draft).await?;
             // Only an earlier import's rows may be deleted; others may belong to another program.
             require(is_repeated || draft.rows.len() == rows_before, Error::NotEmpty)?;
-            return Ok(is_clear);
+            return Ok(progress);
         }
         Import::Keys { kvs, .. } => {
             for kv in kvs {
                 check_imported(kv)?;
-                draft.count(kv, 1);
+                draft.add_to_totals(kv);
                 draft.set(value_row(&kv.key, Some(kv)));
                 if kv.lease != 0 {
                     draft.set((keys::attachment(kv.lease, &kv.key), Some(PRESENT)));
@@ -290,20 +296,20 @@ async fn import(draft: &mut Draft, step: &Import) -> Result<bool> {
             head.import = 0;
         }
     }
-    Ok(true)
+    Ok(Progress::Finished)
 }
 
-/// Deletes rows. Returns whether none is left.
-async fn clear(draft: &mut Draft) -> Result<bool> {
+/// Deletes the rows of all keys and leases, or as many as fit into one step.
+async fn clear(draft: &mut Draft) -> Result<Progress> {
     for kind in keys::ROW_KINDS {
         let mut cursor = draft.view.scan(keys::all(kind), PAGE_PAIRS_FIRST);
         cursor.omit_values();
         while let Some((key, _)) = cursor.next().await? {
             if draft.is_step_full() {
-                return Ok(false);
+                return Ok(Progress::Unfinished);
             }
             draft.set((key, None));
         }
     }
-    Ok(true)
+    Ok(Progress::Finished)
 }

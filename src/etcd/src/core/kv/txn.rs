@@ -148,11 +148,16 @@ fn run_all<'a>(
 
 async fn put(draft: &mut Draft, request: &PutRequest) -> Result<PutResponse> {
     let previous = draft.view.key_value(&request.key).await?;
-    let kept = |is_kept: bool| previous.as_ref().filter(|_| is_kept);
-    let value = kept(request.ignore_value).map_or(&request.value, |old| &old.value).clone();
-    let lease = kept(request.ignore_lease).map_or(request.lease, |old| old.lease);
-    let prev_kv = kept(request.prev_kv).cloned();
-    draft.put((request.key.clone(), value, lease), previous)?;
+    let value = match &previous {
+        Some(old) if request.ignore_value => old.value.clone(),
+        _ => request.value.clone(),
+    };
+    let lease = match &previous {
+        Some(old) if request.ignore_lease => old.lease,
+        _ => request.lease,
+    };
+    let prev_kv = if request.prev_kv { previous.clone() } else { None };
+    draft.put(request.key.clone(), value, lease, previous)?;
     Ok(PutResponse { header: Header::at(draft.view.head.revision), prev_kv })
 }
 

@@ -23,22 +23,24 @@ use crate::core::store::{PAGE_PAIRS_FIRST, decode};
 impl Gateway {
     /// Renews a lease that this gateway keeps. Returns `None` if the renewal needs a record.
     pub(crate) async fn renew_kept(&self, id: i64, login: &Login) -> Result<Option<Reply>> {
-        let renew = async || {
-            // The log decides about a renewal that seems forbidden, or whose keys cannot be read.
-            if self.requires_login() {
-                Box::pin(authorize_lease(&self.tail.view(), login, id)).await.ok()?;
-            }
-            let now = self.tail.contact_time();
-            let view = self.tail.view.borrow();
-            let ttl = view.kept.lock().renew(id, now)?;
-            Some(Reply { revision: view.head.revision, answer: None, ttl })
-        };
-        if !self.tail.may_keep_leases() || renew().await.is_none() {
+        if !self.tail.may_keep_leases() || self.renew_in_memory(id, login).await.is_none() {
             return Ok(None);
         }
-        // Another gateway may have revoked the lease, or taken it over.
+        // That renewal keeps the lease from expiring during the sync. Only one after the sync may
+        // be acknowledged: another gateway may have revoked the lease, or taken it over.
         self.sync().await?;
-        Ok(renew().await)
+        Ok(self.renew_in_memory(id, login).await)
+    }
+
+    async fn renew_in_memory(&self, id: i64, login: &Login) -> Option<Reply> {
+        // The log decides about a renewal that seems forbidden, or whose keys cannot be read.
+        if self.requires_login() {
+            Box::pin(authorize_lease(&self.tail.view(), login, id)).await.ok()?;
+        }
+        let now = self.tail.contact_time();
+        let view = self.tail.view.borrow();
+        let ttl = view.kept.lock().renew(id, now)?;
+        Some(Reply { revision: view.head.revision, answer: None, ttl })
     }
 
     pub async fn time_to_live(
@@ -70,12 +72,12 @@ impl Gateway {
 
     pub(crate) async fn time_to_live_here(
         &self,
-        TimeToLiveRequest { id, keys }: TimeToLiveRequest,
+        TimeToLiveRequest { id, keys: wants_keys }: TimeToLiveRequest,
         caller: &Identity,
     ) -> Result<TimeToLiveResponse> {
         let read = |view: View| async move {
             view.accounts.admit(&caller.login)?;
-            if keys {
+            if wants_keys {
                 require(!view.head.is_deleting, Error::Deleting)?;
                 authorize_attached(&view, &caller.login, Access::Read, keys::attachments(id))
                     .await?;
@@ -87,8 +89,11 @@ impl Gateway {
             let left = time_left(&view, id, lease, self.tail.contact_time());
             // The clock has begun to run, however soon after the grant it is read.
             let ttl = left.saturating_sub(Duration::from_nanos(1)).as_secs().cast_signed();
-            let keys =
-                if keys { attached_keys(&view, id, &caller.rights).await? } else { Vec::new() };
+            let keys = if wants_keys {
+                attached_keys(&view, id, &caller.rights).await?
+            } else {
+                Vec::new()
+            };
             Ok(TimeToLiveResponse { header, id, ttl, granted_ttl: lease.ttl, keys })
         };
         self.read(&[], read).await

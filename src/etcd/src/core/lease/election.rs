@@ -86,16 +86,32 @@ impl Candidate {
         Compare { target: Target::Create.into(), key, create_revision, ..Default::default() }
     }
 
-    fn withdrawal(&self, is_creator: bool) -> Op {
+    /// Holds if no candidate is older than this one.
+    fn is_oldest(&self) -> Compare {
         let RangeRequest { key, range_end, .. } = candidates(&self.name);
-        let relation = Relation::Greater.into();
-        let create_revision = self.create_revision - 1;
-        let leads = Compare { relation, key, range_end, create_revision, ..self.is_current() };
-        let target = Target::Mod.into();
-        let mod_revision = self.create_revision;
-        let is_unshared = Compare { target, mod_revision, create_revision: 0, ..self.is_current() };
+        Compare {
+            key,
+            range_end,
+            target: Target::Create.into(),
+            relation: Relation::Greater.into(),
+            create_revision: self.create_revision - 1,
+            ..Default::default()
+        }
+    }
+
+    /// The transaction that deletes the key, unless another call may have won with it.
+    fn withdrawal(&self, is_creator: bool) -> Op {
+        // This holds if nobody has written the key since its creation.
+        let is_unshared = Compare {
+            key: self.key.clone(),
+            target: Target::Mod.into(),
+            mod_revision: self.create_revision,
+            ..Default::default()
+        };
         let delete_if = |condition| txn(condition, Some(self.delete()), None);
-        txn(leads, is_creator.then(|| delete_if(is_unshared)), Some(delete_if(self.is_current())))
+        let if_leading = if is_creator { Some(delete_if(is_unshared)) } else { None };
+        let if_waiting = Some(delete_if(self.is_current()));
+        txn(self.is_oldest(), if_leading, if_waiting)
     }
 }
 
@@ -186,8 +202,9 @@ impl Gateway {
         }
     }
 
-    /// Reads a range at any revision from one on that the call has written. Each of those was the
-    /// newest at some time during the call, so a pushed record hands a lock over without a request.
+    /// Reads a range from any view that has `revision`, which the call has written. Each such view
+    /// was the newest at some time during the call, so the read is linearizable without a sync. A
+    /// pushed record therefore hands a lock over without a request to the cluster.
     async fn read_since(&self, revision: i64, range: &RangeRequest) -> Result<RangeResponse> {
         if !self.tail.position().is_ok_and(|(head, _)| head.revision >= revision) {
             self.sync().await?;
@@ -233,8 +250,10 @@ impl Gateway {
     pub async fn proclaim(&self, own: &Candidate, value: Bytes, caller: &Identity) -> Result<i64> {
         let put = txn(own.is_current(), Some(own.put(Some(value))), None);
         let done = self.transact(put, caller).await?;
-        let revision = done.succeeded.then(|| done.header.unwrap_or_default().revision);
-        revision.ok_or(Error::Election("election: not leader"))
+        if !done.succeeded {
+            return Err(Error::Election("election: not leader"));
+        }
+        Ok(done.header.unwrap_or_default().revision)
     }
 
     /// Returns the newest revision.

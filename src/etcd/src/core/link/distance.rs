@@ -5,8 +5,9 @@ use std::time::Duration;
 
 const CALLS_MIN: usize = 3;
 
-/// The leader of the log moves, and a gateway does not.
+/// Only the latest calls to the log count, because the leader of its region may move.
 pub(crate) type LogCalls = RoundTrips<CALLS_MIN>;
+/// A gateway does not move, so old pings count too.
 type Pings = RoundTrips<100>;
 
 /// The times of the last `N` calls.
@@ -20,7 +21,10 @@ impl<const N: usize> RoundTrips<N> {
     }
 
     pub(crate) fn fastest(&self) -> Option<Duration> {
-        self.0.iter().min().copied().filter(|_| self.0.len() >= CALLS_MIN)
+        if self.0.len() < CALLS_MIN {
+            return None;
+        }
+        self.0.iter().min().copied()
     }
 }
 

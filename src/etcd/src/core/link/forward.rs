@@ -127,10 +127,15 @@ impl Link {
         self.failure.lock().get_or_insert(Failure { at: now, reason: Some(reason) });
     }
 
+    /// Returns the reason of a failure once, if the other gateway has gone on writing after it.
     pub(crate) fn take_lasting_failure(&self) -> Option<String> {
         let written_at = self.last_use.lock().written_at;
         let mut failure = self.failure.lock();
-        failure.as_mut().filter(|failure| written_at >= failure.at + LASTING_FAILURE)?.reason.take()
+        let failure = failure.as_mut()?;
+        if written_at < failure.at + LASTING_FAILURE {
+            return None;
+        }
+        failure.reason.take()
     }
 
     pub(crate) fn unused_for(&self, now: Duration) -> Duration {
@@ -193,7 +198,9 @@ impl Link {
 
     pub(crate) fn set_state(&self, state: State) {
         let mut calls = self.calls.lock();
-        if std::mem::replace(&mut calls.state, state) != state {
+        if calls.state != state {
+            calls.state = state;
+            // The vital calls end, so that their callers repeat them elsewhere.
             calls.unanswered.retain(|_, call| call.channel == Channel::Bulk);
             *self.failure.lock() = None;
             self.state_changed.notify_waiters();

@@ -75,7 +75,8 @@ impl Applier {
         }
         let view = self.tail.view();
         let now = self.tail.store.now();
-        if std::mem::replace(&mut self.applied, base.applied) != base.applied {
+        if self.applied != base.applied {
+            self.applied = base.applied;
             self.advanced_at = now;
             self.has_taken_over = false;
         }
@@ -97,7 +98,9 @@ impl Applier {
         if self.tail.head() != self.tail.view().base.applied {
             return Ok(false);
         }
-        self.next_base.take().into_iter().for_each(|newer| self.tail.rebase(newer));
+        if let Some(newer) = self.next_base.take() {
+            self.tail.rebase(newer);
+        }
         let (_, position) = self.tail.position()?;
         let is_young = store.now() - self.read_at < store.version_life().await / LIFE_DIVISOR;
         if !is_young || store.record_revision().await? > position.timestamp {
@@ -122,6 +125,7 @@ impl Applier {
         if self.tail.space.is_raised() { usual.min(FULL_DISK_WEIGHT) } else { usual }
     }
 
+    /// Waits until records are due to be applied, or the base of an idle log is due for a check.
     async fn pause(&self) {
         let Tail { store, limits, view, .. } = &*self.tail;
         store.sleep(PAUSE_MIN).await;
@@ -170,7 +174,10 @@ impl Applier {
         let marker = (APPLIED, Some(last.encode_to_vec().into()));
         let rows = std::iter::once(marker).chain(rows).collect();
         match self.tail.space.commit_upkeep(&*base.txn, rows).await {
-            Ok(()) => (self.applied, self.advanced_at) = (last, self.tail.store.now()),
+            Ok(()) => {
+                self.applied = last;
+                self.advanced_at = self.tail.store.now();
+            }
             Err(error) if error.is_conflict() => {}
             Err(error) => return Err(error),
         }

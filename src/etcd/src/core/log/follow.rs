@@ -20,15 +20,16 @@ use crate::core::state::record::{Head, Record};
 use crate::core::tasks::Tasks;
 
 const PING_INTERVAL: Duration = Duration::from_millis(100);
-/// This leaves the time to renew the shortest lease without the writer.
+/// Pushed records excuse an unanswered ping for this long. That leaves the time to renew the
+/// shortest lease without the writer.
 const PING_BEHIND_PUSHES_MAX: Duration = Duration::from_millis(500);
 /// Calls wait this long for a new link. That is enough for TLS over 150 ms.
 const CONNECT_WAIT: Duration = Duration::from_millis(600);
 /// After this silence the connections are closed, and the forwarded writes time out.
 const DEAD_AFTER: Duration = Duration::from_secs(3);
-/// The bulk channel is pinged after this silence, and is not used after the second. It stays open,
-/// because it may only be slow.
+/// The bulk channel is pinged after this silence.
 const BULK_PING_AFTER: Duration = Duration::from_millis(500);
+/// After this silence the bulk channel is not used. It stays open, because it may only be slow.
 const BULK_STALLED_AFTER: Duration = Duration::from_secs(3);
 const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 /// A link ends when its gateway has not been the writer for this long.
@@ -47,8 +48,10 @@ impl Tail {
     /// The link to the gateway of the last record, in any state.
     pub(crate) fn current_link(&self) -> Option<Arc<Link>> {
         let view = self.view.borrow();
-        let writer = Some(view.head.writer).filter(|writer| *writer != self.writer)?;
-        let link = self.links.to(writer, &view.writer_address)?;
+        if view.head.writer == self.writer {
+            return None;
+        }
+        let link = self.links.to(view.head.writer, &view.writer_address)?;
         link.note_use(view.head.sequence, self.store.now());
         Some(link)
     }
@@ -81,21 +84,24 @@ pub(crate) async fn run_links(
     let network = &*network;
     let mut running = Tasks::default();
     while let Some(link) = running.run_until(created.recv()).await {
-        running.start(async move {
-            loop {
-                let ended = Session::new(tail, &link).run(network).await;
-                link.close();
-                if let Err(reason) = ended {
-                    link.note_failure(reason, tail.store.now());
-                }
-                if link.unused_for(tail.store.now()) >= UNUSED_MAX {
-                    break;
-                }
-                tail.store.sleep(RECONNECT_PAUSE).await;
-            }
-            tail.links.outgoing.lock().remove(&link.writer);
-        });
+        running.start(run_link(tail, network, link));
     }
+}
+
+/// Connects a link again whenever its session ends, and removes it once it is no longer used.
+async fn run_link(tail: &Tail, network: &dyn Network, link: Arc<Link>) {
+    loop {
+        let ended = Session::new(tail, &link).run(network).await;
+        link.close();
+        if let Err(reason) = ended {
+            link.note_failure(reason, tail.store.now());
+        }
+        if link.unused_for(tail.store.now()) >= UNUSED_MAX {
+            break;
+        }
+        tail.store.sleep(RECONNECT_PAUSE).await;
+    }
+    tail.links.outgoing.lock().remove(&link.writer);
 }
 
 /// The life of one pair of channels.
@@ -254,7 +260,8 @@ impl<'a> Session<'a> {
             let is_ahead = previous.position() > self.tail.head().position();
             if is_ahead && newest_weight.saturating_sub(previous.log_weight) <= PUSH_WEIGHT_MAX {
                 self.tail.catch_up(Vec::new());
-                return self.early.push_front((previous, record));
+                self.early.push_front((previous, record));
+                return;
             }
             if self.tail.accepts_pushes() {
                 self.tail.append(&previous, record, self.tail.contact_time());

@@ -17,11 +17,14 @@ fn shared_bytes(a: &[u8], b: &[u8]) -> usize {
 /// A prefix of all keys of a range.
 fn stem(range: &KeyRange) -> Bytes {
     let start = &range.start;
+    if range.is_one_key() {
+        return start.clone();
+    }
     let end = range.end();
     let shared = shared_bytes(start, end);
     match (&start[shared..], &end[shared..]) {
-        _ if range.is_one_key() => start.clone(),
-        ([own, ..], [next]) if own.checked_add(1) == Some(*next) => start.slice(..=shared),
+        // The end is exclusive, so all keys from "ab" to "ac" begin with "ab", not only with "a".
+        ([byte, ..], [next]) if byte.checked_add(1) == Some(*next) => start.slice(..=shared),
         _ => start.slice(..shared),
     }
 }
@@ -43,7 +46,7 @@ impl Ranges {
         self.0.remove_mut(&(stem(range), id));
     }
 
-    /// Takes time for the smaller of the two.
+    /// Adds the ranges of `other`, in time proportional to the smaller of the two sets.
     pub(crate) fn merge(&mut self, mut other: Ranges) {
         if self.0.size() < other.0.size() {
             std::mem::swap(self, &mut other);
@@ -61,6 +64,7 @@ impl Ranges {
                 if key.starts_with(stem) {
                     return Some((*id, range));
                 }
+                // Any earlier stem that begins the key also begins what this one shares with it.
                 below = up_to(shared_bytes(stem, key));
             }
         })
@@ -81,7 +85,9 @@ impl Ranges {
         for kv in record.events.iter().flat_map(|event| &event.kv) {
             for (id, range) in self.near(&kv.key) {
                 steps_left = steps_left.checked_sub(1)?;
-                ids.extend(range.contains(&kv.key).then_some(id));
+                if range.contains(&kv.key) {
+                    ids.push(id);
+                }
             }
         }
         Some(ids)

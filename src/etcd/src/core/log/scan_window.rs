@@ -51,7 +51,8 @@ impl WindowedScans {
         let pairs = options.limit.unwrap_or(u64::MAX);
         let expected = pairs.saturating_mul(self.pair_bytes.load(Relaxed));
         let bytes = u32::try_from(expected).unwrap_or(u32::MAX).min(window_bytes / LARGEST_PAGES);
-        (!options.keys_only && bytes >= window_bytes / SMALL_PAGES).then_some(bytes)
+        let is_small = options.keys_only || bytes < window_bytes / SMALL_PAGES;
+        if is_small { None } else { Some(bytes) }
     }
 
     async fn scan_in_window(&self, options: ScanOptions, bytes: u32) -> Result<Page> {

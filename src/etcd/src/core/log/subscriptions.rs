@@ -7,14 +7,49 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::ranges::Ranges;
+use crate::core::keys::KeyRange;
 use crate::core::state::record::Record;
 
 pub(crate) struct Subscriptions {
     /// The revision of the newest view.
     revision: i64,
     last_id: u64,
-    /// Each gets the last revision before its event.
-    waiting: BTreeMap<u64, (Vec<Ranges>, watch::Sender<i64>)>,
+    waiting: BTreeMap<u64, Subscriber>,
+}
+
+struct Subscriber {
+    ranges: Vec<Ranges>,
+    /// It is sent the last revision before the event that ends the wait.
+    unchanged_up_to: watch::Sender<i64>,
+}
+
+/// The keys that may differ between two views.
+enum Change<'a> {
+    /// The keys of the events of a record.
+    Events(&'a Record),
+    /// The range of a large deletion, which has ended.
+    Deletion(KeyRange),
+    AnyKey,
+}
+
+impl Change<'_> {
+    fn of(record: &Record) -> Change<'_> {
+        if let Some(deleted) = record.ended_deletion() {
+            Change::Deletion(deleted)
+        } else if record.skips_revisions() {
+            Change::AnyKey
+        } else {
+            Change::Events(record)
+        }
+    }
+
+    fn concerns(&self, subscriber: &Subscriber) -> bool {
+        subscriber.ranges.iter().any(|ranges| match self {
+            Change::Events(record) => ranges.is_changed_by(record),
+            Change::Deletion(deleted) => ranges.overlaps(deleted),
+            Change::AnyKey => true,
+        })
+    }
 }
 
 impl Subscriptions {
@@ -28,22 +63,17 @@ impl Subscriptions {
         if record.is_some_and(|own| own.is_continued) {
             return;
         }
-        let deleted = record.and_then(Record::ended_deletion);
         let before = std::mem::replace(&mut self.revision, revision);
-        let record = record.filter(|own| !own.skips_revisions());
-        let has_changed = |ranges: &Ranges| match &deleted {
-            Some(deleted) => ranges.overlaps(deleted),
-            None => record.is_none_or(|own| ranges.is_changed_by(own)),
-        };
-        let woken = self.waiting.iter().filter(|(_, (ranges, _))| ranges.iter().any(has_changed));
+        let change = record.map_or(Change::AnyKey, Change::of);
+        let woken = self.waiting.iter().filter(|(_, subscriber)| change.concerns(subscriber));
         for id in Vec::from_iter(woken.map(|(id, _)| *id)) {
             self.end(id, before);
         }
     }
 
     fn end(&mut self, id: u64, revision: i64) {
-        if let Some((_, sender)) = self.waiting.remove(&id) {
-            sender.send_replace(revision);
+        if let Some(subscriber) = self.waiting.remove(&id) {
+            subscriber.unchanged_up_to.send_replace(revision);
         }
     }
 }
@@ -66,7 +96,7 @@ impl Subscription<'_> {
         locked.last_id += 1;
         let id = locked.last_id;
         if locked.revision == after {
-            locked.waiting.insert(id, (ranges, sender));
+            locked.waiting.insert(id, Subscriber { ranges, unchanged_up_to: sender });
         }
         Subscription { all, id, unchanged_up_to }
     }

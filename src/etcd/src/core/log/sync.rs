@@ -14,7 +14,7 @@ use client::ScanOptions;
 use futures::future::select;
 use tokio::sync::{mpsc, oneshot};
 
-use super::tail::Tail;
+use super::tail::{SyncRequest, Tail};
 use crate::core::error::{Error, Result};
 use crate::core::keys::LOG_END;
 use crate::core::state::record::Head;
@@ -28,8 +28,6 @@ const CHECKS_MAX: usize = 32;
 const WAIT_STEP: Duration = Duration::from_millis(200);
 /// A pushed record is awaited for longer: reading it would double the traffic of a slow link.
 const PUSH_WAIT_MAX: Duration = Duration::from_secs(5);
-
-pub(crate) type SyncRequest = oneshot::Sender<Result>;
 
 /// What a check has found out about the view.
 enum Found {
@@ -60,17 +58,22 @@ impl Tail {
                 _ => drop(select(pin!(running.next_end()), self.store.sleep(CHECK_SPACING)).await),
             }
             let mut waiting = vec![first];
-            waiting.extend(std::iter::from_fn(|| requests.try_recv().ok()));
-            running.start(async move {
-                match self.check_end().await {
-                    Ok(Found::Current) => answer(waiting, &Ok(())),
-                    Err(Error::Cluster(error)) if error.is_retryable() => {
-                        answer(waiting, &Err(error.into()));
-                    }
-                    // The second step also deals with breaks and with damaged data.
-                    Ok(Found::Behind) | Err(_) => self.catch_up(waiting),
-                }
-            });
+            while let Ok(request) = requests.try_recv() {
+                waiting.push(request);
+            }
+            running.start(self.check_for(waiting));
+        }
+    }
+
+    /// Makes one check, and answers `waiting` or passes them on to the second step.
+    async fn check_for(&self, waiting: Vec<SyncRequest>) {
+        match self.check_end().await {
+            Ok(Found::Current) => answer(waiting, &Ok(())),
+            Err(Error::Cluster(error)) if error.is_retryable() => {
+                answer(waiting, &Err(error.into()));
+            }
+            // The second step also deals with breaks and with damaged data.
+            Ok(Found::Behind) | Err(_) => self.catch_up(waiting),
         }
     }
 
@@ -111,7 +114,7 @@ impl Tail {
         let mut views = self.view.subscribe();
         let began = self.store.now();
         while !has_arrived(&self.view.borrow()) {
-            if self.store.now() - began >= self.patience_with(head.writer) {
+            if self.store.now() - began >= self.arrival_timeout(head.writer) {
                 return false;
             }
             let arrival = pin!(async { drop(views.wait_for(has_arrived).await) });
@@ -120,7 +123,8 @@ impl Tail {
         true
     }
 
-    fn patience_with(&self, writer: u64) -> Duration {
+    /// How long a check waits for a record of `writer` before it is read from the cluster.
+    fn arrival_timeout(&self, writer: u64) -> Duration {
         if writer == self.writer {
             WAIT_STEP
         } else if self.links.is_up(writer) && self.accepts_pushes() {

@@ -10,11 +10,10 @@ use bytes::Bytes;
 use client::Pair;
 use futures::future::select;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::space::SpaceAlarm;
 use super::subscriptions::Subscriptions;
-use super::sync::SyncRequest;
 use crate::core::breaks::{CheckedStore, HistoryPosition};
 use crate::core::error::{Error, Result};
 use crate::core::keys::LOG_END;
@@ -29,6 +28,9 @@ use crate::core::store::Transaction;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// A read of the log waits this long for a repair, so that clients do not notice a short one.
 const REPAIR_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// A caller of [`Tail::sync`], which is answered once the view is up to date.
+pub(crate) type SyncRequest = oneshot::Sender<Result>;
 
 /// What a transaction has found at the end of the log.
 pub(crate) struct End {
@@ -60,15 +62,16 @@ metrics::counters! {
     }
 }
 
+/// The newest view of a gateway, and all else that its tasks share.
 pub(crate) struct Tail {
     pub(crate) store: Arc<CheckedStore>,
     pub(crate) limits: Limits,
-    /// Tells this process from all other gateways.
+    /// The random number that identifies this gateway in the records that it writes.
     pub(crate) writer: u64,
     pub(crate) view: watch::Sender<View>,
     /// Why the view must not be used. Only [`Tail::resume`] ends a refusal.
     pub(crate) refusal: watch::Sender<Option<Error>>,
-    /// They advance while the view is locked, so they are never seen ahead of it.
+    /// The subscriptions advance while the view is locked, so they are never seen ahead of it.
     pub(crate) subscriptions: Mutex<Subscriptions>,
     pub(crate) checks: mpsc::UnboundedSender<SyncRequest>,
     pub(crate) catch_ups: mpsc::UnboundedSender<Vec<SyncRequest>>,
@@ -142,7 +145,11 @@ impl Tail {
     fn note_failure(&self, position: HistoryPosition, error: &Error) {
         let view = self.view.borrow();
         if error.stops_gateway() && view.loaded <= position.timestamp {
-            self.refusal.send_modify(|refusal| _ = refusal.get_or_insert_with(|| error.clone()));
+            self.refusal.send_modify(|refusal| {
+                if refusal.is_none() {
+                    *refusal = Some(error.clone());
+                }
+            });
         }
     }
 
@@ -169,17 +176,18 @@ impl Tail {
     pub(crate) async fn read_end(&self, others: &[Bytes]) -> Result<End> {
         let mut has_waited = false;
         loop {
-            let attempt = async {
-                let (known, position) = self.position()?;
-                let end = self.read_after(known, position, others).await;
-                end.inspect_err(|error| self.note_failure(position, error))
-            };
-            match attempt.await {
+            match self.try_read_end(others).await {
                 Err(Error::Repairing) if !has_waited => has_waited = true,
                 outcome => return outcome,
             }
             select(pin!(self.await_repair()), self.store.sleep(REPAIR_WAIT_MAX)).await;
         }
+    }
+
+    async fn try_read_end(&self, others: &[Bytes]) -> Result<End> {
+        let (known, position) = self.position()?;
+        let end = self.read_after(known, position, others).await;
+        end.inspect_err(|error| self.note_failure(position, error))
     }
 
     async fn read_after(
@@ -190,28 +198,36 @@ impl Tail {
     ) -> Result<End> {
         let txn = self.store.begin(position).await?;
         let stamped_by = self.contact_time();
-        let own = known.position().summary();
-        let next = known.next_position().summary();
-        let found = txn.get([&[own.clone(), next.clone()], others].concat()).await?;
-        let value = |key: Bytes| found.iter().find(|pair| pair.0 == key).map(|pair| pair.1.clone());
-        let stored = value(own.clone()).map(|value| Head::read(&own, value)).transpose()?;
-        // Summaries are deleted in their order, so one that exists has all its successors.
-        let head = match (stored == Some(known), value(next)) {
-            (true, None) => known,
-            (true, Some(_)) => self.follow(&txn, known).await?,
-            (false, _) => self.reload().await.map(|()| known)?,
+        let known_summary = known.position().summary();
+        let next_summary = known.next_position().summary();
+        let keys = [&[known_summary.clone(), next_summary.clone()], others].concat();
+        let found = txn.get(keys).await?;
+        let is_known_stored = match found.iter().find(|(key, _)| *key == known_summary) {
+            Some((key, value)) => Head::read(key, value.clone())? == known,
+            None => false,
         };
+        let has_next = found.iter().any(|(key, _)| *key == next_summary);
+
+        // Summaries are deleted in their order, so one that exists has all its successors.
+        let mut head = known;
+        if !is_known_stored {
+            self.reload().await?;
+        } else if has_next {
+            head = self.follow(&txn, known).await?;
+        }
         self.note_contact();
         Ok(End { head, rows: found, txn, stamped_by })
     }
 
+    /// Adds the stored records after `known` to the view. Returns the head of the last one added.
     async fn follow(&self, txn: &Arc<dyn Transaction>, known: Head) -> Result<Head> {
         let mut log = LogReader::new(txn, known.next_position(), LOG_END);
         let mut head = known;
         while let Some(record) = log.next().await? {
             let is_far_behind = head.log_weight - known.log_weight > self.limits.backlog_weight_max;
             if is_far_behind || !record.follows(&head) {
-                return self.reload().await.map(|()| head);
+                self.reload().await?;
+                break;
             }
             let previous = std::mem::replace(&mut head, record.head);
             self.append(&previous, record, self.contact_time());
@@ -270,7 +286,7 @@ impl Tail {
         reading.await.inspect_err(|error| self.note_failure(position, error))
     }
 
-    /// The content of the view stays the same, so nobody is woken.
+    /// Moves the view to a newer base. Its content stays the same, so nobody is woken.
     pub(crate) fn rebase(&self, base: Arc<Base>) {
         self.view.send_if_modified(|view| {
             view.rebase(base, self.limits.history_weight);
@@ -278,7 +294,8 @@ impl Tail {
         });
     }
 
-    /// Returns an error, unless a newer base or view mends it.
+    /// Deals with an error that a newer base or view mends, so that the caller can try again.
+    /// Returns any other error.
     pub(crate) async fn recover(&self, error: Error) -> Result {
         if error == Error::Repairing {
             return self.sync().await;
@@ -293,8 +310,8 @@ impl Tail {
         self.read_base().await.map(|base| self.rebase(base))
     }
 
-    /// Returns an error, unless it may pass. Calls that wait use this, because some clients do not
-    /// repeat them.
+    /// Like [`Tail::recover`], but also lets the caller retry a transient error after a pause.
+    /// Watches and locks use this, because some clients do not repeat those calls.
     pub(crate) async fn outlast(&self, error: Error) -> Result {
         match Box::pin(self.recover(error)).await {
             Err(Error::Timeout | Error::Break(_) | Error::Repairing) => {}

@@ -45,7 +45,7 @@ impl Trimmer {
             return Ok(());
         }
         loop {
-            match self.trim_some((applied.position(), compacted)).await {
+            match self.trim_some(applied.position(), compacted).await {
                 Ok(true) => {}
                 Ok(false) => break,
                 // Another gateway is at work.
@@ -67,7 +67,7 @@ impl Trimmer {
     }
 
     /// Returns whether there was something to do.
-    async fn trim_some(&self, (applied, compacted): (Position, i64)) -> Result<bool> {
+    async fn trim_some(&self, applied: Position, compacted: i64) -> Result<bool> {
         let txn = self.tail.begin().await?;
         // The data may have been replaced since the bounds were noted.
         let stored = Base::read(Arc::clone(&txn)).await?.applied;
@@ -76,15 +76,21 @@ impl Trimmer {
         let before: Trimmed = read(&*txn, TRIMMED).await?;
         let mut after = before.clone();
         let mut rows = Vec::new();
+
+        // Compacted records are deleted whole.
         let end = position_of(&*txn, compacted.max(0)).await?.min(applied).start();
         after.compacted = self.delete(&txn, (after.compacted, end), None, &mut rows).await?;
+
+        // The applied records after them keep their events, for watches and old revisions.
         let range = (after.applied.max(after.compacted.clone()), applied.start());
         after.applied = self.delete(&txn, range, Some(EVENTS), &mut rows).await?;
+
         if after == before {
             return Ok(false);
         }
         rows.insert(0, (TRIMMED, Some(after.encode_to_vec().into())));
-        self.tail.space.commit_upkeep(&*txn, rows).await.map(|()| true)
+        self.tail.space.commit_upkeep(&*txn, rows).await?;
+        Ok(true)
     }
 
     /// Deletes the first keys of a range, but for one kind. Returns where the rest begins.
@@ -92,7 +98,7 @@ impl Trimmer {
         &self,
         txn: &Arc<dyn Transaction>,
         (start, end): (Bytes, Bytes),
-        kept: Option<u8>,
+        kept_kind: Option<u8>,
         rows: &mut Vec<Row>,
     ) -> Result<Bytes> {
         let start = start.max(LOG_START);
@@ -101,7 +107,8 @@ impl Trimmer {
         scanner.omit_values();
         for _ in 0..keys_max {
             let Some((key, _)) = scanner.next().await? else { break };
-            if Some(Position::of(&key)?.1) != kept {
+            let (_, kind) = Position::of(&key)?;
+            if Some(kind) != kept_kind {
                 rows.push((key, None));
             }
         }

@@ -16,7 +16,7 @@ use crate::core::error::{Error, Result, require};
 use crate::core::keys::{self, APPLIED, CLAIM_TAG, TRIMMED};
 use crate::core::limits::Limits;
 use crate::core::state::record::Head;
-use crate::core::store::{Page, Row, Space, Transaction};
+use crate::core::store::{Row, Space, Transaction};
 
 /// A repair that has nothing to write changes its claim at this interval.
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
@@ -49,6 +49,7 @@ impl Claim {
             return Ok(Claim::default());
         };
         if let Some(encoded) = value.strip_prefix(CLAIM_TAG) {
+            // An unreadable claim still counts, and is taken over like that of a dead process.
             let claim = Claim::decode(encoded).unwrap_or_default();
             return Ok(Claim { owner: claim.owner.or(Some(0)), ..claim });
         }
@@ -60,7 +61,7 @@ impl Claim {
     }
 
     pub(super) fn takeover_time(&self) -> Duration {
-        TAKEOVER_TIME * (1 << self.takeovers.min(DOUBLINGS_MAX))
+        TAKEOVER_TIME * 2_u32.pow(self.takeovers.min(DOUBLINGS_MAX))
     }
 
     pub(super) fn taken_by(self, owner: u64) -> Claim {
@@ -152,9 +153,8 @@ impl Session {
         let Some(rest) = unread.0.take() else { return Ok(None) };
         let limit = Some(self.limits.repair_keys as u64);
         let txn = self.snapshot().await?;
-        let Page { pairs, is_last } = txn.scan(ScanOptions { limit, ..rest.clone() }).await?;
-        let start = pairs.last().filter(|_| !is_last).map(|(key, _)| keys::successor(key));
-        unread.0 = start.map(|start| ScanOptions { start, ..rest });
-        Ok(Some(pairs))
+        let page = txn.scan(ScanOptions { limit, ..rest.clone() }).await?;
+        unread.0 = page.next_start().map(|start| ScanOptions { start, ..rest });
+        Ok(Some(page.pairs))
     }
 }

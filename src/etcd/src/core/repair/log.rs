@@ -130,8 +130,7 @@ async fn replay(session: &mut Session, complete_from: i64) -> Result {
         for (key, value) in pairs {
             let Some((position, part)) = read_part(&key, &value)? else { continue };
             for event in &part.events {
-                let kv = event.kv.as_ref().filter(|_| !event.is_delete);
-                let (key, value) = value_row(event.key(), kv);
+                let (key, value) = value_row(event.key(), event.written());
                 changes.insert(key, Change { value, revision: Some(event.revision()) });
             }
             if part.events.is_empty() && position.first_revision >= complete_from {

@@ -134,15 +134,24 @@ struct Repairer {
     store: Arc<CheckedStore>,
     limits: Limits,
     owner: u64,
-    /// The last claim of another process, and the time at which it was first seen.
-    observed: (Claim, Duration),
+    /// The last claim of another process.
+    foreign_claim: Claim,
+    /// The time at which that claim was first seen.
+    foreign_claim_since: Duration,
     /// The users and roles that the process has seen last.
     accounts: Arc<Accounts>,
 }
 
 impl Repairer {
     fn new(store: Arc<CheckedStore>, limits: Limits, owner: u64) -> Repairer {
-        Repairer { store, limits, owner, observed: Default::default(), accounts: Arc::default() }
+        Repairer {
+            store,
+            limits,
+            owner,
+            foreign_claim: Claim::default(),
+            foreign_claim_since: Duration::ZERO,
+            accounts: Arc::default(),
+        }
     }
 
     /// Returns the new head, or `None` if another process does the work or has done it. `known` is
@@ -178,10 +187,11 @@ impl Repairer {
         if claim.owner.is_none_or(|owner| owner == self.owner) {
             return false;
         }
-        if self.observed.0 != claim {
-            self.observed = (claim, self.store.now());
+        if self.foreign_claim != claim {
+            self.foreign_claim = claim;
+            self.foreign_claim_since = self.store.now();
         }
-        self.store.now() - self.observed.1 < claim.takeover_time()
+        self.store.now() - self.foreign_claim_since < claim.takeover_time()
     }
 
     async fn repair(&self, mut session: Session, known: Head, follows_break: bool) -> Result<Head> {

@@ -78,7 +78,8 @@ impl Gateway {
         }
     }
 
-    /// Has this gateway's writer execute a request. The waits are here, because it must not wait.
+    /// Has this gateway's writer execute a request. If the request has to wait, it does so here
+    /// and is queued again, so that it does not hold up the other requests of the writer.
     pub(crate) async fn write_here(
         &self,
         mut request: Arc<Request>,
@@ -141,7 +142,11 @@ impl Gateway {
         self.tail.await_deletion().await;
         let last = self.tail.view().last_deletion().await.ok()?;
         let deletion = last.filter(|last| last.sequence == sequence)?;
-        let revision = deletion.revision_before.checked_add((deletion.deleted > 0).into())?;
+        let revision = if deletion.deleted > 0 {
+            deletion.revision_before.checked_add(1)?
+        } else {
+            deletion.revision_before
+        };
         let header = Header::at(revision);
         let response = DeleteResponse { header, deleted: deletion.deleted, prev_kvs: Vec::new() };
         Some(Reply { revision, answer: Some(Answer::Delete(response)), ttl: 0 })
@@ -187,5 +192,6 @@ impl Gateway {
 /// The size of the result that the writer may send, of which `covered_bytes` are reserved already.
 fn result_bytes(memory: &CallMemory, covered_bytes: usize) -> Option<usize> {
     let wanted = covered_bytes.max(RESULT_BYTES_FIRST);
-    Some(if memory.as_ref()?.try_cover(wanted) { wanted } else { covered_bytes })
+    let memory = memory.as_ref()?;
+    if memory.try_cover(wanted) { Some(wanted) } else { Some(covered_bytes) }
 }

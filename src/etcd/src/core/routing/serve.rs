@@ -175,7 +175,9 @@ impl<'a> ServedChannel<'a> {
                 }));
             }
             Some(Kind::Cancel(id)) => {
-                self.cancellations.remove(&id).iter().for_each(AbortHandle::abort)
+                if let Some(cancellation) = self.cancellations.remove(&id) {
+                    cancellation.abort();
+                }
             }
             None => {}
         }

@@ -13,7 +13,7 @@ use crate::core::kv::request::Request;
 use crate::core::link::forward::State;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// A smaller difference may be one of processor time.
+/// A smaller difference between two round trips may be due to processor time, not to the network.
 const DISTANCE_MIN: Duration = Duration::from_micros(600);
 /// The pause after a takeover doubles while another gateway keeps taking the role back, as one does
 /// that cannot reach this one.
@@ -38,11 +38,15 @@ pub(crate) async fn take_over_when_nearer(gateway: &Gateway) {
 }
 
 fn is_nearer(gateway: &Gateway) -> bool {
-    let link = gateway.tail.current_link().filter(|link| link.state() == State::Up);
-    let own = gateway.tail.links.log_calls.lock().fastest();
-    let Some((link, own)) = link.zip(own) else { return false };
+    let links = &gateway.tail.links;
+    let Some(link) = gateway.tail.current_link() else { return false };
+    if link.state() != State::Up {
+        return false;
+    }
+    let Some(own_to_log) = links.log_calls.lock().fastest() else { return false };
+    let threshold = (2 * own_to_log).max(own_to_log + DISTANCE_MIN);
     let writer = link.distances.lock();
-    let far = (2 * own).max(own + DISTANCE_MIN);
-    let is_far = writer.to_log > far && writer.pings.fastest().is_some_and(|ping| ping > far);
-    is_far && !gateway.tail.links.is_leaving.load(Relaxed)
+    let is_far_from_log = writer.to_log > threshold;
+    let is_far_from_here = writer.pings.fastest().is_some_and(|ping| ping > threshold);
+    is_far_from_log && is_far_from_here && !links.is_leaving.load(Relaxed)
 }

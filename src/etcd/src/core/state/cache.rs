@@ -32,13 +32,16 @@ struct Range {
 
 impl Range {
     fn set(&mut self, row: Row) {
-        let old = self.rows.get(&row.0).map(|value| (row.0.clone(), value.clone()));
-        self.weight -= old.as_ref().map_or(0, row_weight);
-        if row.1.is_some() {
-            self.weight += row_weight(&row);
-            self.rows.insert_mut(row.0, row.1);
+        let weight = row_weight(&row);
+        let (key, value) = row;
+        if let Some(old_value) = self.rows.get(&key) {
+            self.weight -= row_weight(&(key.clone(), old_value.clone()));
+        }
+        if value.is_some() {
+            self.weight += weight;
+            self.rows.insert_mut(key, value);
         } else {
-            self.rows.remove_mut(&row.0);
+            self.rows.remove_mut(&key);
         }
     }
 }
@@ -109,25 +112,36 @@ impl Cache {
         self.applied = applied;
         let mut changed = BTreeMap::new();
         for row in rows {
-            changed.extend((!self.ranges.is_empty()).then(|| row.clone()));
+            if !self.ranges.is_empty() {
+                let (key, value) = row.clone();
+                changed.insert(key, value);
+            }
             self.set(row);
         }
         let weight_max = self.range_weight_max();
-        let mut grown = Vec::new();
+        let mut too_heavy = Vec::new();
         for (bounds, range) in &mut self.ranges {
-            let outgrows = changed.range::<Bytes, _>(&bounds.0..&bounds.1).any(|(key, value)| {
+            let (start, end) = bounds;
+            for (key, value) in changed.range::<Bytes, _>(start..end) {
                 range.set((key.clone(), value.clone()));
-                range.weight > weight_max
-            });
-            grown.extend(outgrows.then(|| bounds.clone()));
+                if range.weight > weight_max {
+                    too_heavy.push(bounds.clone());
+                    break;
+                }
+            }
         }
-        grown.iter().for_each(|bounds| drop(self.ranges.pop(bounds)));
+        for bounds in &too_heavy {
+            self.ranges.pop(bounds);
+        }
         self.evict_ranges();
     }
 
     fn set(&mut self, row: Row) {
         self.weight += row_weight(&row);
-        self.weight -= self.rows.push(row.0, row.1).as_ref().map_or(0, row_weight);
+        let (key, value) = row;
+        if let Some(replaced) = self.rows.push(key, value) {
+            self.weight -= row_weight(&replaced);
+        }
         while self.weight > self.weight_max {
             self.weight -= row_weight(&self.rows.pop_lru().expect("something has weight"));
         }

@@ -44,7 +44,8 @@ impl View {
     /// Scans a range that is likely to be read again.
     pub(crate) fn scan_cached(&self, bounds: (Bytes, Bytes), first_page_pairs: u64) -> Cursor {
         let mut cursor = self.scan(bounds.clone(), first_page_pairs);
-        let (mut cache, applied) = (self.cache.lock(), self.base.applied.sequence);
+        let applied = self.base.applied.sequence;
+        let mut cache = self.cache.lock();
         if let Some(rows) = cache.range(applied, &bounds) {
             cursor.stored.skip_rest();
             cursor.layers.push(rows);
@@ -66,6 +67,7 @@ impl Cursor {
         self.stored.omit_values();
     }
 
+    /// Finds the next row of the layers. If several have its key, the newest layer counts.
     fn seek(&mut self, from: Bound<&Bytes>) {
         let layers = self.layers.iter();
         let firsts =
@@ -76,16 +78,25 @@ impl Cursor {
 
     async fn next_stored(&mut self) -> Result<Option<Pair>> {
         let pair = self.stored.next().await?;
-        self.collected = self.collected.take().and_then(|mut own| {
-            let Some(row) = pair.clone().map(|(key, value)| (key, Some(value))) else {
-                own.cache.lock().add_range(own.applied, own.bounds, &own.rows);
-                return None;
-            };
-            own.weight_left = own.weight_left.checked_sub(row_weight(&row))?;
-            own.rows.push(row);
-            Some(own)
-        });
+        self.collect_for_cache(pair.as_ref());
         Ok(pair)
+    }
+
+    /// Collects a stored pair, or at the end of the range gives all of them to the cache. A range
+    /// that turns out too heavy for the cache is no longer collected.
+    fn collect_for_cache(&mut self, pair: Option<&Pair>) {
+        let Some(mut collected) = self.collected.take() else { return };
+        let Some((key, value)) = pair else {
+            collected.cache.lock().add_range(collected.applied, collected.bounds, &collected.rows);
+            return;
+        };
+        let row = (key.clone(), Some(value.clone()));
+        let weight = row_weight(&row);
+        if weight <= collected.weight_left {
+            collected.weight_left -= weight;
+            collected.rows.push(row);
+            self.collected = Some(collected);
+        }
     }
 
     pub(crate) async fn next(&mut self) -> Result<Option<Pair>> {
@@ -95,6 +106,7 @@ impl Cursor {
             let Some((key, value)) = self.changed.take_if(is_first) else {
                 return self.next_stored().await;
             };
+            // A changed row hides the stored one, and a deleted row is skipped.
             if stored == Some(&key) {
                 self.next_stored().await?;
             }

@@ -26,26 +26,34 @@ pub(crate) struct Draft {
     weight_before: u64,
 }
 
+/// How far a request has come that works in steps, one in each record.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Progress {
+    Finished,
+    /// The step is full, and a later record has to do the rest.
+    Unfinished,
+}
+
 /// The state of a draft between two requests.
-pub(crate) struct Savepoint(View, usize, usize);
+pub(crate) struct Savepoint {
+    view: View,
+    event_count: usize,
+    row_count: usize,
+}
 
 impl Draft {
     pub(crate) fn new(mut view: View, change_weight_max: u64) -> Draft {
         view.add_layer();
-        let revision_before = view.head.revision;
-        let weight_before = view.head.log_weight;
-        let (events, rows) = Default::default();
-        let step_weight = change_weight_max / 2;
         Draft {
-            has_deletion: view.head.is_deleting,
-            view,
-            events,
-            rows,
+            events: Vec::new(),
+            rows: Vec::new(),
             keeps_leases: false,
+            has_deletion: view.head.is_deleting,
             change_weight_max,
-            step_weight,
-            revision_before,
-            weight_before,
+            step_weight: change_weight_max / 2,
+            revision_before: view.head.revision,
+            weight_before: view.head.log_weight,
+            view,
         }
     }
 
@@ -53,13 +61,17 @@ impl Draft {
     pub(crate) fn begin(&mut self) -> Savepoint {
         self.revision_before = self.view.head.revision;
         self.weight_before = self.view.head.log_weight;
-        Savepoint(self.view.clone(), self.events.len(), self.rows.len())
+        Savepoint {
+            view: self.view.clone(),
+            event_count: self.events.len(),
+            row_count: self.rows.len(),
+        }
     }
 
-    pub(crate) fn roll_back(&mut self, Savepoint(view, events, rows): Savepoint) {
-        self.view = view;
-        self.events.truncate(events);
-        self.rows.truncate(rows);
+    pub(crate) fn roll_back(&mut self, savepoint: Savepoint) {
+        self.view = savepoint.view;
+        self.events.truncate(savepoint.event_count);
+        self.rows.truncate(savepoint.row_count);
     }
 
     /// Makes the steps small enough for the reserve of a full disk.
@@ -79,15 +91,16 @@ impl Draft {
 
     pub(crate) fn put(
         &mut self,
-        (key, value, lease): (Bytes, Bytes, i64),
+        key: Bytes,
+        value: Bytes,
+        lease: i64,
         previous: Option<KeyValue>,
     ) -> Result {
         let mod_revision = self.revision_before + 1;
-        let (create_revision, version) = previous
-            .as_ref()
-            .map_or((mod_revision, 1), |old| (old.create_revision, old.version + 1));
+        let create_revision = previous.as_ref().map_or(mod_revision, |old| old.create_revision);
+        let version = previous.as_ref().map_or(1, |old| old.version + 1);
         let kv = KeyValue { key, create_revision, mod_revision, version, value, lease };
-        self.count(&kv, 1);
+        self.add_to_totals(&kv);
         self.add_event(Event { is_delete: false, kv: Some(kv), prev_kv: previous })
     }
 
@@ -98,16 +111,23 @@ impl Draft {
         self.add_event(Event { is_delete: true, kv: Some(kv), prev_kv: Some(previous) })
     }
 
-    /// Adds a key to the totals of the head, or with the `sign` -1 takes it from them.
-    pub(crate) fn count(&mut self, kv: &KeyValue, sign: i64) {
+    /// Counts a key in the head's number and size of all keys.
+    pub(crate) fn add_to_totals(&mut self, kv: &KeyValue) {
         let head = &mut self.view.head;
-        let bytes = (kv.key.len() + kv.value.len()) as i64;
-        head.keys = head.keys.saturating_add_signed(sign);
-        head.bytes = head.bytes.saturating_add_signed(sign * bytes);
+        head.keys = head.keys.saturating_add(1);
+        head.bytes = head.bytes.saturating_add((kv.key.len() + kv.value.len()) as u64);
+    }
+
+    fn remove_from_totals(&mut self, kv: &KeyValue) {
+        let head = &mut self.view.head;
+        head.keys = head.keys.saturating_sub(1);
+        head.bytes = head.bytes.saturating_sub((kv.key.len() + kv.value.len()) as u64);
     }
 
     fn add_event(&mut self, event: Event) -> Result {
-        event.prev_kv.iter().for_each(|previous| self.count(previous, -1));
+        if let Some(previous) = &event.prev_kv {
+            self.remove_from_totals(previous);
+        }
         self.view.head.revision = event.revision();
         self.view.head.log_weight += event_weight(&event);
         rows_of(&event).for_each(|row| self.view.set(row));

@@ -14,7 +14,6 @@ use client::{Pair, ScanOptions};
 use futures::future::BoxFuture;
 use prost::Message;
 
-use super::view::{Base, View};
 use crate::api::KeyValue;
 use crate::core::error::{Error, Result, require};
 use crate::core::store::{Page, Row, Space, Transaction};
@@ -72,6 +71,13 @@ impl Meter {
         self.usage = memory.clone().map(unused).map(Arc::new);
     }
 
+    /// Wraps a transaction so that the pages of its scans count too. Returns `None` if this meter
+    /// counts nothing.
+    pub(super) fn count_scans(&self, txn: &Arc<dyn Transaction>) -> Option<Arc<dyn Transaction>> {
+        let usage = self.usage.clone()?;
+        Some(Arc::new(MeteredScans { txn: Arc::clone(txn), usage }))
+    }
+
     /// Counts `bytes` more.
     pub(crate) fn keep(&self, bytes: usize) -> Result {
         let Some(usage) = &self.usage else { return Ok(()) };
@@ -103,18 +109,6 @@ impl KeyValue {
     /// The memory that the key takes in a result.
     pub(crate) fn result_bytes(&self) -> usize {
         size_of::<KeyValue>() + self.encoded_len()
-    }
-}
-
-impl View {
-    /// Counts the results of this view, and the pages of its scans, in the memory of a read.
-    pub(crate) fn metered(mut self, memory: &CallMemory) -> View {
-        self.meter.start(memory);
-        if let Some(usage) = self.meter.usage.clone() {
-            let txn = Arc::new(MeteredScans { txn: Arc::clone(&self.base.txn), usage });
-            self.base = Arc::new(Base { txn, applied: self.base.applied });
-        }
-        self
     }
 }
 

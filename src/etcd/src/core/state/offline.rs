@@ -51,7 +51,10 @@ impl Transaction for WithoutKeys {
 impl View {
     /// The same state without a need for the stores, if all its keys are in memory.
     pub(crate) fn offline(&self) -> Option<View> {
-        let applied = Some(self.base.applied).filter(|applied| applied.keys <= KEYS_MAX)?;
+        let applied = self.base.applied;
+        if applied.keys > KEYS_MAX {
+            return None;
+        }
         let rows = self.cache.lock().existing_rows(applied.sequence, &keys::value(b""));
         if rows.size() as u64 != applied.keys {
             return None;

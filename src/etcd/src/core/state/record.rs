@@ -30,9 +30,9 @@ const LOG_PAIRS_FIRST: u64 = 8;
 /// The moment of the next record; see `clock`.
 #[derive(Clone, Copy)]
 pub(crate) struct Moment {
-    /// A timestamp that is not earlier.
+    /// A timestamp that is not before the moment.
     pub(crate) timestamp: u64,
-    /// A contact time that is not earlier.
+    /// A contact time that is not before the moment.
     pub(crate) stamped_by: Duration,
     /// At least this much has passed since the moment of the previous record.
     pub(crate) passed_ms: u64,
@@ -214,6 +214,11 @@ impl KeyValue {
 }
 
 impl Event {
+    /// The key with its new value; `None` if the event deletes it.
+    pub(crate) fn written(&self) -> Option<&KeyValue> {
+        if self.is_delete { None } else { self.kv.as_ref() }
+    }
+
     /// Whether the record at this position can have the event.
     fn is_valid(&self, position: Position) -> bool {
         (1..=KEY_BYTES_MAX).contains(&self.key().len())
@@ -233,6 +238,10 @@ struct Part {
     #[prost(bool, tag = 3)]
     is_continued: bool,
 }
+
+// The tags of the lists of a `Part`.
+const EVENTS_TAG: u32 = 1;
+const ROWS_TAG: u32 = 2;
 
 #[derive(Message)]
 struct StoredRow {
@@ -261,11 +270,20 @@ pub(crate) fn value_row(key: &[u8], kv: Option<&KeyValue>) -> Row {
 /// The rows that an event changes.
 pub(crate) fn rows_of(event: &Event) -> impl Iterator<Item = Row> {
     let key = event.key();
-    let kv = event.kv.as_ref().filter(|_| !event.is_delete);
-    let [old, new] = [event.prev_kv.as_ref(), kv].map(|kv| kv.map_or(0, |kv| kv.lease));
-    let attachments = [(old, None), (new, Some(PRESENT))].into_iter();
-    let changed = attachments.filter(move |(lease, _)| *lease != 0 && old != new);
-    changed.map(|(lease, value)| (keys::attachment(lease, key), value)).chain([value_row(key, kv)])
+    let kv = event.written();
+    let old_lease = event.prev_kv.as_ref().map_or(0, |previous| previous.lease);
+    let new_lease = kv.map_or(0, |kv| kv.lease);
+    let mut detached = None;
+    let mut attached = None;
+    if old_lease != new_lease {
+        if old_lease != 0 {
+            detached = Some((keys::attachment(old_lease, key), None));
+        }
+        if new_lease != 0 {
+            attached = Some((keys::attachment(new_lease, key), Some(PRESENT)));
+        }
+    }
+    [detached, attached, Some(value_row(key, kv))].into_iter().flatten()
 }
 
 /// Returns the keys and values that store a record.
@@ -276,19 +294,21 @@ pub(crate) fn encode(
     rows: &[Row],
     part_bytes: usize,
 ) -> Vec<(Bytes, Bytes)> {
-    let rows = rows.iter().cloned().map(|(key, value)| StoredRow { key, value });
-    let mut pairs = Vec::new();
-    let mut add = |kind, parts: Vec<Vec<u8>>| {
-        let key = |number| head.position().part(kind, number);
-        pairs
-            .extend(parts.into_iter().enumerate().map(|(number, part)| (key(number), part.into())));
-    };
-    let mut event_parts = encode_list(1, events, part_bytes);
+    let mut event_parts = encode_list(EVENTS_TAG, events, part_bytes);
+    // Only the last record of a large deletion raises the head to the revision of its events.
     if events.last().is_some_and(|last| last.revision() > head.revision) {
         event_parts[0].extend(Part { is_continued: true, ..Part::default() }.encode_to_vec());
     }
-    add(EVENTS, event_parts);
-    add(ROWS, encode_list(2, &rows.collect::<Vec<_>>(), part_bytes));
+    let rows: Vec<_> = rows.iter().cloned().map(|(key, value)| StoredRow { key, value }).collect();
+    let row_parts = encode_list(ROWS_TAG, &rows, part_bytes);
+
+    let mut pairs = Vec::new();
+    for (kind, parts) in [(EVENTS, event_parts), (ROWS, row_parts)] {
+        pairs.reserve(parts.len());
+        for (number, part) in parts.into_iter().enumerate() {
+            pairs.push((head.position().part(kind, number), part.into()));
+        }
+    }
     let signature = Signature { writer_address: writer_address.clone() };
     let summary = [head.encode_to_vec(), signature.encode_to_vec()].concat();
     pairs.push((head.position().summary(), summary.into()));
@@ -309,7 +329,7 @@ fn encode_list(tag: u32, items: &[impl Message], part_bytes: usize) -> Vec<Vec<u
 
 #[derive(Debug, Default)]
 pub(crate) struct Record {
-    /// A record that is read long after it was applied has the default.
+    /// It has the default value if the trim has deleted the summary, and left only the events.
     pub(crate) head: Head,
     pub(crate) writer_address: Bytes,
     pub(crate) events: Vec<Event>,
@@ -365,7 +385,10 @@ impl Record {
 
     /// The keys of the large deletion that ends with this record.
     pub(crate) fn ended_deletion(&self) -> Option<KeyRange> {
-        let row = self.other_row(&keys::DELETION).filter(|_| !self.head.is_deleting)?;
+        if self.head.is_deleting {
+            return None;
+        }
+        let row = self.other_row(&keys::DELETION)?;
         Some(Deletion::decode(row).ok()?.keys())
     }
 
@@ -440,19 +463,21 @@ impl LogReader {
 
     pub(crate) async fn next(&mut self) -> Result<Option<Arc<Record>>> {
         let mut record = Record::default();
-        let mut own = None;
+        let mut record_position = None;
         while let Some((key, value)) = self.0.peek().await? {
             let (position, kind) = Position::of(key)?;
-            if *own.get_or_insert(position) != position {
+            // A trimmed record has no summary, and ends where the next one begins.
+            if record_position.is_some_and(|current| current != position) {
                 break;
             }
+            record_position = Some(position);
             record.add_part(key, value)?;
             self.0.next().await?;
             if kind == SUMMARY {
                 break;
             }
         }
-        Ok(own.map(|_| Arc::new(record)))
+        if record_position.is_some() { Ok(Some(Arc::new(record))) } else { Ok(None) }
     }
 }
 
@@ -460,6 +485,9 @@ impl LogReader {
 pub(crate) async fn position_of(txn: &dyn Transaction, revision: i64) -> Result<Position> {
     let below = ScanOptions::range(LOG_START, Position::before(revision + 1).start());
     let last = ScanOptions { reverse: true, keys_only: true, limit: Some(1), ..below };
-    let found = txn.scan(last).await?.pairs.pop();
-    Ok(Position::before(found.map_or(Ok(revision), |(key, _)| keys::number(&key, 0))?))
+    let first_revision = match txn.scan(last).await?.pairs.pop() {
+        Some((key, _)) => keys::number(&key, 0)?,
+        None => revision,
+    };
+    Ok(Position::before(first_revision))
 }

@@ -15,16 +15,16 @@ use super::accounts::Accounts;
 use super::cache::{Cache, Rows};
 use super::deletion::Deletion;
 use super::kept::KeptLeases;
-use super::meter::Meter;
+use super::meter::{CallMemory, Meter};
 use super::record::{Head, LogReader, Record, not_of_gateway, position_of, writer_address};
 use crate::api::KeyValue;
 use crate::core::breaks::{CheckedStore, HistoryPosition};
 use crate::core::error::{Error, Result};
 use crate::core::keys::{self, ACCOUNTS, APPLIED, CLAIM_TAG, DELETION, LOG_END, Position};
 use crate::core::limits::Limits;
-use crate::core::store::{Impatient, Row, Transaction, decode};
+use crate::core::store::{ReadTimeout, Row, Transaction, decode};
 
-const IMPATIENT_READ_TIME: Duration = Duration::from_millis(300);
+const READ_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A snapshot of the rows.
 pub(crate) struct Base {
@@ -132,11 +132,20 @@ impl View {
     }
 
     /// Makes each read of the base end with [`Error::Stalled`] unless the stores answer soon.
-    pub(crate) fn impatient(mut self, store: &Arc<CheckedStore>) -> View {
+    pub(crate) fn with_read_timeout(mut self, store: &Arc<CheckedStore>) -> View {
         let store = Arc::clone(store);
-        let timer = Box::new(move || store.sleep(IMPATIENT_READ_TIME));
-        let txn = Arc::new(Impatient { txn: Arc::clone(&self.base.txn), timer });
+        let timer = Box::new(move || store.sleep(READ_TIMEOUT));
+        let txn = Arc::new(ReadTimeout { txn: Arc::clone(&self.base.txn), timer });
         self.base = Arc::new(Base { txn, applied: self.base.applied });
+        self
+    }
+
+    /// Counts the results of this view, and the pages of its scans, in the memory of a read.
+    pub(crate) fn metered(mut self, memory: &CallMemory) -> View {
+        self.meter.start(memory);
+        if let Some(txn) = self.meter.count_scans(&self.base.txn) {
+            self.base = Arc::new(Base { txn, applied: self.base.applied });
+        }
         self
     }
 
@@ -216,14 +225,14 @@ impl View {
     }
 
     fn fetched(&self, key: &Bytes) -> Option<&Option<Bytes>> {
-        self.prefetched
-            .as_ref()
-            .filter(|own| own.timestamp == self.base.txn.timestamp())?
-            .rows
-            .get(key)
+        let prefetched = self.prefetched.as_ref()?;
+        if prefetched.timestamp != self.base.txn.timestamp() {
+            return None;
+        }
+        prefetched.rows.get(key)
     }
 
-    /// Returns a row, unless that needs a request.
+    /// Returns a row, unless that needs a request. `Some(None)` is a row that does not exist.
     fn known(&self, key: &Bytes) -> Option<Option<Bytes>> {
         let cached = || self.cache.lock().get(self.base.applied.sequence, key);
         self.changed(key).or_else(|| self.fetched(key)).cloned().or_else(cached)
@@ -242,7 +251,12 @@ impl View {
         for (key, value) in &rows {
             self.cache.lock().add(self.base.applied.sequence, key, value.as_ref());
         }
-        rows.extend(keys.iter().filter_map(|key| Some((key.clone(), self.fetched(key)?.clone()))));
+        // The earlier prefetch is replaced, so the wanted rows that it has are carried over.
+        for key in keys {
+            if let Some(value) = self.fetched(key) {
+                rows.insert(key.clone(), value.clone());
+            }
+        }
         self.prefetched = Some(Arc::new(Prefetched { timestamp: self.base.txn.timestamp(), rows }));
         Ok(())
     }
@@ -266,9 +280,13 @@ impl View {
 
     /// Whether the events of this revision and of all later ones are in memory.
     pub(crate) fn remembers(&self, revision: i64) -> bool {
-        let oldest = self.records.first().map(|(_, record)| record);
-        let has_part = oldest.map_or(self.head.is_deleting, |oldest| oldest.may_continue_earlier());
-        revision >= self.oldest_remembered().first_revision + i64::from(has_part)
+        // The events of a large deletion may begin in records that are no longer in memory.
+        let is_first_incomplete = match self.records.first() {
+            Some((_, oldest)) => oldest.may_continue_earlier(),
+            None => self.head.is_deleting,
+        };
+        let first = self.oldest_remembered().first_revision;
+        if is_first_incomplete { revision > first } else { revision >= first }
     }
 
     fn oldest_remembered(&self) -> Position {
@@ -285,7 +303,9 @@ impl View {
             let first = earlier.rfind(|(position, record)| {
                 position.first_revision < revision || !record.may_continue_earlier()
             });
-            history.next = first.map_or(history.next, |(position, _)| *position);
+            if let Some((position, _)) = first {
+                history.next = *position;
+            }
         } else {
             let from = position_of(&*self.base.txn, revision).await?;
             history.stored = Some(LogReader::new(&self.base.txn, from, history.next.start()));
@@ -318,8 +338,8 @@ impl History {
         {
             return Ok(Some(record));
         }
-        let record = self.records.get(&self.next).cloned();
-        self.next = record.as_ref().map_or(self.next, |record| record.head.next_position());
-        Ok(record)
+        let Some(record) = self.records.get(&self.next) else { return Ok(None) };
+        self.next = record.head.next_position();
+        Ok(Some(Arc::clone(record)))
     }
 }

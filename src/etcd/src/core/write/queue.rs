@@ -37,7 +37,8 @@ pub(crate) struct Pending {
     pub(crate) request: Arc<Request>,
     pub(crate) caller: Identity,
     pub(crate) if_replaced: IfReplaced,
-    /// Whether it was deferred before. Then its reads have no time limit.
+    /// Whether the request has stalled in the writer, and its caller has since made its reads
+    /// successfully. The writer then sets no time limit for them.
     pub(crate) is_rehearsed: bool,
     pub(crate) memory: CallMemory,
     pub(crate) reply: oneshot::Sender<Result<Outcome>>,

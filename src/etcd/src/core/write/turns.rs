@@ -36,10 +36,17 @@ struct Turn {
     id: u64,
     #[prost(uint64, tag = 2)]
     writer: u64,
+    /// How long the other gateways wait once the request is first in line.
     #[prost(uint64, tag = 3)]
     time_ms: u64,
+    /// The request waits while this differs from the slot's bit in the head.
     #[prost(bool, tag = 4)]
     bit: bool,
+}
+
+/// The bit of a slot among those of the head. Flipping it ends the turn of the slot's request.
+fn mask_of(slot: usize) -> u64 {
+    1 << slot
 }
 
 /// The slots, and their bits in the head.
@@ -64,7 +71,7 @@ impl Slots {
     }
 
     fn is_waiting(&self, slot: usize) -> bool {
-        let bit_of_head = self.bits & (1 << slot) != 0;
+        let bit_of_head = self.bits & mask_of(slot) != 0;
         self.turns[slot].bit != bit_of_head
     }
 
@@ -148,20 +155,27 @@ impl Turns {
         let mut bits = slots.bits;
         for &slot in &waiting {
             let turn = slots.turns[slot];
-            bits ^= 1 << slot;
+            // The next record ends this gateway's turn, and all lapsed turns before it.
+            bits ^= mask_of(slot);
             if turn.writer == writer {
                 return Decision::Write { bits, has_turn: true };
             }
             self.contested_until = now + CONTEST_TIME;
             if !self.has_lapsed(slot, turn, now) {
                 let is_in_line = waiting.iter().any(|slot| slots.turns[*slot].writer == writer);
-                let request = if is_in_line { None } else { self.ask(slots, writer, id) };
-                return request.unwrap_or(Decision::Wait);
+                if is_in_line {
+                    return Decision::Wait;
+                }
+                return self.ask(slots, writer, id).unwrap_or(Decision::Wait);
             }
         }
         let losses_max = if self.attempt_time < LONG_ATTEMPT { LOSSES_MAX } else { 1 };
-        let request = if self.losses < losses_max { None } else { self.ask(slots, writer, id) };
-        request.unwrap_or(Decision::Write { bits, has_turn: false })
+        if self.losses >= losses_max
+            && let Some(request) = self.ask(slots, writer, id)
+        {
+            return request;
+        }
+        Decision::Write { bits, has_turn: false }
     }
 
     /// Whether a request has been the first in line for all of its time.

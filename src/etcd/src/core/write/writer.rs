@@ -125,7 +125,7 @@ impl Writer {
     fn view(&self) -> View {
         let view = self.tail.view();
         if self.waiting.iter().next().is_some_and(|first| !first.is_rehearsed) {
-            return view.impatient(&self.tail.store);
+            return view.with_read_timeout(&self.tail.store);
         }
         view
     }
@@ -141,7 +141,11 @@ impl Writer {
     /// Returns `None` if all requests must wait for the backlog. Renewals need not, because other
     /// gateways go on expiring leases. Their limit bounds the memory if the log is never applied.
     fn next_batch(&mut self) -> Option<Batch> {
-        self.written = self.written.filter(|written| self.is_in_full_backlog(*written));
+        if let Some(written) = self.written
+            && !self.is_in_full_backlog(written)
+        {
+            self.written = None;
+        }
         if self.written.is_none() {
             self.excess_weight = 0;
             return Some(self.waiting.select(self.room));
@@ -149,7 +153,8 @@ impl Writer {
         if self.excess_weight >= self.tail.limits.backlog_weight_max / 2 {
             return None;
         }
-        Some(self.waiting.select(Room::RenewalsOnly)).filter(|batch| batch.renewals > 0)
+        let batch = self.waiting.select(Room::RenewalsOnly);
+        if batch.renewals > 0 { Some(batch) } else { None }
     }
 
     /// Notes a record that has taken the log from one weight to another. Renewals that pass a full
@@ -174,7 +179,8 @@ impl Writer {
         batch.others = others;
     }
 
-    /// After an error, the batch has the requests that it concerns.
+    /// Executes a batch and commits its record. The batch is cut to the requests that fit, so an
+    /// error concerns exactly those that it has afterwards.
     async fn attempt(&mut self, batch: &mut Batch) -> Result<Attempt> {
         let began = self.tail.store.now();
         let Some(place) = self.find_place(batch).await? else { return Ok(Attempt::Postponed) };
@@ -324,6 +330,7 @@ impl Writer {
         self.places.last = Some(Committed { head, commit_ts });
 
         tail.note_contact();
+        // A commit that has stalled takes at most one step of the lease clock from the leases.
         let stall_end = tail.contact_time().saturating_sub(CLOCK_STEP_MAX);
         tail.append(&place.previous, Arc::new(record), place.moment.stamped_by.max(stall_end));
         self.note_record(place.previous.log_weight, head.log_weight);
@@ -332,6 +339,8 @@ impl Writer {
 
     fn answer(&mut self, outcomes: Vec<Result<Outcome>>) {
         self.places.turns.end_race();
-        outcomes.into_iter().for_each(|outcome| self.waiting.pop().end(outcome));
+        for outcome in outcomes {
+            self.waiting.pop().end(outcome);
+        }
     }
 }

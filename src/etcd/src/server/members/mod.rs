@@ -24,6 +24,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// A call that can use the copy waits this long for the scheduler.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The roster and the running gateways, as the scheduler has last reported them.
 #[derive(Clone, Default)]
 pub(super) struct Known {
     stored: GatewayRoster,
@@ -137,12 +138,10 @@ impl Members {
         let mut known = self.refresh().await?;
         loop {
             let outcome = edit(&mut known.roster, &known.presence)?;
-            // A gateway that lags behind the log leaves this to the others.
-            let requires_login = match self.gateway.is_cut_off() || self.gateway.refusal().is_some()
-            {
-                true => known.stored.requires_login,
-                false => self.gateway.requires_login(),
-            };
+            // A gateway that lags behind the log may have old accounts, and keeps the stored flag.
+            let lags = self.gateway.is_cut_off() || self.gateway.refusal().is_some();
+            let requires_login =
+                if lags { known.stored.requires_login } else { self.gateway.requires_login() };
             let members = known.roster.encode_to_vec().into();
             let mut proposed = GatewayRoster { members, requires_login, ..known.stored.clone() };
             if proposed == known.stored {
@@ -178,7 +177,9 @@ impl Members {
     pub(super) async fn keep_current(&self, mut has_entered: bool) {
         loop {
             tokio::time::sleep(REFRESH_INTERVAL).await;
-            has_entered = has_entered || self.enter().await.is_ok();
+            if !has_entered {
+                has_entered = self.enter().await.is_ok();
+            }
             // The other work of the gateway reports a scheduler that does not answer.
             let _ = self.mend().await;
         }
@@ -219,7 +220,8 @@ impl Members {
     pub(super) async fn promote(&self, id: u64) -> Result<Known> {
         let Known { roster, .. } = self.refresh().await?;
         let entry = roster.get(id)?;
-        if let Some(nodes) = self.nodes.as_ref().filter(|_| entry.member.is_learner)
+        if entry.member.is_learner
+            && let Some(nodes) = &self.nodes
             && nodes.is_catching_up(&entry.address).await?
         {
             return Err(MemberError::LearnerNotReady.into());
