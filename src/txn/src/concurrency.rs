@@ -31,6 +31,7 @@ use parking_lot::RwLock;
 use proto::ids::RegionId;
 
 use crate::key::Key;
+pub use crate::leadership::Leadership;
 use crate::recent_commits::RecentCommits;
 use crate::record::Lock;
 use crate::time_stamp::TimeStamp;
@@ -64,16 +65,6 @@ pub trait Concurrency {
     ) -> Option<(Key, Lock)>;
 
     fn recent_commits(&self) -> &Arc<RecentCommits>;
-}
-
-/// A period in which this store leads a region with an unchanged key range.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Leadership {
-    pub region: RegionId,
-    /// The Raft term.
-    pub term: u64,
-    /// The version of the region epoch; it changes with the key range.
-    pub version: u64,
 }
 
 /// The store-wide `max_ts` and memory locks, shared by readers and commands.

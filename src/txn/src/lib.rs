@@ -38,6 +38,7 @@ pub mod gc;
 pub mod key;
 pub mod key_error;
 pub mod latch;
+mod leadership;
 pub mod modify;
 pub mod mvcc;
 pub mod read;

@@ -23,8 +23,8 @@ use engine::{Cf, KeyRange, Op};
 use parking_lot::Mutex;
 use proto::ids::RegionId;
 
-use crate::concurrency::Leadership;
 use crate::key::Key;
+use crate::leadership::Leadership;
 use crate::modify::Modifies;
 use crate::record::{Lock, Write, WriteKind};
 use crate::reply::Change;

@@ -3,7 +3,6 @@
 //! A cut holds messages back, as TCP does. A machine without power closes no connection, so the end
 //! of its streams waits behind the cut too.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,9 +15,6 @@ use futures::{Stream, StreamExt, stream};
 
 use super::clients::anonymous;
 use super::world::World;
-
-/// For each sender and receiver, the time until which nothing passes.
-pub(super) type Cuts = BTreeMap<(usize, usize), Duration>;
 
 /// A channel that a gateway has asked for.
 struct Dial {

@@ -13,13 +13,15 @@ use futures::future::{Either, join, select};
 
 use super::Counts;
 use super::history::{History, Verdict};
-use super::network::Cuts;
 use super::store::{Cluster, Connection, Distances};
 use crate::executor::{Executor, WORLD, lock};
 use crate::rng::{Rng, Stream};
 
 /// A client stops waiting after this time.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// For each sender and receiver, the time until which nothing passes.
+pub(super) type Cuts = BTreeMap<(usize, usize), Duration>;
 
 pub(super) struct World {
     pub(super) executor: Executor,

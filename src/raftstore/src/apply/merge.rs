@@ -27,11 +27,11 @@ use engine::Cf;
 use proto::boundary::skipped_versions;
 use proto::ids::RegionId;
 use proto::metapb;
-use raft::{LogIndex, Term};
+use raft::LogIndex;
 
 use super::applier::Applier;
 use super::error::ApplyError;
-use super::region::{Blocked, Content, Context, RegionApply};
+use super::region::{Blocked, Content, Context, RegionApply, Source};
 use super::task::{ApplyOutput, Effect};
 use crate::command::{Command, Epoch};
 use crate::keys::{self, Key};
@@ -141,17 +141,6 @@ impl RegionApply {
     pub(super) fn is_frozen_at(&self, index: LogIndex) -> bool {
         self.merging.as_ref().is_some_and(|merging| merging.index == index)
     }
-}
-
-/// What an entry needs from another region before it can be executed.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Source {
-    /// The entry merges no region, or has no effect.
-    None,
-    /// The source is ready to be merged.
-    Ready(RegionId),
-    /// The source has not applied its `PrepareMerge` at `index`, or is not known yet.
-    Behind { source: RegionId, index: LogIndex, term: Term },
 }
 
 impl Applier {

@@ -64,6 +64,17 @@ impl Content {
     }
 }
 
+/// What an entry needs from another region before it can be executed.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    /// The entry merges no region, or has no effect.
+    None,
+    /// The source is ready to be merged.
+    Ready(RegionId),
+    /// The source has not applied its `PrepareMerge` at `index`, or is not known yet.
+    Behind { source: RegionId, index: LogIndex, term: Term },
+}
+
 /// A merge target whose next entry is a `CommitMerge`, and whose source has not applied its
 /// `PrepareMerge` on this store.
 #[derive(Debug)]

@@ -15,7 +15,6 @@ use proto::ids::{PeerId, StoreId};
 use proto::metapb::Impairment;
 use raft::{LogIndex, Role, Term};
 
-use super::transfer::Transfer;
 use super::{Context, Peer};
 use crate::config::ReadMode;
 use crate::error::RegionError;
@@ -40,6 +39,17 @@ pub(super) struct Leadership {
     pub(super) transfer: Transfer,
     /// The target of the last transfer in this term.
     pub(super) last_transferee: Option<NonZeroU64>,
+}
+
+/// The steps of a leader transfer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Transfer {
+    #[default]
+    None,
+    /// The leader serves, and waits this many more ticks for a response of the target.
+    Asking { ticks_left: u32 },
+    /// Raft transfers the leadership, and requests are refused.
+    Running { extensions_left: u8 },
 }
 
 impl Leadership {

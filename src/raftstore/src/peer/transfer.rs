@@ -10,7 +10,7 @@ use proto::ids::{PeerId, StoreId};
 use proto::metapb::{self, PeerRole};
 use raft::NodeId;
 
-use super::leadership::Leadership;
+use super::leadership::{Leadership, Transfer};
 use super::{Context, Peer};
 use crate::config::ReadMode;
 use crate::error::RegionError;
@@ -27,17 +27,6 @@ const NEW_TERM_TIMEOUTS: u64 = 16;
 /// A target needs up to four syncs: for its entries, for its vote, and for a write ahead of each.
 /// One that takes more than an election timeout for a sync is stalled, and cannot lead.
 const SLOW_DISK_EXTENSIONS: u8 = 3;
-
-/// The steps of a leader transfer.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Transfer {
-    #[default]
-    None,
-    /// The leader serves, and waits this many more ticks for a response of the target.
-    Asking { ticks_left: u32 },
-    /// Raft transfers the leadership, and requests are refused.
-    Running { extensions_left: u8 },
-}
 
 impl Leadership {
     /// A transfer begins if `to` responds within `ticks`.

@@ -29,7 +29,6 @@ use proto::raft_serverpb::RaftMessage;
 use raft::{LogIndex, Message, MessageBody, Term, VoteResponse};
 
 use super::Store;
-use super::open::OpenError;
 use crate::apply::{self, ApplyTask};
 use crate::keys::{self, Key};
 use crate::peer::Peer;
@@ -268,7 +267,7 @@ pub(super) fn finish_interrupted(
     record: RegionRecord,
     engine: &dyn Engine,
     destroy_queue: &mut DestroyQueue,
-) -> Result<Option<RegionRecord>, OpenError> {
+) -> Result<Option<RegionRecord>, engine::Error> {
     let mut batch = WriteBatch::new();
     let peer = record.peer.unwrap_or_default();
     let is_member = record.region.peers.iter().any(|member| member.id == peer.id);
@@ -295,12 +294,12 @@ pub(super) fn finish_interrupted(
     Ok(None)
 }
 
-fn has_log(region: RegionId, engine: &dyn Engine) -> Result<bool, OpenError> {
+fn has_log(region: RegionId, engine: &dyn Engine) -> Result<bool, engine::Error> {
     if engine.get(Cf::Raft, &Key::HardState(region).encode())?.is_some() {
         return Ok(true);
     }
     let snapshot = engine.snapshot();
-    Ok(snapshot.iter(Cf::Raft, keys::log_range_all(region)).seek_to_first()?)
+    snapshot.iter(Cf::Raft, keys::log_range_all(region)).seek_to_first()
 }
 
 #[cfg(test)]
