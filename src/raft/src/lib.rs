@@ -103,9 +103,12 @@
 //! [`conf_change`] and [`quorum`] the membership and its majorities, [`wire`] the conversion to
 //! protobuf. The other modules define the types that all of them share.
 //!
-//! # Tests `testscripts/` (behaviour, run by `tests/core/scripts`), `tests/core/safety` (random
-//! schedules that check all invariants, then convergence), `tests/core/invalid_messages.rs`,
-//! `tests/core/persistence.rs` (writes and syncs), and unit tests next to the code.
+//! # Tests
+//! - `testscripts/`: behaviour, run by `tests/core/scripts`.
+//! - `tests/core/safety`: random schedules that check all invariants, then convergence.
+//! - `tests/core/invalid_messages.rs`, and `tests/core/persistence.rs` for writes and syncs.
+//! - Unit tests next to the code.
+//!
 //! `tests/core/group` is the simulated group on which scripts and schedules run.
 
 #![warn(missing_docs)]

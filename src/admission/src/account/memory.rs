@@ -193,7 +193,8 @@ impl Share {
 
     /// Queues a request for `bytes`.
     pub(crate) fn join_queue(self: &Arc<Share>, bytes: usize) -> oneshot::Receiver<Reservation> {
-        let (mut queue, (granted, receiver)) = (self.pool.queue.lock(), oneshot::channel());
+        let mut queue = self.pool.queue.lock();
+        let (granted, receiver) = oneshot::channel();
         queue.waiters.push((self.clone(), bytes, granted));
         if !std::mem::replace(&mut queue.has_task, true) {
             tokio::spawn(self.pool.clone().grant_until_empty());

@@ -106,7 +106,8 @@ impl Acceptor {
 
     /// Returns the metrics that stores and schedulers have in common.
     pub fn metrics(&self) -> Vec<Metric> {
-        let (clock, gauge) = (self.clock.read(), Metric::gauge);
+        let clock = self.clock.read();
+        let gauge = Metric::gauge;
         let help = "Connections and requests refused for lack of rights.";
         let mut metrics = vec![
             Metric::counter("access_refused", help, self.refusals.count()),

@@ -156,7 +156,8 @@ impl Registry {
 
     /// Gives a connection one of the places for clients. `None`: one may become free soon.
     fn try_admit(&self, id: u64, caller: &CallerId, max: usize) -> Option<Result<(), Exceeded>> {
-        let (mut state, now_ms) = (self.state.lock(), self.now_ms());
+        let mut state = self.state.lock();
+        let now_ms = self.now_ms();
         let own = state.by_caller.get(caller).map_or(0, BTreeSet::len);
         if own >= max {
             let is_freed =

@@ -66,7 +66,7 @@ impl RocksEngine {
                 return Err(IngestError::Source(Error::Unsorted { position: pairs }));
             }
             writer.put(&key, &value).map_err(disk)?;
-            pairs = pairs + 1;
+            pairs += 1;
             last = key;
         }
         if pairs > 0 {

@@ -222,7 +222,8 @@ fn the_last_record_of_a_closed_log_file_may_be_synced_in_part() {
 /// A bulk load takes a sequence number, which must not count as that of a lost write.
 #[test]
 fn a_write_that_follows_a_synced_bulk_load_may_be_torn() {
-    let (directory, copy) = (directory(), directory());
+    let copy = directory();
+    let directory = directory();
     let engine = open(directory.path()).expect("opens");
     write(&engine, 0);
     // Without a snapshot, the file would not need a sequence number.

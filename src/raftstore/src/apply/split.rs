@@ -230,7 +230,10 @@ mod tests {
         let region = region();
         let parts = parts(&region, &[encode(b"g"), encode(b"p")], &[new(3), new(4)]).unwrap();
         let bounds: Vec<_> = parts.iter().map(|p| (&p.start_key, &p.end_key)).collect();
-        let (b, g, p, y) = (encode(b"b"), encode(b"g"), encode(b"p"), encode(b"y"));
+        let b = encode(b"b");
+        let g = encode(b"g");
+        let p = encode(b"p");
+        let y = encode(b"y");
         assert_eq!(bounds, [(&b, &g), (&g, &p), (&p, &y)]);
         assert_eq!(parts.iter().map(|p| p.id).collect::<Vec<_>>(), [2, 3, 4]);
         let epoch = RegionEpoch { conf_ver: 3, version: 7 };

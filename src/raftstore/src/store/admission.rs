@@ -268,7 +268,9 @@ impl Store {
     fn on_compact_message(&mut self, store: StoreId, compact: Brief) -> Result<(), DropReason> {
         let region = RegionId::from(compact.region_id);
         let message = raft::wire::message_from_compact(compact).ok_or(DropReason::Malformed)?;
-        let (from, to, term) = (message.from, PeerId::from(message.to.0), message.term);
+        let from = message.from;
+        let to = PeerId::from(message.to.0);
+        let term = message.term;
         if self.fence.suspends(region, to) {
             return Err(DropReason::Fenced);
         }

@@ -196,7 +196,8 @@ impl Store {
             let wait = waits.entry(region).or_insert(first);
             wait.timeouts += 1;
             if wait.timeouts > wait.timeouts_max {
-                (wait.timeouts, wait.timeouts_max) = (0, wait.timeouts_max.saturating_mul(2));
+                wait.timeouts = 0;
+                wait.timeouts_max = wait.timeouts_max.saturating_mul(2);
                 resigning.push(region);
             }
         }

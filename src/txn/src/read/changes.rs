@@ -229,7 +229,7 @@ impl VersionScan<'_> {
             }
             let (encoded, newest) = Key::split_borrowed(self.writes.key())?;
             encoded.clone_into(&mut key);
-            keys = keys + 1;
+            keys += 1;
             self.newest = self.newest.max(newest);
             if self.skip_above(&key, self.page.resolved)?.is_some_and(|ts| ts > self.after) {
                 self.add_versions(&Key::from_encoded(Bytes::copy_from_slice(&key))?)?;

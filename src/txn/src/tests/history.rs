@@ -74,7 +74,7 @@ fn a_long_history_is_split_into_bounded_replies() {
         let Some((last, _)) = history.records.last() else { break };
         assert!(history.records.len() <= 2, "each is a third, and what counts beside it");
         below = last.get();
-        answers = answers + 1;
+        answers += 1;
         seen.extend(kinds(&history).into_iter().map(|(ts, _)| ts));
     }
     assert_eq!(seen, [85, 75, 65, 55, 45, 35, 25, 15]);

@@ -77,11 +77,13 @@ fn an_invalid_prewrite_names_the_field() {
                 vec![prewrite_request::PessimisticAction::DoPessimisticCheck.into()];
         }),
         ("pessimistic_actions: unknown: 9", &|r| {
-            (r.pessimistic_actions, r.for_update_ts) = (vec![9], 11)
+            r.pessimistic_actions = vec![9];
+            r.for_update_ts = 11;
         }),
         ("min_commit_ts", &|r| r.min_commit_ts = u64::MAX),
         ("secondaries: empty", &|r| {
-            (r.use_async_commit, r.secondaries) = (true, vec![Bytes::new()])
+            r.use_async_commit = true;
+            r.secondaries = vec![Bytes::new()];
         }),
         ("skip_constraint_check: not served", &|r| r.skip_constraint_check = true),
         ("for_update_ts_constraints: not served", &|r| {

@@ -109,7 +109,10 @@ fn find_tear(logs: &[LogFile]) -> Option<Tear> {
                     None => next_sequence = None,
                 }
             }
-            Start::AfterRestart => (tear, next_sequence) = (None, None),
+            Start::AfterRestart => {
+                tear = None;
+                next_sequence = None;
+            }
             Start::Unreadable => next_sequence = None,
         }
         if tear.is_none() {
