@@ -36,21 +36,39 @@ pub(crate) fn keep_previous_save(
         Kind::Directory => location::list(files, destination).map_err(Error::io(destination))?,
         _ => vec![destination.to_owned()],
     };
-    for mut previous in candidates.into_iter().rev() {
-        let Some(old) = header_of(files, &previous)?.filter(|old| old.has_same_source(new)) else {
-            continue;
-        };
-        let Some(found) = breaks::loss_after(history, old.created, &new.prefix) else { break };
-        let reason = format!("the cluster had {}", breaks::describe(&found));
-        if kind == Kind::Directory {
-            let note = format!("{reason}\n");
-            small_file::write(files, &with_suffix(&previous, NOTE_SUFFIX), note.as_bytes())?;
-        } else {
-            let time = text::time(old.created).replace(['-', ':'], "");
-            previous = with_suffix(destination, &format!(".before-loss-{time}"));
-            copy(files, destination, &previous)?;
+    let Some((previous, old)) = newest_of_same_source(files, candidates, new)? else {
+        return Ok(None);
+    };
+    let Some(found) = breaks::loss_after(history, old.created, &new.prefix) else {
+        return Ok(None);
+    };
+
+    let reason = format!("the cluster had {}", breaks::describe(&found));
+    let kept = if kind == Kind::Directory {
+        let note = format!("{reason}\n");
+        small_file::write(files, &with_suffix(&previous, NOTE_SUFFIX), note.as_bytes())?;
+        previous
+    } else {
+        let time = text::time(old.created).replace(['-', ':'], "");
+        let copy_path = with_suffix(destination, &format!(".before-loss-{time}"));
+        copy(files, destination, &copy_path)?;
+        copy_path
+    };
+    Ok(Some(Loss { reason, before: text::path(&kept), age_ms: 0 }))
+}
+
+/// The last of `saves` that is a backup of the same keys as `new`, with its header.
+fn newest_of_same_source(
+    files: &dyn Files,
+    saves: Vec<PathBuf>,
+    new: &Header,
+) -> Result<Option<(PathBuf, Header)>> {
+    for path in saves.into_iter().rev() {
+        if let Some(header) = header_of(files, &path)?
+            && header.has_same_source(new)
+        {
+            return Ok(Some((path, header)));
         }
-        return Ok(Some(Loss { reason, before: text::path(&previous), age_ms: 0 }));
     }
     Ok(None)
 }

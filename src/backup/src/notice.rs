@@ -111,8 +111,8 @@ impl fmt::Display for Notice<'_> {
             ),
             Notice::InexactMoment(gap) => write!(f, "warning: this moment is not exact: {gap}"),
             Notice::ClockWasWrong => f.write_str(
-                "warning: a wrong clock had moved the cluster's timestamps at that time; the moment \
-                 is chosen by the wall times that the follower has recorded",
+                "warning: a wrong clock had moved the cluster's timestamps at that time; the \
+                 moment is chosen by the wall times that the follower has recorded",
             ),
             Notice::CatalogueLost => f.write_str(
                 "warning: the catalogue is missing or damaged, so wall times are those of the \
@@ -127,8 +127,8 @@ impl fmt::Display for Notice<'_> {
             }
             Notice::TargetIsBehind(now) => write!(
                 f,
-                "warning: this cluster's timestamps ({}) are behind the backup's; this matters only \
-                 to programs that store timestamps in their data",
+                "warning: this cluster's timestamps ({}) are behind the backup's; this matters \
+                 only to programs that store timestamps in their data",
                 time(now)
             ),
             Notice::RestoreResumed(keys) => write!(f, "continuing after {keys} keys"),
@@ -139,9 +139,11 @@ impl fmt::Display for Notice<'_> {
             Notice::NotCovered(last) => {
                 write!(f, "warning: the moments from {} until now are not covered", time(last))
             }
-Notice::SavingBase => f.write_str("saving a base"),
+            Notice::SavingBase => f.write_str("saving a base"),
             Notice::BaseSaved(path, _) => write!(f, "saved the base {}", text::path(path)),
-            Notice::InGap(gap) => write!(f, "warning: the newest moments are not restorable: {gap}"),
+            Notice::InGap(gap) => {
+                write!(f, "warning: the newest moments are not restorable: {gap}")
+            }
             Notice::Removed(path, reason) => write!(f, "removed {}: {reason}", text::path(path)),
             Notice::Following(after) => write!(f, "following from {}", time(after)),
             Notice::ChainEnded(reason) => write!(f, "{reason}: a new base is needed"),

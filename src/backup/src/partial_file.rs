@@ -74,7 +74,7 @@ impl<'a> PartialFile<'a> {
         Ok(Cursor::at(&self.output.file, bytes))
     }
 
-    /// The file in which a save ends that has begun at the timestamp `created`.
+    /// The path under which a save is published. `created` is the timestamp of its start.
     pub(crate) fn final_path(&self, created: u64) -> PathBuf {
         if self.has_name() && self.files.is_directory(&self.destination) {
             return location::path_in(&self.destination, created);
@@ -119,5 +119,8 @@ pub(crate) fn write_file(
     partial.output = Output::new(partial.output.file, path);
     let written = partial.truncate(0).and_then(|_| write(&partial.output));
     let published = written.and_then(|()| partial.publish(&partial.destination));
-    published.inspect_err(|_| partial.remove())
+    if published.is_err() {
+        partial.remove();
+    }
+    published
 }

@@ -100,12 +100,15 @@ impl Save<'_> {
         let save = async {
             let write_error = partial.output.error();
             let mut writer = Writer::start(partial.truncate(0)?, header).map_err(&write_error)?;
-            self.copy(&mut writer, &write_error, |one, _| breaks::ends_chains(one)).await?;
+            self.copy(&mut writer, &write_error, spoils_base).await?;
             partial.publish(path)?;
             Ok(Saved { path: path.to_owned(), summary: writer.summary })
         };
         let outcome = save.await;
-        outcome.inspect_err(|_| partial.remove())
+        if outcome.is_err() {
+            partial.remove();
+        }
+        outcome
     }
 
     /// Chooses the timestamps of a save that begins now.
@@ -245,9 +248,9 @@ impl Save<'_> {
         for prefix in ["", READER_PREFIX] {
             let name = format!("{prefix}backup/{}", header.created);
             // Unlike the snapshot's own call, this one tells why a barrier is refused.
-            match barriers::set(self.cluster, name.clone(), header.timestamp, RENEWED_TTL_SECONDS)
-                .await
-            {
+            let set =
+                barriers::set(self.cluster, name.clone(), header.timestamp, RENEWED_TTL_SECONDS);
+            match set.await {
                 Ok(_) => return Ok(snapshot.hold(name).await?),
                 Err(PermissionDenied(_)) => {}
                 Err(BelowSafePoint(reason)) => return Err(BelowSafePoint(explain(reason)).into()),
@@ -283,8 +286,13 @@ impl Save<'_> {
     }
 }
 
-/// Only a whole restore between the snapshot and the start of the save is in neither kind of data
-/// in part.
+/// A base is spoiled only by a break that would end its chain.
+fn spoils_base(one: &HistoryBreak, _: &Header) -> bool {
+    breaks::ends_chains(one)
+}
+
+/// Every break spoils a single save, except a restore or an import that began after the snapshot
+/// and ended before the save. The transactional data then have none of it, and the raw data all.
 fn spoils_save(one: &HistoryBreak, header: &Header) -> bool {
     let lies_between = header.timestamp < one.begin && !one.is_open() && one.end <= header.created;
     one.cause().rewrites_past() || !lies_between

@@ -66,7 +66,10 @@ impl Catalogue {
     /// Returns `None` if the file is damaged, or has another format.
     pub(crate) fn decode(file: &[u8]) -> Option<Catalogue> {
         let (line, json) = str::from_utf8(file).ok()?.split_once('\n')?;
-        serde_json::from_str(json).ok().filter(|_| line == first_line(json))
+        if line != first_line(json) {
+            return None;
+        }
+        serde_json::from_str(json).ok()
     }
 
     pub(crate) fn chain(&self, id: u64) -> Option<&ChainEntry> {
@@ -77,7 +80,8 @@ impl Catalogue {
         self.chain(id)?.end.as_ref()
     }
 
-    /// Records why the last chain has ended. The first reason stays, unless only this is a loss.
+    /// Records why the last chain has ended. A known reason stays, except that a loss replaces a
+    /// reason that is no loss.
     pub(crate) fn end_last_chain(&mut self, end: End) {
         if let Some(chain) = self.chains.last_mut()
             && chain.end.as_ref().is_none_or(|known| end.is_loss && !known.is_loss)
@@ -86,11 +90,13 @@ impl Catalogue {
         }
     }
 
-    /// Moving an earlier outage to a later time of the same chain only keeps moments longer.
+    /// Records an outage, and joins it with the last one if both end in the same chain and
+    /// interval. That moves the last one to a later time, which can only keep moments longer.
     pub(crate) fn add_outage(&mut self, mut outage: Outage) {
         let interval = |outage: &Outage| physical_ms(outage.until) / OUTAGE_RESOLUTION_MS;
-        let chain = self.chains.last().map_or(0, |chain| chain.id);
-        let is_near = |last: &mut Outage| last.until > chain && interval(last) == interval(&outage);
+        let chain_start = self.chains.last().map_or(0, |chain| chain.id);
+        let is_near =
+            |last: &mut Outage| last.until > chain_start && interval(last) == interval(&outage);
         if let Some(last) = self.outages.pop_if(is_near) {
             outage.ms = outage.ms.saturating_add(last.ms);
         }

@@ -17,7 +17,7 @@ use crate::format::Outline;
 use crate::host::Host;
 use crate::notice::{Notice, Removal};
 
-/// The oldest base is rewritten when it is older than necessary by this part of the time to keep.
+/// The oldest base is rewritten when it is `keep_ms / FOLDS_PER_KEEP` older than necessary.
 const FOLDS_PER_KEEP: u64 = 7;
 /// A base is added when the changes behind the newest one have this many times its size.
 const NEW_BASE_RATIO: u64 = 2;
@@ -51,9 +51,10 @@ impl Compaction<'_> {
         }
         self.thin_out_bases(chain)?;
         // A merged file stays until all its moments are old, so it must be short.
-        let is_short = |ms: &u64| *ms <= self.keep_ms / FOLDS_PER_KEEP;
-        for interval_ms in MERGE_INTERVALS_MS.into_iter().filter(is_short) {
-            self.merge_past_intervals(chain, interval_ms)?;
+        for interval_ms in MERGE_INTERVALS_MS {
+            if interval_ms <= self.keep_ms / FOLDS_PER_KEEP {
+                self.merge_past_intervals(chain, interval_ms)?;
+            }
         }
         Ok(())
     }
@@ -95,7 +96,8 @@ impl Compaction<'_> {
 
     fn thin_out_bases(&self, chain: &mut Directory) -> Result {
         let bases: Vec<Part> = chain.bases().collect();
-        let [mut kept, ref between @ .., _newest] = bases[..] else { return Ok(()) };
+        let [oldest, between @ .., _newest] = bases.as_slice() else { return Ok(()) };
+        let mut kept = *oldest;
         for &base in between {
             let changes_bytes = changes_between(chain, kept.up_to, base.up_to);
             let is_near = changes_bytes < KEPT_BASE_RATIO * chain.size_of(base).max(BASE_BYTES_MIN);
@@ -126,19 +128,29 @@ impl Compaction<'_> {
                 && next.after <= one.up_to
                 && !bases.contains(&one.up_to)
         };
-        for mut rest in past.chunk_by(belong_together) {
-            while rest.len() > 1 {
-                let group = merge::take_group(&mut rest.iter().map(|it| chain.open_changes(*it)))?;
-                rest = &rest[group.len()..];
-                let follows_raw = |file: &ChangesFile| file.outline.raw.is_some();
-                for inputs in group.chunk_by(|one, next| follows_raw(one) == follows_raw(next)) {
-                    self.merge(chain, inputs)?;
-                }
+        for parts in past.chunk_by(belong_together) {
+            self.merge_in_groups(chain, parts)?;
+        }
+        Ok(())
+    }
+
+    /// Merges consecutive files, in groups that fit into the memory of one merge. Files that cover
+    /// raw data are not merged with files that do not.
+    fn merge_in_groups(&self, chain: &mut Directory, mut parts: &[Part]) -> Result {
+        while parts.len() > 1 {
+            let mut opened = parts.iter().map(|part| chain.open_changes(*part));
+            let group = merge::take_group(&mut opened)?;
+            parts = &parts[group.len()..];
+            for inputs in
+                group.chunk_by(|one, next| one.covers_raw_data() == next.covers_raw_data())
+            {
+                self.merge(chain, inputs)?;
             }
         }
         Ok(())
     }
 
+    /// Replaces consecutive files by one. A single file stays as it is.
     fn merge(&self, chain: &mut Directory, inputs: &[ChangesFile]) -> Result {
         let [first, .., last] = inputs else { return Ok(()) };
         let merged = Part { up_to: last.period.up_to, ..first.period };
@@ -158,7 +170,7 @@ impl Compaction<'_> {
         is_removed: impl Fn(Part) -> bool,
     ) -> Result {
         let mut parts: Vec<Part> = chain.parts().filter(|part| is_removed(*part)).collect();
-        // A base must not outlive the file that knows its gaps.
+        // Bases are removed first, because none may outlive the file that records its gaps.
         parts.sort_by_key(|part| !part.is_base());
         if !parts.is_empty() {
             // The replacement may be from a run that has failed before its name was durable.

@@ -51,7 +51,7 @@ impl Directory {
     /// Whether the follower of this moment has covered raw data, as all since version 0.1.2 do.
     pub(crate) fn follows_raw_data_at(&self, at: u64) -> Result<bool> {
         match self.parts().find(|part| part.contains(at)) {
-            Some(part) => Ok(self.open_changes(part)?.outline.raw.is_some()),
+            Some(part) => Ok(self.open_changes(part)?.covers_raw_data()),
             None => Ok(false),
         }
     }
@@ -96,7 +96,7 @@ impl Directory {
         self.gaps_of(parts.into_iter(), keys)
     }
 
-    /// Returns the gaps of the remaining files.
+    /// Removes the files with unreadable headers from the listing. Returns the gaps of the others.
     fn leave_out_damaged_files(&mut self, host: &Host, keys: &KeyRange) -> Result<Vec<Gap>> {
         let mut gaps = Vec::new();
         for part in Vec::from_iter(self.parts()) {
@@ -144,17 +144,23 @@ impl Directory {
         }
         match self.catalogue.end_of(chain) {
             Some(end) => Some(end.reason.clone()),
-            None => (last < self.last_file()).then(|| UNKNOWN_END.to_owned()),
+            None if last < self.last_file() => Some(UNKNOWN_END.to_owned()),
+            None => None,
         }
     }
 
     /// The last moment of a chain, as far as its files, the catalogue and the head tell.
     fn expected_end_of(&self, chain: u64) -> u64 {
-        let of_files = self.parts().filter(|part| part.chain == chain).map(|part| part.up_to);
-        let of_catalogue = self.catalogue.end_of(chain).map(|end| end.last);
+        let parts = self.parts().filter(|part| part.chain == chain);
+        let mut last = parts.map(|part| part.up_to).max().unwrap_or(0);
+        if let Some(end) = self.catalogue.end_of(chain) {
+            last = last.max(end.last);
+        }
         let is_newest = self.parts().all(|part| part.chain <= chain);
-        let of_head = self.head.filter(|_| is_newest).map(|head| head.last);
-        of_files.chain(of_catalogue).chain(of_head).max().unwrap_or(0)
+        if is_newest && let Some(head) = self.head {
+            last = last.max(head.last);
+        }
+        last
     }
 
     /// Whether the catalogue is missing or damaged, although this backup has had one.
@@ -165,7 +171,8 @@ impl Directory {
     /// Reads all files that are not in `checked`, and adds them to it. Fails with a list of all
     /// that are damaged or missing.
     pub(crate) fn check_all(&self, host: &Host, checked: &mut BTreeSet<Part>) -> Result {
-        let mut problems = self.missing_files(host);
+        self.warn_of_removed_chains(host);
+        let mut problems = self.missing_files();
         if self.has_lost_catalogue()? {
             problems.push(format!("{CATALOGUE} is missing or damaged"));
         }
@@ -173,7 +180,9 @@ impl Directory {
         let progress = host.observer.progress("verifying", unchecked.len() as u64);
         for (count, part) in (1..).zip(unchecked) {
             match self.check_file(part) {
-                Ok(()) => drop(checked.insert(part)),
+                Ok(()) => {
+                    checked.insert(part);
+                }
                 Err(Error::Unreadable(problem)) => problems.push(problem),
                 Err(error) => return Err(error),
             }
@@ -196,17 +205,21 @@ impl Directory {
         self.open_changes(part)?.versions()?.try_for_each(|version| version.map(drop))
     }
 
-    /// Describes the chains that do not have all the moments that they should.
-    fn missing_files(&self, host: &Host) -> Vec<String> {
-        let kept_from = self.catalogue.kept_from;
+    /// Warns of ended chains that have not expired, but have no files. That is no error, because
+    /// removing a whole chain is how an operator gives it up.
+    fn warn_of_removed_chains(&self, host: &Host) {
         for entry in &self.catalogue.chains {
-            // Removing a whole chain is how an operator gives it up.
-            if entry.end.as_ref().is_some_and(|end| end.last >= kept_from)
-                && self.parts().all(|part| part.chain != entry.id)
-            {
+            let Some(end) = &entry.end else { continue };
+            let has_files = self.parts().any(|part| part.chain == entry.id);
+            if end.last >= self.catalogue.kept_from && !has_files {
                 host.notice(Notice::ChainRemoved(&self.describe(entry.first)));
             }
         }
+    }
+
+    /// Describes the chains that do not have all the moments that they should.
+    fn missing_files(&self) -> Vec<String> {
+        let kept_from = self.catalogue.kept_from;
         let mut problems = Vec::new();
         for (id, chain) in self.chains() {
             let in_catalogue = self.catalogue.chain(id).map(|entry| entry.first);

@@ -8,6 +8,7 @@ use std::borrow::Borrow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
+use std::iter::Peekable;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -143,15 +144,18 @@ impl Directory {
 
     /// Takes a new listing if replaced files may explain the error. Otherwise returns the error.
     pub(crate) fn list_again_after(&mut self, error: Error) -> Result {
-        if matches!(error, Error::Unreadable(_)) {
-            let current = Directory::read(&self.files, &self.path)?;
-            let last = self.last_file().max(self.head.map_or(0, |head| head.last));
-            if current.parts().filter(|part| part.up_to <= last).ne(self.parts()) {
-                *self = current;
-                return Ok(());
-            }
+        if !matches!(error, Error::Unreadable(_)) {
+            return Err(error);
         }
-        Err(error)
+        let current = Directory::read(&self.files, &self.path)?;
+        // Files that were only added at the end explain nothing.
+        let last = self.last_file().max(self.head.map_or(0, |head| head.last));
+        let is_unchanged = current.parts().filter(|part| part.up_to <= last).eq(self.parts());
+        if is_unchanged {
+            return Err(error);
+        }
+        *self = current;
+        Ok(())
     }
 
     /// Creates a directory, and locks it against other followers until the result is dropped.
@@ -179,7 +183,8 @@ impl Directory {
         Ok(lock)
     }
 
-    /// A listing that is taken while the follower writes may have a file, but not the one before.
+    /// Leaves out the files that are newer than the head. A listing that is taken while the
+    /// follower writes may have such a file, but lack the one before it.
     pub(super) fn ignore_files_behind_head(&mut self) {
         if let Some(head) = self.head {
             self.sizes.retain(|part, _| part.up_to <= head.last);
@@ -287,7 +292,7 @@ impl Directory {
         write_file(&*self.files, &self.path_of(part), write)
     }
 
-    /// Writes a file of changes in the same way. `versions` are sorted.
+    /// Writes a file of changes, but does not add it to the listing. `versions` are sorted.
     pub(super) fn write_changes(
         &self,
         period: Period,
@@ -387,14 +392,23 @@ impl Directory {
         if self.sizes.is_empty() {
             return "its first base is unfinished".to_owned();
         }
-        let spanning = self.parts().find(|part| part.chain <= at && at <= part.up_to);
-        // A chain whose beginning has been folded has its first base after that beginning.
-        let lacks_a_file = spanning.is_some_and(|part| {
-            let first_base = self.bases().find(|base| base.chain == part.chain);
-            first_base.is_none_or(|base| base.up_to <= at)
-        });
-        let problem = if lacks_a_file { "needs a file that is missing" } else { "is not covered" };
+        let problem = if self.lies_within_chain(at) {
+            "needs a file that is missing"
+        } else {
+            "is not covered"
+        };
         format!("the moment {} {problem}", self.describe(at))
+    }
+
+    /// Whether a moment lies between the first base and the last file of some chain. If a chain has
+    /// no base left, its id counts as its beginning.
+    fn lies_within_chain(&self, at: u64) -> bool {
+        let Some(part) = self.parts().find(|part| part.chain <= at && at <= part.up_to) else {
+            return false;
+        };
+        // A chain whose beginning has been folded has its first base after that beginning.
+        let first_base = self.bases().find(|base| base.chain == part.chain);
+        first_base.is_none_or(|base| base.up_to <= at)
     }
 
     /// The fewest files that continue `base` one after the other, in their order.
@@ -403,8 +417,7 @@ impl Directory {
         let mut rest = self.parts().filter(is_of_chain).peekable();
         let mut reached = base.up_to;
         std::iter::from_fn(move || {
-            let begun = std::iter::from_fn(|| rest.next_if(|part| part.after <= reached));
-            let next = begun.filter(|part| part.up_to > reached).max_by_key(|part| part.up_to)?;
+            let next = take_furthest(&mut rest, reached)?;
             reached = next.up_to;
             Some(next)
         })
@@ -420,4 +433,16 @@ impl Directory {
         }
         Error::Unreadable(message)
     }
+}
+
+/// Takes the files that begin at or before `reached`, and returns the one that leads furthest
+/// beyond it. `parts` are sorted by their start.
+fn take_furthest(parts: &mut Peekable<impl Iterator<Item = Part>>, reached: u64) -> Option<Part> {
+    let mut furthest: Option<Part> = None;
+    while let Some(part) = parts.next_if(|part| part.after <= reached) {
+        if part.up_to > reached && furthest.is_none_or(|so_far| part.up_to >= so_far.up_to) {
+            furthest = Some(part);
+        }
+    }
+    furthest
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use admin::text;
 use proto::barriers::{FollowerBarrier, of_backup};
+use proto::flotillapb::BackupRegistration;
 
 use super::directory::Directory;
 use crate::cluster::Cluster;
@@ -15,28 +16,46 @@ use crate::{barriers, breaks};
 /// Ends the backup with this id, or the one in this directory. Returns its id.
 pub async fn end(cluster: &dyn Cluster, host: &Host, backup: &Path) -> Result<u64> {
     let registered = breaks::read(cluster).await?.registrations.unwrap_or_default().backups;
-    let typed = backup.to_string_lossy();
-    let at_location = registered.iter().find(|one| one.location == typed).map(|one| one.id);
-    let id = match typed.parse().ok().or(at_location) {
-        Some(id) => Some(id),
-        None => Directory::find(&host.files, backup)?.and_then(|directory| directory.id()),
-    };
+    let id = find_id(host, backup, &registered)?;
+    let all_barriers = cluster.gc(None).await?.barriers.unwrap_or_default().barriers;
+    let Some(id) = id else { return Err(not_found(backup)) };
 
     let mut names = Vec::new();
-    names.extend(registered.iter().filter(|one| Some(one.id) == id).map(|one| of_backup(one.id)));
-    for barrier in cluster.gc(None).await?.barriers.unwrap_or_default().barriers {
-        if FollowerBarrier::parse(&barrier.name).is_some_and(|earlier| Some(earlier.id) == id) {
+    for registration in &registered {
+        if registration.id == id {
+            names.push(of_backup(id));
+        }
+    }
+    // A follower before version 0.1.2 has left barriers in place of a registration.
+    for barrier in all_barriers {
+        if FollowerBarrier::parse(&barrier.name).is_some_and(|earlier| earlier.id == id) {
             names.push(barrier.name);
         }
     }
-    let Some(id) = id.filter(|_| !names.is_empty()) else {
-        return Err(Error::NotFound(format!(
-            "the cluster has no continuous backup {}; `flotilla status` lists those that it has",
-            text::path(backup)
-        )));
-    };
+    if names.is_empty() {
+        return Err(not_found(backup));
+    }
     for name in names {
         barriers::remove(cluster, name).await?;
     }
     Ok(id)
+}
+
+/// Reads `backup` as an id, else as a registered location, else as a directory on this host.
+fn find_id(host: &Host, backup: &Path, registered: &[BackupRegistration]) -> Result<Option<u64>> {
+    let argument = backup.to_string_lossy();
+    if let Ok(id) = argument.parse() {
+        return Ok(Some(id));
+    }
+    if let Some(registration) = registered.iter().find(|one| one.location == argument) {
+        return Ok(Some(registration.id));
+    }
+    Ok(Directory::find(&host.files, backup)?.and_then(|directory| directory.id()))
+}
+
+fn not_found(backup: &Path) -> Error {
+    Error::NotFound(format!(
+        "the cluster has no continuous backup {}; `flotilla status` lists those that it has",
+        text::path(backup)
+    ))
 }

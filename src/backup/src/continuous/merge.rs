@@ -46,6 +46,10 @@ impl ChangesFile {
         Ok(Box::new(std::iter::from_fn(next).fuse()))
     }
 
+    pub(super) fn covers_raw_data(&self) -> bool {
+        self.outline.raw.is_some()
+    }
+
     fn memory_bytes(&self) -> u64 {
         READER_BYTES + self.outline.largest_entry.min(MEMORY_BYTES) + self.outline.size_bytes()
     }

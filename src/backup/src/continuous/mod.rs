@@ -37,6 +37,6 @@ mod tests;
 mod wall_times;
 
 pub use catalogue::CATALOGUE_FORMAT;
-pub(crate) use directory::Directory;
+pub(crate) use directory::{Directory, Plan};
 pub use end::end;
 pub(crate) use moment::{Moment, MomentReader};

@@ -174,9 +174,10 @@ impl Overlay {
         let mut block: Option<Block> = None;
         let mut bytes = 0;
         while let Some(version) = self.next_version(base)? {
-            let Some(value) = version.value.as_ref().filter(|_| self.includes(&version)) else {
+            let Some(value) = &version.value else { continue };
+            if !self.includes(&version) {
                 continue;
-            };
+            }
             let Block { section, entries } =
                 block.get_or_insert(Block { section: version.section, entries: Vec::new() });
             if version.section != *section {
@@ -184,10 +185,7 @@ impl Overlay {
                 break;
             }
             bytes += version.key.len() + value.len();
-            // An entry that is not copied keeps the whole block of its file in memory.
-            let mut value = Bytes::from([&version.key[..], value].concat());
-            let key = value.split_to(version.key.len());
-            entries.push(Entry { key, value, expires_at_ms: version.expires_at_ms });
+            entries.push(copied_entry(&version.key, value, version.expires_at_ms));
             if entries.len() == BLOCK_ENTRIES || bytes >= BLOCK_BYTES {
                 break;
             }
@@ -195,6 +193,7 @@ impl Overlay {
         Ok(block)
     }
 
+    /// Whether the version has the prefix, and its key was not cleared after it.
     fn includes(&self, version: &Version) -> bool {
         let cleared_at = self.cleared.get(&(version.section as u8, version.key.clone()));
         version.key.starts_with(&self.prefix)
@@ -213,12 +212,23 @@ impl Overlay {
         };
         match order {
             Ordering::Less => return Ok(base.block.pop_front()),
-            Ordering::Equal => drop(base.block.pop_front()),
+            Ordering::Equal => {
+                // The change replaces the version of the base.
+                base.block.pop_front();
+            }
             Ordering::Greater => {}
         }
         let following = self.changes.next().transpose()?;
         Ok(std::mem::replace(&mut self.next_change, following))
     }
+}
+
+/// Copies a key and its value into one new allocation. An entry that is not copied would keep the
+/// whole block of its file in memory.
+fn copied_entry(key: &[u8], value: &[u8], expires_at_ms: u64) -> Entry {
+    let mut buffer = Bytes::from([key, value].concat());
+    let key = buffer.split_to(key.len());
+    Entry { key, value: buffer, expires_at_ms }
 }
 
 #[cfg(test)]

@@ -13,10 +13,12 @@ use super::catalogue::Outage;
 
 /// The first moment that must be kept. `spans` are the moments that have files, the oldest first.
 pub(super) fn first_kept(spans: &[RangeInclusive<u64>], outages: &[Outage], keep_ms: u64) -> u64 {
-    let aged = covered_before_end(spans, outages, keep_ms);
-    // A span may have ended with a loss. Everything that was kept then stays for a whole period.
-    let expired = spans.partition_point(|span| *span.end() < aged);
-    spans.get(..=expired).map_or(0, |earlier| covered_before_end(earlier, outages, keep_ms))
+    let first_by_age = covered_before_end(spans, outages, keep_ms);
+    // A span may have ended with a loss. So the moments that were kept at its end all stay until
+    // that end has expired: their age counts only up to the end of the oldest span that is kept.
+    let oldest_kept = spans.partition_point(|span| *span.end() < first_by_age);
+    let Some(up_to_oldest_kept) = spans.get(..=oldest_kept) else { return 0 };
+    covered_before_end(up_to_oldest_kept, outages, keep_ms)
 }
 
 /// The last moment after which the spans cover `wanted_ms`; zero if they cover less.

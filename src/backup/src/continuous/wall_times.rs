@@ -35,8 +35,8 @@ impl WallTimes {
     /// that a restore does not bring back the mistake that it is meant to undo.
     pub(crate) fn timestamp_ms(&self, wall_ms: u64) -> u64 {
         let Some(index) = self.0.iter().rposition(|reading| reading.wall_ms <= wall_ms) else {
-            let before_first = self.0.first().map(|first| first.timestamp_ms.saturating_sub(1));
-            return wall_ms.min(before_first.unwrap_or(u64::MAX));
+            let Some(first) = self.0.first() else { return wall_ms };
+            return wall_ms.min(first.timestamp_ms.saturating_sub(1));
         };
         let before = self.0[index];
         let at_full_speed = before.timestamp_ms.saturating_add(wall_ms - before.wall_ms);

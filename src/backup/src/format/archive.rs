@@ -52,11 +52,21 @@ impl Section {
 
     /// The section's name in output.
     pub fn name(self) -> &'static str {
-        ["transactional", "raw", "raw_lock", "raw_write"][self as usize]
+        match self {
+            Section::Transactional => "transactional",
+            Section::Raw => "raw",
+            Section::RawLock => "raw_lock",
+            Section::RawWrite => "raw_write",
+        }
     }
 
     pub(crate) fn raw_cf(self) -> Option<RawCf> {
-        [None, Some(RawCf::Default), Some(RawCf::Lock), Some(RawCf::Write)][self as usize]
+        match self {
+            Section::Transactional => None,
+            Section::Raw => Some(RawCf::Default),
+            Section::RawLock => Some(RawCf::Lock),
+            Section::RawWrite => Some(RawCf::Write),
+        }
     }
 }
 
@@ -127,7 +137,8 @@ impl Summary {
     }
 
     pub(crate) fn has_raw_data(&self) -> bool {
-        self.last_section() > Some(Section::Transactional)
+        // The raw sections are last in a file.
+        self.last_section().is_some_and(|section| section != Section::Transactional)
     }
 
     /// The section of the last entry.
@@ -154,7 +165,9 @@ impl Summary {
         totals.bytes += (key.len() + value.len()) as u64;
         totals.checksum = crc(totals.checksum, &[&length(key), key, &length(value), value]);
         let fits = section.allows_key(key) && value.len() <= VALUE_BYTES_MAX;
-        (fits && previous < self.last_key && key.starts_with(&self.header.prefix)).then_some(())
+        let is_in_order = previous < self.last_key;
+        let has_prefix = key.starts_with(&self.header.prefix);
+        (fits && is_in_order && has_prefix).then_some(())
     }
 
     fn end_payload(&self) -> Vec<u8> {
@@ -227,10 +240,10 @@ pub(crate) struct Reader<R> {
 impl<R: Read> Reader<R> {
     /// Reads the header.
     pub(crate) fn start(mut input: R) -> Result<Reader<R>, ReadError> {
-        let Start { frames: file, numbers: [cluster_id, created, timestamp], rest: prefix, .. } =
-            Frames::read_start(&mut input, FILE_TYPE)?;
-        let header = Header { cluster_id, created, timestamp, prefix };
-        Ok(Reader { input, summary: Summary { header, file, ..Summary::default() } })
+        let Start { frames, numbers, rest, .. } = Frames::read_start(&mut input, FILE_TYPE)?;
+        let [cluster_id, created, timestamp] = numbers;
+        let header = Header { cluster_id, created, timestamp, prefix: rest };
+        Ok(Reader { input, summary: Summary { header, file: frames, ..Summary::default() } })
     }
 
     /// Returns `None` at the end of a complete file.

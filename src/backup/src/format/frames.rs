@@ -83,23 +83,28 @@ impl Frames {
         input: &mut impl Read,
         FileType { magic, format }: FileType,
     ) -> Result<Start<N>, ReadError> {
-        let mut found = Vec::new();
-        let bytes = input.take(magic.len() as u64).read_to_end(&mut found)? as u64;
-        if !magic.starts_with(&found) {
+        let mut found_magic = Vec::new();
+        let magic_bytes = input.take(magic.len() as u64).read_to_end(&mut found_magic)? as u64;
+        // A file that ends within the magic passes here, and is then found incomplete.
+        if !magic.starts_with(&found_magic) {
             return Err(ReadError::NoBackup);
         }
-        let mut frames = Frames { bytes, checksum: 0 };
+
+        let mut frames = Frames { bytes: magic_bytes, checksum: 0 };
         let (kind, mut payload) = frames.read(input)?;
-        match (kind, payload.try_get_u32()) {
-            (HEADER_FRAME, Ok(found)) if !(1..=format).contains(&found) => {
-                Err(ReadError::Format { found, known: format })
-            }
-            (HEADER_FRAME, Ok(format)) if payload.len() >= N * size_of::<u64>() => {
-                let numbers = std::array::from_fn(|_| payload.get_u64());
-                Ok(Start { frames, format, numbers, rest: payload })
-            }
-            _ => Err(ReadError::Damaged(bytes, "it is no header")),
+        let no_header = ReadError::Damaged(magic_bytes, "it is no header");
+        if kind != HEADER_FRAME {
+            return Err(no_header);
         }
+        let Ok(found_format) = payload.try_get_u32() else { return Err(no_header) };
+        if !(1..=format).contains(&found_format) {
+            return Err(ReadError::Format { found: found_format, known: format });
+        }
+        if payload.len() < N * size_of::<u64>() {
+            return Err(no_header);
+        }
+        let numbers = std::array::from_fn(|_| payload.get_u64());
+        Ok(Start { frames, format: found_format, numbers, rest: payload })
     }
 
     pub(super) fn write(

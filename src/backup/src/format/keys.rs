@@ -45,12 +45,15 @@ impl KeyRange {
 
     /// The places of these keys in a section. An unbounded range ends at the next section.
     pub(crate) fn places(&self, section: Section) -> Range<Place> {
-        let section_of_end = section as u8 + u8::from(self.end.is_empty());
-        (section as u8, self.start.clone())..(section_of_end, self.end.clone())
+        let number = section as u8;
+        let number_of_end = if self.end.is_empty() { number + 1 } else { number };
+        (number, self.start.clone())..(number_of_end, self.end.clone())
     }
 
     /// The inverse of [`KeyRange::places`].
-    pub(crate) fn of_places(Range { start: (_, start), end: (_, end) }: Range<Place>) -> KeyRange {
+    pub(crate) fn of_places(places: Range<Place>) -> KeyRange {
+        let (_, start) = places.start;
+        let (_, end) = places.end;
         KeyRange { start, end }
     }
 }

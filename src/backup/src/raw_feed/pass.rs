@@ -150,12 +150,9 @@ impl Pass {
             if self.wanted == Wanted::Cursors {
                 return None;
             }
-            for cf in [RawCf::Write, RawCf::Lock] {
-                if answer.page.unchanged_families & (1 << cf as u32) == 0 {
-                    self.waiting.push_front(Read { span: span.clone(), cf, step: Step::Further });
-                }
-            }
+            self.plan_other_families(&span, &answer);
         }
+
         if answer.page.next_key.is_empty() {
             return page_of(cf, span, answer);
         }
@@ -166,6 +163,17 @@ impl Pass {
         let rest = Span { start: next_key.clone(), ..span.clone() };
         self.waiting.push_front(Read { span: rest, cf, step });
         if nothing_fitted { None } else { page_of(cf, Span { end: next_key, ..span }, answer) }
+    }
+
+    /// Plans a read of each further column family, unless the first answer says it is unchanged.
+    fn plan_other_families(&mut self, span: &Span, first_answer: &RawChanges) {
+        for cf in [RawCf::Write, RawCf::Lock] {
+            let bit_of_family = 1 << cf as u32;
+            let is_unchanged = first_answer.page.unchanged_families & bit_of_family != 0;
+            if !is_unchanged {
+                self.waiting.push_front(Read { span: span.clone(), cf, step: Step::Further });
+            }
+        }
     }
 
     /// The pass after this one, which must be complete. The spans of merged regions are joined.

@@ -7,7 +7,7 @@ use admin::text;
 use bytes::Bytes;
 use client::{Entry, ScanOptions};
 use proto::escape::show;
-use proto::flotillapb::{GcResponse, HistoryResponse};
+use proto::flotillapb::{GcResponse, HistoryBreak, HistoryResponse};
 
 use super::mark::id_of;
 use crate::breaks;
@@ -15,9 +15,9 @@ use crate::cluster::{Cluster, scan_section};
 use crate::error::{Error, Result};
 use crate::format::{Block, KeyRange, Section};
 use crate::host::Host;
-use crate::verify::Verified;
+use crate::verify::{GatewayLog, Verified};
 
-/// The scheduler takes a gateway that was killed for running for less than this.
+/// Within this time, the scheduler stops listing a killed gateway as running.
 const GATEWAY_WAIT: Duration = Duration::from_secs(7);
 const GATEWAY_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -29,16 +29,23 @@ pub(super) fn check_only_restore(
 ) -> Result {
     let KeyRange { start, end } = KeyRange::prefix(&backup.summary.header.prefix);
     for mark in RestoreMark::all(gc) {
-        // An earlier scheduler does not know which keys a mark is for.
-        let mut all = history.breaks.iter().flat_map(|record| &record.breaks);
-        let own =
-            all.find(|one| one.is_open() && mark.name().starts_with(&format!("{}/", one.name)));
-        let overlaps = own.map_or(start.is_empty(), |one| one.overlaps(&start, &end));
+        let overlaps = match open_break_of(&mark, history) {
+            Some(open) => open.overlaps(&start, &end),
+            // An earlier scheduler does not know which keys a mark is for. Only a restore of all
+            // keys is then sure to overlap it.
+            None => start.is_empty(),
+        };
         if overlaps && !backup.id().is_same_backup(id_of(&mark)) {
             return Err(Error::Usage(format!("nothing was written: {}", mark.describe())));
         }
     }
     Ok(())
+}
+
+/// The break that the scheduler keeps open for the restore with this mark.
+fn open_break_of<'h>(mark: &RestoreMark, history: &'h HistoryResponse) -> Option<&'h HistoryBreak> {
+    let all = &history.breaks.as_ref()?.breaks;
+    all.iter().find(|one| one.is_open() && mark.name().starts_with(&format!("{}/", one.name)))
 }
 
 /// Refuses to write into the data of a gateway that runs.
@@ -50,9 +57,9 @@ pub(super) async fn check_no_gateway(
     let deadline = host.clock.now() + GATEWAY_WAIT;
     loop {
         let gateways = breaks::read(cluster).await?.registrations.unwrap_or_default().gateways;
-        let mut written =
+        let mut affected =
             gateways.iter().filter(|one| backup.gateway_prefixes.contains(&one.prefix));
-        let Some(gateway) = written.find(|one| !one.running.is_empty()) else { return Ok(()) };
+        let Some(gateway) = affected.find(|one| !one.running.is_empty()) else { return Ok(()) };
         if host.clock.now() >= deadline {
             return Err(Error::Usage(format!(
                 "the backup has data of etcd's API under \"{}\", where a gateway runs ({}). Nothing \
@@ -108,7 +115,7 @@ pub(super) async fn check_gateway_logs(
     now: u64,
 ) -> Result {
     let snapshot = cluster.snapshot(now);
-    for (prefix, (start, end)) in backup.gateway_logs.iter().cloned() {
+    for GatewayLog { prefix, start, end } in backup.gateway_logs.iter().cloned() {
         let first_key =
             ScanOptions { limit: Some(1), keys_only: true, ..ScanOptions::range(start, end) };
         if snapshot.scan(first_key).next().await?.is_some() {
@@ -157,7 +164,8 @@ pub(super) async fn first_difference(
     Ok(None)
 }
 
-/// The first `written` entries of the block must not be absent.
+/// The first key of the block that has another value in the cluster, or is absent although it is
+/// among the first `written`. Entries that have expired are ignored.
 async fn first_difference_in(
     cluster: &dyn Cluster,
     host: &Host,
@@ -179,12 +187,18 @@ async fn first_difference_in(
             page = pages.next().await?.unwrap_or_default();
             has_more = !page.is_empty();
         }
-        let place = page.binary_search_by(|found| found.key.cmp(&entry.key));
-        let is_expected = place.map_or(index >= written, |place| page[place].value == entry.value);
-        let has_expired = || (1..=host.clock.wall_ms()).contains(&entry.expires_at_ms);
-        if !is_expected && !has_expired() {
+        let is_expected = match page.binary_search_by(|found| found.key.cmp(&entry.key)) {
+            Ok(place) => page[place].value == entry.value,
+            Err(_absent) => index >= written,
+        };
+        if !is_expected && !has_expired(entry, host.clock.wall_ms()) {
             return Ok(Some(entry.key.clone()));
         }
     }
     Ok(None)
+}
+
+fn has_expired(entry: &Entry, now_ms: u64) -> bool {
+    let has_ttl = entry.expires_at_ms != 0;
+    has_ttl && entry.expires_at_ms <= now_ms
 }

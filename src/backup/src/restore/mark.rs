@@ -81,13 +81,17 @@ impl<'a> OwnMark<'a> {
 
     /// Records that the restore is complete. Fails if the mark is gone.
     pub(super) async fn finish(self) -> Result {
-        self.remove_of_same_backup(&self.check().await?).await
+        let all = self.check().await?;
+        self.remove_of_same_backup(&all).await
     }
 
-    /// Returns all marks, if this is one of them.
+    /// Fails if this mark is gone. Returns all marks of the cluster.
     async fn check(&self) -> Result<Vec<RestoreMark>> {
         let all = RestoreMark::all(&self.cluster.gc(None).await?);
-        all.contains(&self.mark).then_some(all).ok_or(Error::Superseded)
+        if !all.contains(&self.mark) {
+            return Err(Error::Superseded);
+        }
+        Ok(all)
     }
 
     async fn remove_of_same_backup(&self, marks: &[RestoreMark]) -> Result {

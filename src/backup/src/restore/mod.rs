@@ -69,7 +69,11 @@ struct Written {
 impl<'a> Restore<'a> {
     /// Checks the backup and the cluster, and then writes the backup.
     pub async fn run(self, selection: Selection, options: Options) -> Result<Restored> {
-        let target = self.target(options.resume || selection.at.is_none()).await?;
+        let mut target = self.target().await?;
+        if selection.at.is_some() && !options.resume {
+            // The moment of an interrupted restore must not replace the one that was named.
+            target.interrupted.clear();
+        }
         let backup = verify::open_for(self.host, selection, target).await?;
         self.check_choice(&backup)?;
 
@@ -82,16 +86,17 @@ impl<'a> Restore<'a> {
         Ok(Restored { backup, expired })
     }
 
-    async fn target(self, keeps_moment: bool) -> Result<Target> {
+    async fn target(self) -> Result<Target> {
         let gateways = breaks::read(self.cluster).await?.registrations.unwrap_or_default().gateways;
         let marks = RestoreMark::all(&self.cluster.gc(None).await?);
         Ok(Target {
-            interrupted: marks.iter().filter(|_| keeps_moment).map(id_of).collect(),
+            interrupted: marks.iter().map(id_of).collect(),
             gateway_prefixes: gateways.into_iter().map(|gateway| gateway.prefix).collect(),
         })
     }
 
-    /// After a loss, the operator most likely wants the backup from before it.
+    /// Refuses to default to a backup from after a loss if the loss is recent or the backup is
+    /// empty. The operator then most likely wants the backup from before the loss.
     fn check_choice(self, backup: &Verified) -> Result {
         let Some(loss) = &backup.loss else { return Ok(()) };
         if loss.age_ms < RECENT_LOSS_MS || backup.summary.keys() == 0 {
@@ -106,16 +111,16 @@ impl<'a> Restore<'a> {
     async fn check_and_mark(
         self,
         backup: &Verified,
-        now: u64,
+        began: u64,
         options: Options,
     ) -> Result<OwnMark<'a>> {
         let header = &backup.summary.header;
-        checks::check_no_loss(self.cluster, backup, now).await?;
+        checks::check_no_loss(self.cluster, backup, began).await?;
         checks::check_no_gateway(self.cluster, self.host, backup).await?;
         let gc = self.cluster.gc(None).await?;
         checks::check_only_restore(backup, &gc, &breaks::read(self.cluster).await?)?;
-        if now < header.timestamp {
-            self.host.notice(Notice::TargetIsBehind(now));
+        if began < header.timestamp {
+            self.host.notice(Notice::TargetIsBehind(began));
         }
         if let Some(interrupted) = mark::unfinished(&gc, backup.id()) {
             let skipped = self.keys_to_skip(backup, interrupted, options).await?;
@@ -152,7 +157,11 @@ impl<'a> Restore<'a> {
         let difference =
             checks::first_difference(self.cluster, self.host, backup, expected).await?;
         // The restore may have been running, and have finished meanwhile.
-        mark::unfinished(&self.cluster.gc(None).await?, backup.id()).ok_or(Error::Superseded)?;
+        let gc = self.cluster.gc(None).await?;
+        if mark::unfinished(&gc, backup.id()).is_none() {
+            return Err(Error::Superseded);
+        }
+
         let Some((section, key)) = difference else {
             if written > 0 {
                 self.host.notice(Notice::RestoreResumed(written));
@@ -179,13 +188,7 @@ impl<'a> Restore<'a> {
         let mut blocks = backup.blocks();
         let writes = std::iter::from_fn(|| {
             let block = blocks.next_block().transpose()?;
-            let keys = blocks.keys_read();
-            Some(async move {
-                let block = block?;
-                let expired =
-                    if keys > skipped { self.write_with_retries(&block).await? } else { 0 };
-                Ok::<_, Error>(Written { keys, expired })
-            })
+            Some(self.write_unless_skipped(block, blocks.keys_read(), skipped))
         });
         // Results come in the order of the file, so all keys before a result are written.
         let mut writes = stream::iter(writes).buffered(CONCURRENT_BLOCKS);
@@ -209,6 +212,19 @@ impl<'a> Restore<'a> {
             }
             mark.advance(written_keys).await?;
         }
+    }
+
+    /// Writes a block that ends `keys` keys into the backup, unless it lies within the first
+    /// `skipped`. An error in reading it is passed on, so that it follows the earlier results.
+    async fn write_unless_skipped(
+        self,
+        block: Result<Block>,
+        keys: u64,
+        skipped: u64,
+    ) -> Result<Written> {
+        let block = block?;
+        let expired = if keys > skipped { self.write_with_retries(&block).await? } else { 0 };
+        Ok(Written { keys, expired })
     }
 
     async fn write_with_retries(self, block: &Block) -> client::Result<usize> {

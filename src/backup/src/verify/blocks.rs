@@ -46,9 +46,12 @@ impl Blocks {
             absent => absent.insert(self.moment.read()?),
         };
         while let Some(Block { section, mut entries }) = reader.next_block()? {
-            let known =
-                entries.partition_point(|it| Some((section, it.key.clone())) <= self.last_key);
-            entries.drain(..known);
+            // After the moment was opened again, the reader repeats the keys that were returned.
+            if let Some((last_section, last_key)) = &self.last_key {
+                let last_place = (*last_section, last_key);
+                let repeated = entries.partition_point(|entry| (section, &entry.key) <= last_place);
+                entries.drain(..repeated);
+            }
             if let Some(last) = entries.last() {
                 self.last_key = Some((section, last.key.clone()));
                 self.keys += entries.len() as u64;

@@ -147,7 +147,8 @@ fn moment_at(host: &Host, directory: &Directory, wall_time: TimestampArg) -> Res
         host.notice(Notice::ClockWasWrong);
     }
     // A time stands for the end of its millisecond, or for the last moment that has files in it.
-    let end = (timestamp_ms << LOGICAL_BITS) | ((1 << LOGICAL_BITS) - 1);
+    let logical_max = (1 << LOGICAL_BITS) - 1;
+    let end = (timestamp_ms << LOGICAL_BITS) + logical_max;
     let restorable = directory.last_restorable(end, &KeyRange::default())?;
     Ok(restorable.filter(|moment| physical_ms(*moment) == timestamp_ms).unwrap_or(end))
 }

@@ -20,7 +20,7 @@ use etcd::core::log_around;
 
 pub use self::blocks::Blocks;
 use self::choice::Choice;
-use crate::continuous::{Directory, Moment};
+use crate::continuous::{Directory, Moment, Plan};
 use crate::error::{Error, Result};
 use crate::files::{File, Output};
 use crate::format::{Block, Section, Summary};
@@ -60,9 +60,10 @@ pub struct Verified {
     pub wall_ms: u64,
     /// The last loss in its cluster, if the command has not named a moment.
     pub(crate) loss: Option<Loss>,
-    /// The prefixes of the gateways of whose data it has some, and the ranges of their logs.
+    /// The prefixes of the gateways that have keys in the backup.
     pub(crate) gateway_prefixes: BTreeSet<Bytes>,
-    pub(crate) gateway_logs: BTreeSet<(Bytes, (Bytes, Bytes))>,
+    /// The logs of gateways that have keys in the backup.
+    pub(crate) gateway_logs: BTreeSet<GatewayLog>,
     /// The files stay open, because a save or a follower may replace them.
     moment: Moment,
     directory: Option<Directory>,
@@ -79,6 +80,22 @@ impl Verified {
             true => BackupId::of_file(&self.summary.header),
             false => BackupId::of_part(&self.summary.header),
         }
+    }
+}
+
+/// The keys `[start, end)` in which the gateways with this prefix keep their log.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct GatewayLog {
+    pub(crate) prefix: Bytes,
+    pub(crate) start: Bytes,
+    pub(crate) end: Bytes,
+}
+
+impl GatewayLog {
+    /// The log around a transactional key, if that key is the summary of one of its records.
+    fn around(key: &[u8]) -> Option<GatewayLog> {
+        let (prefix, (start, end)) = log_around(key)?;
+        Some(GatewayLog { prefix: Bytes::copy_from_slice(prefix), start, end })
     }
 }
 
@@ -100,13 +117,18 @@ pub async fn open(host: &Host, selection: Selection) -> Result<Verified> {
     if let Some(loss) = &backup.loss {
         host.notice(Notice::AfterLoss(loss));
     }
-    if let Some(mut directory) = backup.directory.clone().filter(|_| is_of_all_moments) {
+    if is_of_all_moments && let Some(directory) = backup.directory.clone() {
         let plan = directory.plan(backup.summary.header.timestamp)?;
-        let mut checked = plan.changes.into_iter().chain([plan.base]).collect();
-        let check = move |host: &Host| directory.retrying(|it| it.check_all(host, &mut checked));
-        host.in_background(check).await?;
+        host.in_background(move |host| check_other_files(host, directory, plan)).await?;
     }
     Ok(backup)
+}
+
+/// Checks all files of a continuous backup, except those of a moment that is verified already.
+fn check_other_files(host: &Host, mut directory: Directory, verified: Plan) -> Result {
+    let mut checked = BTreeSet::from_iter(verified.changes);
+    checked.insert(verified.base);
+    directory.retrying(|listing| listing.check_all(host, &mut checked))
 }
 
 /// Checks only the files of the selected moment.
@@ -191,17 +213,21 @@ impl Check {
         while let Some(Block { section, entries }) = blocks.next_block()? {
             for entry in &entries {
                 summary.add_entry(section, entry).expect("the readers have checked the entry");
-                if section == Section::Transactional {
-                    let known = self.gateway_prefixes.iter().filter(|it| entry.key.starts_with(it));
-                    gateway_prefixes.extend(known.cloned());
-                    if let Some((prefix, log)) = log_around(&entry.key) {
-                        gateway_logs.insert((Bytes::copy_from_slice(prefix), log));
+                if section != Section::Transactional {
+                    continue;
+                }
+                for prefix in &self.gateway_prefixes {
+                    if entry.key.starts_with(prefix) {
+                        gateway_prefixes.insert(prefix.clone());
                     }
+                }
+                if let Some(log) = GatewayLog::around(&entry.key) {
+                    gateway_logs.insert(log);
                 }
             }
             progress.set(blocks.base_bytes_read(), summary.keys());
         }
-        gateway_prefixes.extend(gateway_logs.iter().map(|(prefix, _)| prefix.clone()));
+        gateway_prefixes.extend(gateway_logs.iter().map(|log| log.prefix.clone()));
         Ok(Verified {
             path,
             wall_ms: physical_ms(summary.header.timestamp),

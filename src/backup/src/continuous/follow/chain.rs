@@ -18,20 +18,21 @@ use crate::notice::ChainEnd;
 
 /// The interval of the passes over raw data, each of which is followed by a file.
 const FILE_INTERVAL: Duration = Duration::from_millis(3500);
-/// Neither raw data nor commits are waited for longer than this while the others are due.
+/// The time limit for reading raw data before a file, and again for reading commits. It keeps a
+/// slow read of one kind from delaying the other.
 const READ_TIME_MAX: Duration = Duration::from_secs(3);
 /// A program that has destroyed a range may do so again, and each gap begins at the last read. So
 /// for this long, commits are read at this interval even if no store tells of any.
 const POLL_TIME: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// If destroyed ranges have this much data all the same, a new base is saved.
+/// If destroyed ranges still have more data than this, a new base is saved.
 const RESCAN_BYTES_MAX: usize = 32 << 20;
 
 /// Why a chain was not extended.
 pub(super) enum Interruption {
-    /// It never will be.
+    /// The chain can never be extended again, so a new base is needed.
     Ended(ChainEnd),
-    /// The next attempt goes on with what was read.
+    /// This attempt has failed. The next one goes on with what was read.
     Failed(Error),
 }
 
@@ -99,14 +100,13 @@ impl<'a> Chain<'a> {
     }
 
     /// Makes the next file due at once.
-    pub(super) fn hurry(&mut self) {
+    pub(super) fn make_file_due(&mut self) {
         self.next_pass = Duration::ZERO;
     }
 
     /// Reads until a file is due, and returns its period, which is empty if the watch is held back.
     /// Dropping the future loses nothing.
     pub(super) async fn read(&mut self, host: &Host) -> client::Result<Period> {
-        let soon = || host.clock.now() + READ_TIME_MAX;
         if !self.raw.is_in_pass() {
             host.until(self.next_pass, self.read_commits_until_full(host)).await.transpose()?;
         }
@@ -115,15 +115,26 @@ impl<'a> Chain<'a> {
             self.next_pass = host.clock.now() + FILE_INTERVAL;
         }
         if is_pass_due || self.raw.is_in_pass() {
-            host.until(soon(), self.raw.read(host.clock.now())).await.transpose()?;
-            self.raw.assign_timestamp(self.position).await?;
-            host.until(soon(), self.commits.read_to_present()).await.transpose()?;
+            self.read_raw_data_and_catch_up(host).await?;
         }
         self.raw.forget_old_starts(host.clock.now());
-        // A file without raw data has no gaps for their age, so it waits for the pass.
+        // While a chain has no raw data, an outdated pass causes no gap. So no file is written
+        // until the current pass has shown whether the first raw keys have appeared.
         let up_to =
             if self.raw.may_miss_first_data() { self.position } else { self.commits.cursor() };
         Ok(Period { chain: self.id, after: self.position, up_to })
+    }
+
+    /// Begins or continues a pass over the raw data, and then reads the commits up to the present.
+    /// What either read leaves at its time limit goes into a later file.
+    async fn read_raw_data_and_catch_up(&mut self, host: &Host) -> client::Result<()> {
+        let deadline = host.clock.now() + READ_TIME_MAX;
+        host.until(deadline, self.raw.read(host.clock.now())).await.transpose()?;
+        self.raw.assign_timestamp(self.position).await?;
+
+        let deadline = host.clock.now() + READ_TIME_MAX;
+        host.until(deadline, self.commits.read_to_present()).await.transpose()?;
+        Ok(())
     }
 
     async fn read_commits_until_full(&mut self, host: &Host) -> client::Result<()> {
@@ -201,13 +212,9 @@ impl<'a> Chain<'a> {
 
     /// The versions of a period, in the order of its file.
     pub(super) fn versions<'v>(&'v self, period: Period, checked: &'v Checked) -> Vec<&'v Version> {
-        // A commit at exactly the timestamp of a scan is in that scan, unless it was destroyed.
         let mut scans: Vec<_> = checked.outline.cleared.iter().collect();
         scans.retain(|scan| scan.section.raw_cf().is_none());
-        let is_scanned = |commit: &Version| {
-            scans.iter().any(|it| it.timestamp == commit.timestamp && it.keys.contains(&commit.key))
-        };
-        let commits = self.commits.versions.iter().filter(|commit| !is_scanned(commit));
+        let commits = self.commits.versions.iter().filter(|commit| !is_scanned(commit, &scans));
         let raw = self.raw.versions.iter().filter(|version| period.contains(version.timestamp));
         let mut versions: Vec<&Version> = commits.chain(&checked.rescanned).chain(raw).collect();
         versions.sort();
@@ -222,4 +229,10 @@ impl<'a> Chain<'a> {
         self.commits.on_written();
         self.raw.on_written(period.up_to);
     }
+}
+
+/// Whether one of the scans replaces this commit. A commit at exactly the timestamp of a scan is in
+/// that scan, unless it was destroyed.
+fn is_scanned(commit: &Version, scans: &[&ClearedRange]) -> bool {
+    scans.iter().any(|scan| scan.timestamp == commit.timestamp && scan.keys.contains(&commit.key))
 }

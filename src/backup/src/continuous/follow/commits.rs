@@ -44,7 +44,7 @@ impl<'a> Commits<'a> {
         Ok(())
     }
 
-    /// Works in the same way, but does not wait for new commits.
+    /// Reads the commits up to the present, or until the memory is full.
     pub(super) async fn read_to_present(&mut self) -> client::Result<()> {
         let present = self.cluster.timestamp().await?;
         while self.bytes < BYTES_MAX && self.cursor() < present {

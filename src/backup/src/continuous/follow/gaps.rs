@@ -22,6 +22,8 @@ use crate::format::{ClearedRange, Gap, GapCause, KeyRange, Period, RawState, Sec
 const RAW_AGE_MAX: u64 = 12_000 << LOGICAL_BITS;
 /// A restart of the scheduler puts timestamps less far ahead of its clock than this.
 const USUAL_LEAD_MS: u64 = 5_000;
+/// The timestamp of something that has not happened yet. It is later than every moment.
+const NOT_YET: u64 = u64::MAX;
 
 /// When the follower has read the data of a period.
 pub(super) struct Readings<'a> {
@@ -41,8 +43,10 @@ pub(super) fn ending_break(
     position: u64,
     prefix: &Bytes,
 ) -> Option<HistoryBreak> {
-    let all = breaks::after(history, position, prefix).into_iter();
-    all.filter(breaks::ends_chains).min_by_key(|one| !one.cause().is_loss())
+    let mut ending = breaks::after(history, position, prefix);
+    ending.retain(breaks::ends_chains);
+    let first_loss = ending.iter().find(|one| one.cause().is_loss());
+    first_loss.or(ending.first()).cloned()
 }
 
 impl Readings<'_> {
@@ -52,15 +56,19 @@ impl Readings<'_> {
         let section = Section::Transactional;
         let mut destroyed = self.destroyed_ranges(history);
         destroyed.sort_by_key(end_of);
-        let last_ends: RangeMap<_, u64> =
-            destroyed.iter().map(|one| (self.keys_of(one).places(section), end_of(one))).collect();
-        let due = last_ends.into_iter().filter(|(_, end)| *end <= self.period.up_to);
-        let rescan = |(places, timestamp)| ClearedRange {
-            timestamp,
-            section,
-            keys: KeyRange::of_places(places),
-        };
-        due.map(rescan).collect()
+        // Where ranges overlap, the later break replaces the earlier one.
+        let mut last_ends = RangeMap::new();
+        for one in &destroyed {
+            last_ends.insert(self.keys_of(one).places(section), end_of(one));
+        }
+        let mut rescans = Vec::new();
+        for (places, end) in last_ends {
+            if end <= self.period.up_to {
+                let keys = KeyRange::of_places(places);
+                rescans.push(ClearedRange { timestamp: end, section, keys });
+            }
+        }
+        rescans
     }
 
     pub(super) fn gaps(&self, history: &HistoryResponse) -> Vec<Gap> {
@@ -88,8 +96,8 @@ impl Readings<'_> {
             let after = last_whole_read.map_or(0, |read| read.cursor);
             // Keys that were destroyed again are scanned only after the last time.
             let overlapping =
-                destroyed.iter().filter(|it| it.overlaps(&one.start_key, &one.end_key));
-            let scanned_at = overlapping.map(end_of).max().unwrap_or(u64::MAX);
+                destroyed.iter().filter(|other| other.overlaps(&one.start_key, &one.end_key));
+            let scanned_at = overlapping.map(end_of).max().unwrap_or(NOT_YET);
             gaps.push(self.gap(GapCause::DestroyedRange, self.keys_of(one), after, scanned_at));
         }
         gaps
@@ -102,7 +110,7 @@ impl Readings<'_> {
         for one in breaks::after(history, position, self.prefix) {
             if !one.cause().rewrites_past() {
                 let next_pass = self.passes.iter().find(|pass| pass.began >= end_of(&one));
-                let whole_at = next_pass.map_or(u64::MAX, |pass| pass.ended);
+                let whole_at = next_pass.map_or(NOT_YET, |pass| pass.ended);
                 let keys = self.keys_of(&one);
                 gaps.push(self.gap(GapCause::UnfinishedRestore, keys, one.begin, whole_at));
             }
@@ -122,16 +130,19 @@ impl Readings<'_> {
         }
     }
 
+    /// The raw data of a pass serve the moments from its end until the end of the next pass. Those
+    /// moments at which they are too old are a gap.
     fn gaps_of_raw_data(&self, history: &HistoryResponse) -> Vec<Gap> {
         let earlier = Pass { began: self.raw.read_after, ended: self.period.after };
         let passes = [&earlier].into_iter().chain(self.passes);
-        let next_ends = self.passes.iter().map(|pass| pass.ended).chain([u64::MAX]);
-        let gap = |(pass, next_end): (&Pass, u64)| {
+        let next_ends = self.passes.iter().map(|pass| pass.ended).chain([NOT_YET]);
+        let mut gaps = Vec::new();
+        for (pass, next_end) in passes.zip(next_ends) {
             let age_max = self.raw_age_max(pass, history);
             let after = pass.began.saturating_add(age_max).max(pass.ended - 1);
-            self.gap(GapCause::RawDataNotRead, KeyRange::default(), after, next_end)
-        };
-        passes.zip(next_ends).map(gap).collect()
+            gaps.push(self.gap(GapCause::RawDataNotRead, KeyRange::default(), after, next_end));
+        }
+        gaps
     }
 
     /// The moments of the period that lie strictly between two others. There may be none.
@@ -156,7 +167,7 @@ pub(super) fn last_restorable(period: Period, gaps: &[Gap]) -> Option<u64> {
 }
 
 fn end_of(one: &HistoryBreak) -> u64 {
-    if one.is_open() { u64::MAX } else { one.end }
+    if one.is_open() { NOT_YET } else { one.end }
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@
 //! 1. Read the commits and the changed raw keys (`commits`, `raw`, `chain`).
 //! 2. Report to the scheduler how far that goes. Its answer has the breaks in history, which end
 //!    the chain or become gaps (`registration`, `gaps`).
-//! 3. Write the catalogue if it changes (`timekeeper`), then the file, and then the head.
-//! 4. Report the file, which releases its versions for garbage collection.
+//! 3. Write the catalogue if it changes (`timekeeper`), and then the file.
+//! 4. Write the head and report the file, which releases its versions for garbage collection.
 //!
 //! Any step may fail or be cancelled, and the next attempt goes on with what was read. After a
 //! restart, the directory and the scheduler have all that is needed (`start`).
@@ -79,9 +79,8 @@ pub struct Follower<'a> {
     chain: Option<Chain<'a>>,
     /// The chain in which tidying has found a missing or damaged file.
     damaged_chain: Option<u64>,
-    /// Where the chain goes on, until the user is told. For a new chain that waits until it has a
-    /// restorable moment.
-    unannounced: Option<u64>,
+    /// The position for [`Notice::Following`], which waits until the chain has a restorable moment.
+    position_to_announce: Option<u64>,
     /// The cause of the gap in which the last file has ended.
     last_gap: Option<GapCause>,
     _lock: Box<dyn Send>,
@@ -111,7 +110,7 @@ impl<'a> Follower<'a> {
             directory,
             chain: None,
             damaged_chain: None,
-            unannounced: None,
+            position_to_announce: None,
             last_gap: None,
             _lock: lock,
         };
@@ -145,14 +144,17 @@ impl<'a> Follower<'a> {
     /// Names a break that may have caused an error, so that the step is repeated. The break may be
     /// of any keys, because the primary key of a lock need not have the prefix.
     async fn attribute_to_break(&self, error: Error) -> Error {
-        let position =
-            self.chain.as_ref().map_or(self.registration.own.read, |chain| chain.position);
-        if position == 0 || !error.may_be_due_to_break() {
+        let position = match &self.chain {
+            Some(chain) => chain.position,
+            None => self.registration.own.read,
+        };
+        let has_begun_reading = position > 0;
+        if !has_begun_reading || !error.may_be_due_to_break() {
             return error;
         }
         let later = match breaks::read(self.cluster).await {
             Ok(history) => breaks::after(&history, position, &Bytes::new()),
-            Err(of_scheduler) => return of_scheduler,
+            Err(scheduler_error) => return scheduler_error,
         };
         match later.iter().find(|one| one.cause().rewrites_past()) {
             Some(found) => {
@@ -175,7 +177,7 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// Retention must not remove the backup of other data.
+    /// Refuses a directory with a backup of other data, which retention would remove.
     fn check_source(&self) -> Result {
         let own = self.header(0);
         for base in self.directory.bases() {
@@ -199,26 +201,32 @@ impl<'a> Follower<'a> {
                 Some(chain) => chain,
                 None => self.begin_chain().await?,
             };
-            self.unannounced = Some(chain.position);
+            self.position_to_announce = Some(chain.position);
             self.chain = Some(chain);
         }
-        let restorable = self.registration.own.restorable;
-        if self.chain.as_ref().is_some_and(|chain| restorable >= chain.id)
-            && let Some(position) = self.unannounced.take()
-        {
-            self.host.notice(Notice::Following(position));
-        }
+        self.announce_chain();
         Ok(())
     }
 
+    /// Tells the user once where the chain goes on, as soon as it has a restorable moment.
+    fn announce_chain(&mut self) {
+        let Some(chain) = &self.chain else { return };
+        // The id of a chain is the timestamp of its first base.
+        let is_restorable = self.registration.own.restorable >= chain.id;
+        if is_restorable && let Some(position) = self.position_to_announce.take() {
+            self.host.notice(Notice::Following(position));
+        }
+    }
+
+    /// Adds a file to the chain, or records why the chain has ended.
     async fn extend_or_end(&mut self) -> Result {
         let end = match self.extend().await {
             Ok(()) => return Ok(()),
             Err(Interruption::Failed(error)) => return Err(error),
             Err(Interruption::Ended(end)) => end,
         };
-        let position = self.chain.as_ref().map_or(0, |chain| chain.position);
-        self.record_end(position, &end)?;
+        let chain = self.chain.as_ref().expect("only a chain is extended");
+        self.record_end(chain.position, &end)?;
         self.chain = None;
         Ok(())
     }
@@ -229,43 +237,50 @@ impl<'a> Follower<'a> {
         if self.damaged_chain == Some(chain.id) {
             return Err(Interruption::Ended(ChainEnd::Damaged));
         }
+
+        // 1. Read the changes.
         let period = chain.read(self.host).await?;
 
+        // 2. Report the read, and check it against the breaks in the answer.
         self.registration.own.read = period.up_to;
         let history = self.registration.report(period.after).await?;
         self.timekeeper.observe(&*self.host.clock, &history, &self.directory.catalogue.wall_times);
-        let unknown = self.registration.check(&history, period.after);
+        let end_by_registration = self.registration.check(&history, period.after);
         let checked = chain.check(period, history).await?;
-        if let Some(end) = unknown {
+        if let Some(end) = end_by_registration {
             return Err(Interruption::Ended(end));
         }
         if period.after == period.up_to {
             return Ok(());
         }
 
+        // 3. Write the catalogue and the file.
         let restorable = gaps::last_restorable(period, &checked.outline.gaps);
+        // The timekeeper must stay unchanged if the catalogue cannot be written.
         let mut timekeeper = self.timekeeper;
         self.directory.change_catalogue(|catalogue| {
             timekeeper.record_wall_time(catalogue);
-            timekeeper.record_period(
-                catalogue,
-                period,
-                restorable.is_some(),
-                self.host.clock.now(),
-            );
+            let now = self.host.clock.now();
+            timekeeper.record_period(catalogue, period, restorable.is_some(), now);
         })?;
         self.timekeeper = timekeeper;
         let versions = chain.versions(period, &checked).into_iter().map(Ok);
         self.directory.write_changes(period, &checked.outline, versions)?;
         chain.on_written(period, &checked.outline, self.host.clock.now());
+        match restorable {
+            Some(_) => self.last_gap = None,
+            None => self.announce_gap(checked.outline.gaps.first()),
+        }
 
-        self.announce_gap(checked.outline.gaps.first().filter(|_| restorable.is_none()));
+        // 4. Write the head, and report the file.
         Ok(self.finish_file(period.up_to, restorable).await?)
     }
 
     /// Warns when the files begin to have no restorable moment.
     fn announce_gap(&mut self, gap: Option<&Gap>) {
-        if let Some(gap) = gap.filter(|gap| Some(gap.cause) != self.last_gap) {
+        if let Some(gap) = gap
+            && self.last_gap != Some(gap.cause)
+        {
             self.host.notice(Notice::InGap(gap));
         }
         self.last_gap = gap.map(|gap| gap.cause);
@@ -275,7 +290,9 @@ impl<'a> Follower<'a> {
     async fn finish_file(&mut self, last: u64, restorable: Option<u64>) -> Result {
         let own = &mut self.registration.own;
         own.written = own.written.max(last);
-        own.restorable = restorable.unwrap_or(own.restorable);
+        if let Some(restorable) = restorable {
+            own.restorable = restorable;
+        }
         self.directory.write_head(Head { id: own.id, last: own.written })?;
         self.registration.report(last).await.map(drop)
     }
@@ -298,7 +315,10 @@ impl<'a> Follower<'a> {
                 self.damaged_chain = Some(chain.id);
                 return Ok(());
             }
-            self.directory.has_catalogue &= !outcome.lacks_catalogue;
+            if outcome.lacks_catalogue {
+                // The next change then writes the file again, even if its contents stay the same.
+                self.directory.has_catalogue = false;
+            }
             self.directory.change_catalogue(|catalogue| {
                 catalogue.kept_from = catalogue.kept_from.max(outcome.first_kept);
                 catalogue.forget_before(outcome.first_file.min(catalogue.kept_from));
@@ -314,8 +334,10 @@ impl<'a> Follower<'a> {
         if self.chain.is_none() {
             self.chain = self.resume().await?;
         }
-        while let Some(chain) = self.chain.as_mut().filter(|chain| chain.complete_until() < now) {
-            chain.hurry();
+        while let Some(chain) = &mut self.chain
+            && chain.complete_until() < now
+        {
+            chain.make_file_due();
             self.extend_or_end().await?;
         }
         self.registration.own.is_stopped = true;

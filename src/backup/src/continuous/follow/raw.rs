@@ -22,6 +22,12 @@ pub(super) struct Pass {
     pub(super) ended: u64,
 }
 
+/// When a pass began, by the follower's clock and by the cluster's.
+struct PassStart {
+    monotonic: Duration,
+    timestamp: u64,
+}
+
 #[derive(Clone, Copy)]
 enum Stage {
     BetweenPasses,
@@ -41,8 +47,8 @@ pub(super) struct RawChanges<'a> {
     pub(super) versions: Vec<Version>,
     pub(super) cleared: Vec<ClearedRange>,
     pub(super) passes: Vec<Pass>,
-    /// The monotonic time and the timestamp at which each recent pass began, the oldest first.
-    recent_starts: Vec<(Duration, u64)>,
+    /// The starts of the recent passes, the oldest first.
+    recent_starts: Vec<PassStart>,
 }
 
 impl<'a> RawChanges<'a> {
@@ -66,17 +72,18 @@ impl<'a> RawChanges<'a> {
     }
 
     pub(super) fn forget_old_starts(&mut self, now: Duration) {
-        self.recent_starts.retain(|(time, _)| now - *time <= RECENT);
+        self.recent_starts.retain(|start| now - start.monotonic <= RECENT);
     }
 
     /// The passes that began at this timestamp or later are recent.
     pub(super) fn recent_from(&self) -> u64 {
-        self.recent_starts.first().map_or(u64::MAX, |(_, began)| *began)
+        self.recent_starts.first().map_or(u64::MAX, |start| start.timestamp)
     }
 
     /// Whether only the rest of the current pass can tell that there are still no raw data.
     pub(super) fn may_miss_first_data(&self) -> bool {
-        let is_outdated = self.state_at(u64::MAX).read_after < self.recent_from();
+        let last_pass_began = self.passes.last().map_or(self.state.read_after, |pass| pass.began);
+        let is_outdated = last_pass_began < self.recent_from();
         !self.state.has_data && self.is_in_pass() && is_outdated
     }
 
@@ -86,7 +93,7 @@ impl<'a> RawChanges<'a> {
         if !self.is_in_pass() {
             let began = self.cluster.timestamp().await?;
             self.stage = Stage::Reading { began };
-            self.recent_starts.push((now, began));
+            self.recent_starts.push(PassStart { monotonic: now, timestamp: began });
         }
         while let Stage::Reading { began } = self.stage
             && self.bytes < BYTES_MAX
@@ -100,11 +107,16 @@ impl<'a> RawChanges<'a> {
     }
 
     fn add(&mut self, page: RawPage) {
-        let of_entries = page.entries.iter().map(|entry| entry.key.len() + entry.value.len());
-        let of_deleted = page.deleted.iter().map(|key| key.len());
-        let sizes = of_entries.chain(of_deleted).map(|bytes| bytes + size_of::<Version>());
-        self.bytes += sizes.sum::<usize>();
-        self.state.has_data |= !page.entries.is_empty() || !page.deleted.is_empty();
+        // This must equal the sizes of the versions, which `on_written` subtracts.
+        for entry in &page.entries {
+            self.bytes += size_of::<Version>() + entry.key.len() + entry.value.len();
+        }
+        for key in &page.deleted {
+            self.bytes += size_of::<Version>() + key.len();
+        }
+        if !page.entries.is_empty() || !page.deleted.is_empty() {
+            self.state.has_data = true;
+        }
         self.pages.push(page);
     }
 
@@ -117,11 +129,10 @@ impl<'a> RawChanges<'a> {
         }
         for RawPage { section, cleared, deleted, entries } in std::mem::take(&mut self.pages) {
             for (start, end) in cleared {
-                self.add_cleared(ClearedRange {
-                    timestamp,
-                    section,
-                    keys: KeyRange { start, end },
-                });
+                let keys = KeyRange { start, end };
+                if !keys.is_empty() {
+                    self.cleared.push(ClearedRange { timestamp, section, keys });
+                }
             }
             let deletes = deleted.into_iter().map(|key| Version::delete(section, key, timestamp));
             let puts = entries.into_iter().map(|entry| Version::put(section, entry, timestamp));
@@ -132,12 +143,6 @@ impl<'a> RawChanges<'a> {
             self.stage = Stage::BetweenPasses;
         }
         Ok(())
-    }
-
-    fn add_cleared(&mut self, range: ClearedRange) {
-        if !range.keys.is_empty() {
-            self.cleared.push(range);
-        }
     }
 
     /// The state of a file that ends at `up_to`.

@@ -26,39 +26,45 @@ impl<'a> Registration<'a> {
     /// Registers a chain that goes on from `position`, whatever the scheduler knows so far.
     pub(super) async fn begin(&mut self, position: u64) -> Result<HistoryResponse> {
         self.own.read = position;
-        self.send(position, 0).await
+        self.send(position, None).await
     }
 
     /// Holds the versions from `position` on. The scheduler ignores the report if it does not know
     /// that the follower has got there, which [`Registration::check`] then shows.
     pub(super) async fn report(&self, position: u64) -> Result<HistoryResponse> {
-        self.send(position, position).await
+        self.send(position, Some(position)).await
     }
 
-    async fn send(&self, held: u64, continues: u64) -> Result<HistoryResponse> {
+    /// Sends a report that holds the versions from `held` on. If `continues` is given, the
+    /// scheduler accepts it only if it knows that the follower has read that far.
+    async fn send(&self, held: u64, continues: Option<u64>) -> Result<HistoryResponse> {
         let reported = self.cluster.timestamp().await?;
-        let backup = Some(BackupRegistration { reported, ..self.own.clone() });
-        let backup = Some(BackupReport { backup, continues, held });
-        Ok(self.cluster.history(HistoryRequest { backup, ..HistoryRequest::default() }).await?)
+        let report = BackupReport {
+            backup: Some(BackupRegistration { reported, ..self.own.clone() }),
+            continues: continues.unwrap_or(0),
+            held,
+        };
+        let request = HistoryRequest { backup: Some(report), ..HistoryRequest::default() };
+        Ok(self.cluster.history(request).await?)
     }
 
-    /// Tells why a chain cannot go on if the cluster does not know its end. A cluster whose
-    /// directories were all copied back has no record of that but this one.
+    /// Tells why a chain cannot go on if the cluster does not know its end. When all directories of
+    /// a cluster are replaced by older copies, no break is recorded, and only this check notices.
     pub(super) fn check(&self, history: &HistoryResponse, position: u64) -> Option<ChainEnd> {
         match self.find(history) {
             None => Some(ChainEnd::NotRegistered),
-            Some(registered) => (registered.read < position).then_some(ChainEnd::ClusterWentBack),
+            Some(registered) if registered.read < position => Some(ChainEnd::ClusterWentBack),
+            Some(_) => None,
         }
     }
 
     /// Whether another directory has the same id, because one is a copy of the other.
-    pub(super) fn has_twin(&self, history: &HistoryResponse) -> bool {
-        self.find(history).is_some_and(|registered| {
-            let is_running = !registered.is_stopped
-                && physical_ms(registered.reported) + RUNNING_MS > history.timestamp_ms;
-            let is_ahead = registered.written > self.own.written;
-            registered.location != self.own.location && (is_running || is_ahead)
-        })
+    pub(super) fn is_id_used_elsewhere(&self, history: &HistoryResponse) -> bool {
+        let Some(registered) = self.find(history) else { return false };
+        let is_running = !registered.is_stopped
+            && physical_ms(registered.reported) + RUNNING_MS > history.timestamp_ms;
+        let is_ahead = registered.written > self.own.written;
+        registered.location != self.own.location && (is_running || is_ahead)
     }
 
     fn find<'h>(&self, history: &'h HistoryResponse) -> Option<&'h BackupRegistration> {

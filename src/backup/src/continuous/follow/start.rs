@@ -33,15 +33,18 @@ impl<'a> Follower<'a> {
         let history = self.read_history().await?;
         let earlier_barriers = self.registration.earlier_barriers().await?;
         let own = &self.registration.own;
+        // A follower before version 0.1.2 has left a barrier in place of a registration.
         let is_upgrade =
             earlier_barriers.contains(&FollowerBarrier::new(own.id, position, &own.prefix));
-        let expiry = self.registration.has_expired(position).await?.then_some(ChainEnd::Collected);
-        let unknown =
-            self.registration.check(&history, position).or(expiry).filter(|_| !is_upgrade);
+        let has_expired = self.registration.has_expired(position).await?;
+        let end_by_registration = match self.registration.check(&history, position) {
+            _ if is_upgrade => None,
+            None if has_expired => Some(ChainEnd::Collected),
+            end => end,
+        };
 
-        // A copy leaves the registration and the barriers of its original alone.
-        let oldest_barrier = earlier_barriers.iter().map(|barrier| barrier.timestamp).min();
-        let is_copy = self.registration.has_twin(&history) || oldest_barrier > Some(own.written);
+        // A copy takes a new id, and so leaves its original's registration and barriers alone.
+        let is_copy = self.is_copied_directory(&history, &earlier_barriers);
         let id = if is_copy { self.cluster.timestamp().await? } else { own.id };
         self.directory.write_head(Head { id, last: own.written })?;
         self.registration.own.id = id;
@@ -49,30 +52,57 @@ impl<'a> Follower<'a> {
         let Some(last) = self.directory.parts().find(|part| part.up_to == position) else {
             return Ok(None);
         };
-        let raw = unless_damaged(self.raw_state_after(last))?;
-        let was_registered = unless_damaged(self.directory.follows_raw_data_at(position))?;
-        let unknown = match unknown {
-            Some(ChainEnd::NotRegistered) if was_registered != Some(true) => {
-                Some(ChainEnd::BarrierLost)
-            }
-            other => other,
-        };
-        let found = ending_break(&history, position, &self.prefix());
-        let damage = raw.is_none().then_some(ChainEnd::Damaged);
-        if let Some(end) = found.map(|found| ChainEnd::Break(found.into())).or(unknown).or(damage) {
+        let raw_state = unless_damaged(self.raw_state_after(last))?;
+        if let Some(end) = self.end_by_cluster(&history, position, end_by_registration)? {
             self.record_end(position, &end)?;
+        } else if raw_state.is_none() {
+            self.record_end(position, &ChainEnd::Damaged)?;
         }
-        let (Some(raw), None) = (raw, self.directory.catalogue.end_of(last.chain)) else {
+        let Some(raw_state) = raw_state else { return Ok(None) };
+        if self.directory.catalogue.end_of(last.chain).is_some() {
             return Ok(None);
-        };
+        }
+
         self.registration.own.read = position;
         if is_copy || is_upgrade {
             self.register(position).await?;
         } else {
             self.registration.report(position).await?;
         }
-        let raw = RawChanges::new(self.cluster, self.raw_feed().await?, raw);
+        let raw = RawChanges::new(self.cluster, self.raw_feed().await?, raw_state);
         Ok(Some(Chain::new(self.cluster, self.prefix(), last, raw)))
+    }
+
+    /// Whether the cluster knows this backup's id from another directory, of which this is a copy.
+    fn is_copied_directory(
+        &self,
+        history: &HistoryResponse,
+        earlier_barriers: &[FollowerBarrier],
+    ) -> bool {
+        let written = self.registration.own.written;
+        let oldest_barrier = earlier_barriers.iter().map(|barrier| barrier.timestamp).min();
+        let are_barriers_ahead = oldest_barrier.is_some_and(|oldest| oldest > written);
+        self.registration.is_id_used_elsewhere(history) || are_barriers_ahead
+    }
+
+    /// Why the cluster's state keeps the last chain from going on after `position`, if it does.
+    /// A break in history takes precedence over what the registration shows.
+    fn end_by_cluster(
+        &self,
+        history: &HistoryResponse,
+        position: u64,
+        end_by_registration: Option<ChainEnd>,
+    ) -> Result<Option<ChainEnd>> {
+        // Exactly the followers that cover raw data register their backups.
+        let follows_raw_data = unless_damaged(self.directory.follows_raw_data_at(position))?;
+        let was_registered = follows_raw_data.unwrap_or(false);
+        if let Some(found) = ending_break(history, position, &self.prefix()) {
+            return Ok(Some(ChainEnd::Break(found.into())));
+        }
+        match end_by_registration {
+            Some(ChainEnd::NotRegistered) if !was_registered => Ok(Some(ChainEnd::BarrierLost)),
+            end => Ok(end),
+        }
     }
 
     /// Lists the directory, and makes the catalogue and the next report agree with it.
@@ -92,7 +122,8 @@ impl<'a> Follower<'a> {
         if is_lost {
             self.host.notice(Notice::CatalogueLost);
         }
-        let restorable = directory.retrying(|it| it.last_restorable(last, &KeyRange::default()));
+        let restorable =
+            directory.retrying(|listing| listing.last_restorable(last, &KeyRange::default()));
         self.registration.own.restorable = unless_damaged(restorable)?.flatten().unwrap_or(0);
         self.registration.own.written = last.max(directory.head.map_or(0, |head| head.last));
         self.directory = directory;
@@ -120,7 +151,11 @@ impl<'a> Follower<'a> {
         }
         // No file has followed raw data yet, so the chain has those of its base.
         let mut reader = self.directory.open_base(base)?.read()?;
-        while reader.next_block()?.is_some_and(|block| block.section.raw_cf().is_none()) {}
+        while let Some(block) = reader.next_block()? {
+            if block.section != Section::Transactional {
+                break;
+            }
+        }
         Ok(RawState { read_after: 0, has_data: reader.base_so_far().has_raw_data() })
     }
 
@@ -211,7 +246,7 @@ impl<'a> Follower<'a> {
         let keep_reporting = async {
             loop {
                 self.host.clock.sleep(REPORT_INTERVAL).await;
-                // Without these reports, the raw data are only scanned once more.
+                // A failed report costs at most one more scan of the raw data.
                 let _ = self.registration.report(base.up_to).await;
             }
         };
@@ -223,12 +258,17 @@ impl<'a> Follower<'a> {
     }
 }
 
-/// The entry of a chain that has files. It is made up if the catalogue has none.
+/// The entry of a chain that has files. If the catalogue has none, it is derived from the files.
 fn entry_of(id: u64, chain: &Directory, last_of_all: u64) -> ChainEntry {
-    chain.catalogue.chain(id).cloned().unwrap_or_else(|| {
-        let last = chain.last_file();
-        let end = End { last, reason: UNKNOWN_END.to_owned(), is_loss: false };
-        let first = chain.bases().next().map_or(id, |base| base.up_to);
-        ChainEntry { id, first, is_base_exact: true, end: (last < last_of_all).then_some(end) }
-    })
+    if let Some(entry) = chain.catalogue.chain(id) {
+        return entry.clone();
+    }
+    let first = chain.bases().next().map_or(id, |base| base.up_to);
+    let last = chain.last_file();
+    let end = if last < last_of_all {
+        Some(End { last, reason: UNKNOWN_END.to_owned(), is_loss: false })
+    } else {
+        None
+    };
+    ChainEntry { id, first, is_base_exact: true, end }
 }

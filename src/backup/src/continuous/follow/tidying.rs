@@ -49,8 +49,13 @@ pub(super) struct Outcome {
     /// No file had an earlier moment.
     pub(super) first_file: u64,
     pub(super) lacks_catalogue: bool,
-    /// The chains whose work has failed.
-    failures: Vec<(u64, Error)>,
+    failures: Vec<ChainFailure>,
+}
+
+/// Why the check or the compaction of one chain has failed.
+struct ChainFailure {
+    chain: u64,
+    error: Error,
 }
 
 impl Outcome {
@@ -58,7 +63,7 @@ impl Outcome {
     pub(super) fn is_damaged(&self, chain: u64) -> bool {
         self.failures
             .iter()
-            .any(|(id, error)| *id == chain && matches!(error, Error::Unreadable(_)))
+            .any(|failure| failure.chain == chain && matches!(failure.error, Error::Unreadable(_)))
     }
 }
 
@@ -72,12 +77,18 @@ impl Tidying {
 
     /// Takes the outcome of a run that has ended, and reports its failures.
     pub(super) fn take_outcome(&mut self, host: &Host) -> Option<Outcome> {
-        let outcome = self.running.as_mut()?.now_or_never()?;
+        let result = self.running.as_mut()?.now_or_never()?;
         self.running = None;
-        let outcome = outcome.inspect_err(|error| self.warn_once(host, error)).ok()?;
+        let outcome = match result {
+            Ok(outcome) => outcome,
+            Err(error) => {
+                self.warn_once(host, &error);
+                return None;
+            }
+        };
         self.next.unchecked = None;
-        for (_, error) in &outcome.failures {
-            self.warn_once(host, error);
+        for failure in &outcome.failures {
+            self.warn_once(host, &failure.error);
         }
         Some(outcome)
     }
@@ -88,8 +99,11 @@ impl Tidying {
             return;
         }
         let run = self.next.clone();
-        self.next_start =
-            now + run.keep.map_or(INTERVAL, |keep| INTERVAL.min(keep / RUNS_PER_KEEP));
+        let interval = match run.keep {
+            Some(keep) => INTERVAL.min(keep / RUNS_PER_KEEP),
+            None => INTERVAL,
+        };
+        self.next_start = now + interval;
         self.running = Some(host.in_background(move |host| run.execute(host)));
     }
 
@@ -126,7 +140,7 @@ impl Run {
             && let Ok(plan) = directory.plan(last)
             && let Err(error) = directory.open(last).and_then(|moment| moment.check())
         {
-            outcome.failures.push((plan.base.chain, error));
+            outcome.failures.push(ChainFailure { chain: plan.base.chain, error });
             return Ok(outcome);
         }
         let compaction = Compaction {
@@ -138,7 +152,7 @@ impl Run {
         };
         for (id, mut chain) in directory.chains() {
             if let Err(error) = compaction.run(&mut chain) {
-                outcome.failures.push((id, error));
+                outcome.failures.push(ChainFailure { chain: id, error });
             }
         }
         Ok(outcome)

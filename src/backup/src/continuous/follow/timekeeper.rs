@@ -35,9 +35,11 @@ pub(super) struct Timekeeper {
 struct Step {
     /// The time of timestamps at the last reading before it.
     before_ms: u64,
-    /// The first reading of the clock that has stepped, and the time of timestamps at its last one.
+    /// The first reading of the clock that has stepped.
     first: Reading,
+    /// The time of timestamps at the last reading at which that clock was ahead.
     last_ms: u64,
+    /// Whether the scheduler's clock has stepped too.
     is_confirmed: bool,
 }
 
@@ -72,17 +74,36 @@ impl Timekeeper {
         self.last = Some((Reading { timestamp_ms: history.timestamp_ms, wall_ms }, now));
 
         if own_ms > wall_ms + AGREEMENT_MS {
-            let last_ms = history.timestamp_ms;
-            let first = Reading { timestamp_ms: last_ms, wall_ms: own_ms };
-            let new = Step { before_ms: self.checked_ms, first, last_ms, is_confirmed: false };
-            self.step = Some(Step { last_ms, ..self.step.unwrap_or(new) });
-        } else if wall_ms > expected_ms + AGREEMENT_MS {
-            self.step = self.step.map(|step| Step { is_confirmed: true, ..step });
-        } else {
-            self.step = self.step.filter(|step| step.is_confirmed);
+            self.on_own_clock_ahead(Reading {
+                timestamp_ms: history.timestamp_ms,
+                wall_ms: own_ms,
+            });
+        } else if let Some(step) = &mut self.step {
+            let has_scheduler_followed = wall_ms > expected_ms + AGREEMENT_MS;
+            if has_scheduler_followed {
+                step.is_confirmed = true;
+            } else if !step.is_confirmed {
+                // The follower's clock has gone back, so its step was wrong.
+                self.step = None;
+            }
         }
     }
 
+    /// Begins or extends a [`Step`] with a reading of the follower's clock that was not believed.
+    fn on_own_clock_ahead(&mut self, own: Reading) {
+        if let Some(step) = &mut self.step {
+            step.last_ms = own.timestamp_ms;
+        } else {
+            self.step = Some(Step {
+                before_ms: self.checked_ms,
+                first: own,
+                last_ms: own.timestamp_ms,
+                is_confirmed: false,
+            });
+        }
+    }
+
+    /// Enters a confirmed step and the last reading into the catalogue.
     pub(super) fn record_wall_time(&mut self, catalogue: &mut Catalogue) {
         if let Some(step) = self.step.take_if(|step| step.is_confirmed) {
             catalogue.wall_times.record(step.before_ms, step.first);

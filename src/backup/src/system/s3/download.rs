@@ -90,6 +90,7 @@ impl Download {
 
     fn move_window(&self, window: &mut Window, start: u64) -> io::Result<()> {
         let read_ahead = window.next.take().filter(|_| start == window.end());
+        // The old range is freed before the new one is awaited.
         window.bytes = Bytes::new();
         window.bytes = read_ahead.unwrap_or_else(|| self.request(start)).wait()?;
         window.start = start;

@@ -13,7 +13,7 @@ use object_store::client::{HttpError, HttpErrorKind};
 use reqwest::StatusCode;
 use tokio_rustls::rustls;
 
-/// The codes of errors that pass, whatever the status of the answer is.
+/// The codes of temporary errors, whatever the status of the answer is.
 const TEMPORARY_CODES: [&str; 6] = [
     "ConditionalRequestConflict",
     "InternalError",

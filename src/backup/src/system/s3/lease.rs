@@ -59,10 +59,34 @@ struct State {
     /// The version that the next write replaces; `None` if there is no object yet.
     version: Option<UpdateVersion>,
     writes: u64,
-    /// When the last successful write was sent. The first clock stands still while the machine is
-    /// suspended, and the second can be set back, so both are checked.
-    renewed: Option<(Instant, SystemTime)>,
+    /// When the last successful write was sent.
+    renewed: Option<SendTime>,
     has_ended: bool,
+}
+
+/// When a request was sent, by two clocks. The monotonic clock stands still while the machine is
+/// suspended, and the wall clock can be set back, so both are checked.
+#[derive(Clone, Copy)]
+struct SendTime {
+    monotonic: Instant,
+    wall: SystemTime,
+}
+
+impl SendTime {
+    fn now() -> SendTime {
+        SendTime { monotonic: Instant::now(), wall: SystemTime::now() }
+    }
+
+    fn is_younger_than(self, limit: Duration) -> bool {
+        self.monotonic.elapsed() < limit && self.wall.elapsed().is_ok_and(|age| age < limit)
+    }
+}
+
+/// What a write of the object does with the lease.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Action {
+    Renew,
+    Release,
 }
 
 impl Lease {
@@ -131,7 +155,7 @@ impl Lease {
     async fn check_conditional_writes(&self) -> io::Result<()> {
         let e_tag = Some(format!("\"{}\"", "0".repeat(32)));
         let never_written = UpdateVersion { e_tag, version: None };
-        match self.put(Some(never_written), 0, false).await? {
+        match self.put(Some(never_written), 0, Action::Renew).await? {
             None => Ok(()),
             Some(_) => {
                 Err(io::Error::other("the storage ignores If-Match, which a follower needs"))
@@ -155,9 +179,10 @@ impl Lease {
         &self,
         expected: Option<UpdateVersion>,
         writes: u64,
-        is_released: bool,
+        action: Action,
     ) -> io::Result<Option<UpdateVersion>> {
         let uploads = self.uploads.lock().clone();
+        let is_released = action == Action::Release;
         let record = Record { holder: self.holder.clone(), writes, is_released, uploads };
         let json = serde_json::to_vec(&record)?;
         let mode = expected.map_or(PutMode::Create, PutMode::Update);
@@ -174,21 +199,23 @@ impl Lease {
     }
 
     async fn renew(&self) -> io::Result<()> {
-        self.write(&mut *self.state.lock().await, false).await
+        self.write(&mut *self.state.lock().await, Action::Renew).await
     }
 
-    async fn write(&self, state: &mut State, is_released: bool) -> io::Result<()> {
+    async fn write(&self, state: &mut State, action: Action) -> io::Result<()> {
         if state.has_ended {
             return Err(lost());
         }
         state.writes += 1;
         // After a release whose answer is lost, the earlier renewal must not count.
         state.renewed = None;
-        let sent = (Instant::now(), SystemTime::now());
-        if let Some(version) = self.put(state.version.clone(), state.writes, is_released).await? {
+        let sent = SendTime::now();
+        if let Some(version) = self.put(state.version.clone(), state.writes, action).await? {
             state.version = Some(version);
-            state.renewed = (!is_released).then_some(sent);
-            state.has_ended = is_released;
+            match action {
+                Action::Renew => state.renewed = Some(sent),
+                Action::Release => state.has_ended = true,
+            }
             return Ok(());
         }
         match self.read().await? {
@@ -205,13 +232,10 @@ impl Lease {
 
     async fn renew_unless_recent(&self) -> io::Result<()> {
         let validity = self.takeover_time / 3;
-        let is_recent = |(monotonic, wall): (Instant, SystemTime)| {
-            monotonic.elapsed() < validity && wall.elapsed().is_ok_and(|age| age < validity)
-        };
         let mut state = self.state.lock().await;
         // The answer to a renewal can itself be late. The caller's time limit ends this loop.
-        while !state.renewed.is_some_and(is_recent) {
-            self.write(&mut state, false).await?;
+        while !state.renewed.is_some_and(|sent| sent.is_younger_than(validity)) {
+            self.write(&mut state, Action::Renew).await?;
         }
         Ok(())
     }
@@ -219,11 +243,10 @@ impl Lease {
     async fn abort_uploads(&self) {
         let uploads = self.uploads.lock().clone();
         for (id, key) in uploads {
-            // The lease in a copy of a directory lists the uploads of the original.
-            let key = Key::parse(key).ok().filter(|key| key.parent() == self.key.parent());
-            let is_settled = match key {
-                Some(key) => self.bucket.abort(&key, &id).await,
-                None => true,
+            let is_settled = match Key::parse(key) {
+                Ok(key) if key.parent() == self.key.parent() => self.bucket.abort(&key, &id).await,
+                // The lease in a copy of a directory lists the uploads of the original.
+                _ => true,
             };
             if is_settled {
                 self.uploads.lock().remove(&id);
@@ -233,7 +256,7 @@ impl Lease {
 
     async fn release(&self) -> io::Result<()> {
         self.abort_uploads().await;
-        let attempt = || async { self.write(&mut *self.state.lock().await, true).await };
+        let attempt = || async { self.write(&mut *self.state.lock().await, Action::Release).await };
         self.bucket.call(Limits::SMALL, attempt).await
     }
 }
