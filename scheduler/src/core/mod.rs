@@ -1,6 +1,10 @@
 //! The scheduler's decisions, free of IO: the time is an argument (`now_ms`, Unix milliseconds) and
 //! whatever must be persisted is returned as a [`Change`].
 //!
+//! **Two clocks.** Public methods take Unix time. Ages of heartbeats and timeouts of operators use
+//! a monotonic time that is derived from it (`monotonic_time.rs`). In a function that has both
+//! `unix_ms` and `now_ms`, the latter is the monotonic time.
+//!
 //! **Life of a change.** A method that returns a `Change` has only decided: the caller commits the
 //! change to the journal, passes it to [`Scheduler::apply`], and only then responds. Changes are
 //! made and applied one after the other, in one order. Methods that return no `Change` touch only
@@ -29,11 +33,11 @@ mod test_leader;
 mod time_jumps;
 mod tso;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use proto::flotillapb::{self, GcProgress, InitialPlan};
-use proto::ids::{RegionId, StoreId};
+use proto::ids::RegionId;
 use proto::metapb;
 
 use self::breaks::GatewayContacts;
@@ -97,14 +101,12 @@ pub struct Scheduler {
     registrations: flotillapb::Registrations,
     gateway_contacts: GatewayContacts,
     gc_progress: GcProgress,
-    /// Stores that reported that no data would be collected at a later safe point.
-    gc_idle: BTreeSet<StoreId>,
     settings: Settings,
     settings_record: flotillapb::Settings,
     reports: StoreReports,
     /// Cluster id and address of the last store of another cluster that has called.
     foreign_store: Option<(u64, String)>,
-    /// Paused balancers and when each resumes (Unix milliseconds; 0: never).
+    /// Paused balancers and when each resumes (Unix milliseconds, or `UNTIL_RESUMED`).
     pauses: BTreeMap<String, u64>,
     time: MonotonicTime,
     time_jumps: TimeJumps,
@@ -150,7 +152,6 @@ impl Scheduler {
             registrations: flotillapb::Registrations::default(),
             gateway_contacts: GatewayContacts::default(),
             gc_progress: GcProgress::default(),
-            gc_idle: BTreeSet::new(),
             settings,
             settings_record: flotillapb::Settings::default(),
             reports: StoreReports::default(),
@@ -178,8 +179,8 @@ impl Scheduler {
     }
 
     /// Applies a change that was committed to the journal.
-    pub fn apply(&mut self, change: Change, now_ms: u64) {
-        let now_ms = self.time.observe(now_ms);
+    pub fn apply(&mut self, change: Change, unix_ms: u64) {
+        let now_ms = self.time.observe(unix_ms);
         for id in change.removals {
             self.regions.forget(id);
         }

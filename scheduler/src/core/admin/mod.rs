@@ -19,12 +19,13 @@ use proto::ids::{RegionId, StoreId};
 use super::cluster::region_info::RegionInfo;
 use super::cluster::store::StoreInfo;
 use super::operator::controller::OperatorController;
-use super::placement::schedule::BALANCERS;
+use super::placement::schedule::{BALANCERS, UNTIL_RESUMED};
 use super::placement::{Blocked, ClusterView};
 use super::record::Record;
 use super::settings::nearest;
 use super::{Change, Error, Scheduler};
 
+/// In a request, a limit of 0 means no limit.
 fn limit(asked: u32) -> usize {
     if asked == 0 { usize::MAX } else { asked as usize }
 }
@@ -33,9 +34,9 @@ impl Scheduler {
     pub fn list_regions(
         &self,
         request: &ListRegionsRequest,
-        now_ms: u64,
+        unix_ms: u64,
     ) -> Result<ListRegionsResponse, Error> {
-        let now_ms = self.time.at(now_ms);
+        let now_ms = self.time.at(unix_ms);
         let limit = limit(request.limit);
         let found: Vec<&RegionInfo> = if request.region_id != 0 {
             let id = RegionId::new(request.region_id);
@@ -59,9 +60,9 @@ impl Scheduler {
     pub fn list_stores(
         &self,
         request: &ListStoresRequest,
-        now_ms: u64,
+        unix_ms: u64,
     ) -> Result<ListStoresResponse, Error> {
-        let now_ms = self.time.at(now_ms);
+        let now_ms = self.time.at(unix_ms);
         if request.store_id != 0 {
             let id = StoreId::new(request.store_id);
             let store = self.stores.get(id).ok_or(Error::StoreUnknown(id))?;
@@ -83,10 +84,15 @@ impl Scheduler {
     ) -> Result<ListOperatorsResponse, Error> {
         let limit = limit(request.limit);
         let now_ms = self.time.now_ms();
-        let operators = self.schedule.operators.to_proto(request.history, limit, now_ms);
+        let operators = if request.history {
+            self.schedule.operators.list_ended(limit)
+        } else {
+            self.schedule.operators.list_running(limit, now_ms)
+        };
         Ok(ListOperatorsResponse { header: None, operators, stuck_work: self.stuck_work(now_ms) })
     }
 
+    /// Shows, pauses or resumes the named balancer, or all of them if the request names none.
     pub fn balance(
         &mut self,
         request: &BalanceRequest,
@@ -98,9 +104,9 @@ impl Scheduler {
             let near = nearest(name, BALANCERS.into_iter());
             return Err(Error::Refused(format!("there is no balancer {name:?}{near}")));
         }
-        let meant = BALANCERS.into_iter().filter(|known| name.is_empty() || name == known);
+        let selected = BALANCERS.into_iter().filter(|known| name.is_empty() || name == known);
         let mut pauses = self.pauses.clone();
-        pauses.retain(|_, until_ms| *until_ms == 0 || *until_ms > now_ms);
+        pauses.retain(|_, until_ms| *until_ms == UNTIL_RESUMED || *until_ms > now_ms);
         let mut change = Change::default();
         let action = Action::try_from(request.action)
             .map_err(|_| Error::invalid("action", "is none that this version knows"))?;
@@ -108,17 +114,25 @@ impl Scheduler {
             Action::Show => {}
             Action::Pause => {
                 let until_ms = match request.pause_ms {
-                    0 => 0,
+                    0 => UNTIL_RESUMED,
                     pause_ms => self.latest_time_ms(now_ms).saturating_add(pause_ms),
                 };
-                pauses.extend(meant.clone().map(|name| (name.to_owned(), until_ms)));
+                for balancer in selected.clone() {
+                    pauses.insert(balancer.to_owned(), until_ms);
+                }
             }
-            Action::Resume => pauses.retain(|paused, _| !meant.clone().any(|name| name == paused)),
+            Action::Resume => {
+                for balancer in selected.clone() {
+                    pauses.remove(balancer);
+                }
+            }
         }
         if action != Action::Show {
-            let pause =
-                |(name, &until_ms): (&String, &u64)| Pause { balancer: name.clone(), until_ms };
-            change.put(Record::Pauses(Pauses { pauses: pauses.iter().map(pause).collect() }));
+            let mut record = Pauses::default();
+            for (balancer, &until_ms) in &pauses {
+                record.pauses.push(Pause { balancer: balancer.clone(), until_ms });
+            }
+            change.put(Record::Pauses(record));
         }
         let show = |name: &'static str| Balancer {
             name: name.into(),
@@ -128,7 +142,7 @@ impl Scheduler {
             operators_made: self.schedule.operators.started(name),
             view: self.schedule.last_view(name).to_owned(),
         };
-        let balancers = meant.clone().map(show).collect();
+        let balancers = selected.map(show).collect();
         Ok((change, BalanceResponse { header: None, balancers }))
     }
 
@@ -236,15 +250,15 @@ impl Scheduler {
     /// The regions that cannot leave a draining store, with the reasons.
     fn blockers(&self, regions: impl Iterator<Item = RegionId>, now_ms: u64) -> Vec<DrainBlocker> {
         let view = self.cluster_view(now_ms);
-        let full = !self.has_repair_slot();
-        let blocked = |region: RegionId| {
+        let has_slot = self.has_repair_slot();
+        let blocker_of = |region: RegionId| {
             let info = self.regions.by_id(region)?;
             if self.schedule.operators.of_region(region).is_some() {
                 return None;
             }
             let blocked = match view.needed_repair(info) {
                 Err(blocked) => blocked,
-                Ok(Some(_)) if full => Blocked::Limits,
+                Ok(Some(_)) if !has_slot => Blocked::Limits,
                 Ok(_) => return None,
             };
             let cause = match blocked {
@@ -257,7 +271,7 @@ impl Scheduler {
                 cause: cause.into(),
             })
         };
-        regions.filter_map(blocked).take(BLOCKERS).collect()
+        regions.filter_map(blocker_of).take(BLOCKERS).collect()
     }
 }
 
@@ -265,19 +279,23 @@ impl Scheduler {
 fn describe_placement(cluster: ClusterView<'_>, info: &RegionInfo) -> String {
     let copies = cluster.live_copies(info);
     let wanted = cluster.target_replicas();
-    let lacking = (copies < wanted).then(|| format!("{copies} of {wanted} copies"));
+    let lacks_copies = copies < wanted;
     let reason = if let Some(reason) = cluster.why_unreachable(info) {
-        Some(reason.to_owned())
+        reason.to_owned()
     } else if let Some(operator) = cluster.operators.of_region(info.id()) {
-        lacking.as_ref().map(|_| format!("operator {} is running", operator.id))
+        if !lacks_copies {
+            return String::new();
+        }
+        format!("operator {} is running", operator.id)
     } else {
         // Leaves the running operators out, which would be summed up for each region of a list.
         let idle = ClusterView { operators: &OperatorController::default(), ..cluster };
         match idle.needed_repair(info) {
-            Err(blocked) => Some(blocked.to_string()),
-            Ok(Some(repair)) => Some(format!("waiting to {repair}")),
-            Ok(None) => lacking.as_ref().map(|_| "waiting for a peer to return or catch up".into()),
+            Err(blocked) => blocked.to_string(),
+            Ok(Some(repair)) => format!("waiting to {repair}"),
+            Ok(None) if lacks_copies => "waiting for a peer to return or catch up".to_owned(),
+            Ok(None) => return String::new(),
         }
     };
-    lacking.into_iter().chain(reason).collect::<Vec<_>>().join(": ")
+    if lacks_copies { format!("{copies} of {wanted} copies: {reason}") } else { reason }
 }

@@ -9,7 +9,7 @@ use proto::flotillapb::{
     AddOperatorRequest, AddOperatorResponse, CancelOperatorRequest, CancelOperatorResponse,
     OperatorState,
 };
-use proto::ids::{RegionId, StoreId};
+use proto::ids::{PeerId, RegionId, StoreId};
 use proto::metapb::PeerRole;
 use proto::pdpb;
 
@@ -38,9 +38,9 @@ impl Scheduler {
     pub fn add_operator(
         &mut self,
         request: AddOperatorRequest,
-        now_ms: u64,
+        unix_ms: u64,
     ) -> Result<(Change, AddOperatorResponse), Error> {
-        let now_ms = self.time.observe(now_ms);
+        let now_ms = self.time.observe(unix_ms);
         let plan = match request.wish {
             Some(OperatorRequest::Split(request)) => self.split(request)?,
             Some(OperatorRequest::Merge(request)) => self.merge(request, now_ms)?,
@@ -64,10 +64,15 @@ impl Scheduler {
         let mut splits = Vec::<Split>::new();
         for key in keys {
             let Some(info) = self.reported_region_by_key(key) else { continue };
-            match splits.last_mut().filter(|split| split.region_id == info.meta.id) {
-                _ if info.meta.start_key == key => done.push(info.meta.id),
-                Some(split) => split.keys.push(key.clone()),
-                None => splits.push(Split { region_id: info.meta.id, keys: vec![key.clone()] }),
+            let region_id = info.meta.id;
+            if info.meta.start_key == key {
+                done.push(region_id);
+            } else if let Some(split) = splits.last_mut()
+                && split.region_id == region_id
+            {
+                split.keys.push(key.clone());
+            } else {
+                splits.push(Split { region_id, keys: vec![key.clone()] });
             }
         }
         let now_ms = self.time.observe(now_ms);
@@ -84,9 +89,9 @@ impl Scheduler {
     pub fn cancel_operator(
         &mut self,
         request: CancelOperatorRequest,
-        now_ms: u64,
+        unix_ms: u64,
     ) -> Result<(Change, CancelOperatorResponse), Error> {
-        let now_ms = self.time.observe(now_ms);
+        let now_ms = self.time.observe(unix_ms);
         let region = RegionId::new(request.region_id);
         self.regions.by_id(region).ok_or(Error::RegionUnknown(region))?;
         let Some(operator) = self.schedule.operators.of_region(region) else {
@@ -146,7 +151,7 @@ impl Scheduler {
             count => format!("split region {id} at {count} keys"),
         };
         let step = Step::SplitRegion { keys: request.keys, version: info.epoch().version };
-        Ok(admin(id, description, vec![step]))
+        Ok(admin_plan(id, description, vec![step]))
     }
 
     /// The left region is the merge target, in whatever order the two are named.
@@ -200,7 +205,7 @@ impl Scheduler {
             return refused(format!("region {id} is changing its peers: ask again"));
         }
         let view = self.cluster_view(now_ms);
-        if let Err(rejection) = view.check_target(to, false) {
+        if let Err(rejection) = view.check_target(to) {
             return refused(format!("store {to} {rejection}"));
         }
         let mut others = held;
@@ -213,7 +218,7 @@ impl Scheduler {
         let goal = Goal::of(&info).without(from).with(to);
         let steps = self.plan(now_ms, |_, alloc_peer| builder::steps(&info, &goal, alloc_peer));
         let description = format!("move peer of region {id} from store {from} to store {to}");
-        Ok(admin(id, description, steps.ok_or_else(no_ids)?))
+        Ok(admin_plan(id, description, steps.ok_or_else(no_ids)?))
     }
 
     fn transfer_leader(&self, request: TransferLeader) -> Result<OperatorPlan, Error> {
@@ -234,7 +239,7 @@ impl Scheduler {
             return refused(format!("the peer of region {id} on store {to} is down or behind"));
         }
         let description = format!("transfer leader of region {id} to store {to}");
-        Ok(admin(id, description, vec![Step::TransferLeader { to, leave: None }]))
+        Ok(admin_plan(id, description, vec![Step::TransferLeader { to, leave: None }]))
     }
 
     /// Queues the operators of all regions, or of none. Their ids may lie beyond the persisted
@@ -249,27 +254,32 @@ impl Scheduler {
             let reason = format!("{count} regions, not between 1 and {SCATTER_REGIONS_MAX}");
             return Err(Error::invalid("region_ids", reason));
         }
-        let mut ids = request.region_ids;
-        ids.sort_unstable();
-        ids.dedup();
-        let set: Result<Vec<RegionInfo>, Error> =
-            ids.into_iter().map(|id| self.schedulable_region(id).cloned()).collect();
-        let set = set?;
-        let set: Vec<&RegionInfo> = set.iter().collect();
+        let mut region_ids = request.region_ids;
+        region_ids.sort_unstable();
+        region_ids.dedup();
+        let mut regions = Vec::new();
+        for region_id in region_ids {
+            regions.push(self.schedulable_region(region_id)?.clone());
+        }
+
         let mut change = Change::default();
         // Each region needs one id for its operator and one for a new peer.
-        let mut ids = self.ids.take(2 * set.len() as u64, &mut change);
-        let plans = self.cluster_view(now_ms).scatter(&set, &mut || ids.next().map(Into::into));
+        let mut new_ids = self.ids.take(2 * regions.len() as u64, &mut change);
+        let mut alloc_peer = || new_ids.next().map(PeerId::new);
+        let plans = self.cluster_view(now_ms).scatter(&regions, &mut alloc_peer);
+
         let mut operators = Vec::new();
-        for (plan, id) in plans.into_iter().zip(ids) {
-            self.schedule.operators.start(id, plan, &self.regions, now_ms);
-            operators.extend(self.schedule.operators.queue(id).map(|new| new.to_proto(now_ms)));
+        for (plan, operator_id) in plans.into_iter().zip(new_ids) {
+            self.schedule.operators.start(operator_id, plan, &self.regions, now_ms);
+            if let Some(queued) = self.schedule.operators.queue(operator_id) {
+                operators.push(queued.to_proto(now_ms));
+            }
         }
         Ok((change, AddOperatorResponse { header: None, operators }))
     }
 }
 
-fn admin(region: RegionId, description: String, steps: Vec<Step>) -> OperatorPlan {
+fn admin_plan(region: RegionId, description: String, steps: Vec<Step>) -> OperatorPlan {
     OperatorPlan::new(region, OperatorKind::Admin, "admin", description, steps)
 }
 
@@ -308,10 +318,12 @@ impl Scheduler {
     /// The running or else the last operator of a region.
     pub fn region_operator(&self, region: RegionId) -> Result<pdpb::GetOperatorResponse, Error> {
         let operators = &self.schedule.operators;
-        let ended = || operators.ended().map(|(_, operator)| operator);
-        let last = || ended().find(|operator| operator.plan.region == region);
-        let operator = operators.of_region(region).or_else(last);
-        operator.map(operator_response).ok_or(Error::RegionUnknown(region))
+        if let Some(running) = operators.of_region(region) {
+            return Ok(operator_response(running));
+        }
+        let mut ended = operators.ended().map(|(_, operator)| operator);
+        let last = ended.find(|operator| operator.plan.region == region);
+        last.map(operator_response).ok_or(Error::RegionUnknown(region))
     }
 }
 

@@ -22,9 +22,9 @@ impl Scheduler {
     pub fn change_store(
         &mut self,
         request: ChangeStoreRequest,
-        now_ms: u64,
+        unix_ms: u64,
     ) -> Result<(Change, ChangeStoreResponse), Error> {
-        let now_ms = self.time.observe(now_ms);
+        let now_ms = self.time.observe(unix_ms);
         let id = StoreId::new(request.store_id);
         let store = self.stores.get(id).ok_or(Error::StoreUnknown(id))?.clone();
         if store.is_tombstone() {
@@ -62,12 +62,11 @@ impl Scheduler {
     /// that another running store leads.
     fn forget_epochs(&mut self, restored: StoreId, change: &mut Change, now_ms: u64) {
         let reset = self.regions.reset_epochs(|info| {
-            let store = info.leader.and_then(|leader| self.stores.get(leader.store_id.into()));
-            store.is_none_or(|store| {
-                store.id() == restored
-                    || store.is_disconnected(&self.settings, now_ms)
-                    || !store.is_described_by(info)
-            })
+            let Some(leader) = info.leader_store() else { return true };
+            let Some(store) = self.stores.get(leader) else { return true };
+            store.id() == restored
+                || store.is_disconnected(&self.settings, now_ms)
+                || !store.is_described_by(info)
         });
         self.unsaved.extend(reset.into_iter().map(|meta| (meta.id.into(), Some(meta))));
         self.save_regions(change);
@@ -94,14 +93,14 @@ impl Scheduler {
         if store.is_lost() {
             return refused(format!("store {id} was given up: its peers are being replaced"));
         }
-        let serves = |other: &&StoreInfo| {
+        let serves = |other: &StoreInfo| {
             other.id() != id
                 && matches!(
                     other.condition(&self.settings, now_ms),
                     StoreCondition::Up | StoreCondition::Disconnected
                 )
         };
-        if self.stores.iter().find(serves).is_none() {
+        if !self.stores.iter().any(serves) {
             return refused(format!("no store is left that could take the peers of store {id}"));
         }
         Ok(with_state(store.meta.clone(), StateChange::Drain))
@@ -114,7 +113,7 @@ impl Scheduler {
         now_ms: u64,
     ) -> Result<metapb::Store, Error> {
         let id = store.id();
-        let Some(reason) = self.has_peers(id) else {
+        let Some(reason) = self.why_not_empty(id) else {
             return Ok(with_state(store.meta.clone(), StateChange::Remove));
         };
         if !request.lost {
@@ -126,7 +125,9 @@ impl Scheduler {
         Ok(with_state(store.meta.clone(), StateChange::MarkLost))
     }
 
-    /// The address becomes free at once; a store that registers with it inherits the labels.
+    /// Marks a store as lost. Returns its record, followed by that of the new store if the request
+    /// names one. The address becomes free at once; a store that registers with it inherits the
+    /// labels.
     fn replace(
         &self,
         store: &StoreInfo,

@@ -57,9 +57,10 @@ impl Draft {
         let restores_before = self.open_restores();
         let own = &mut self.breaks;
         own.revision = own.revision.max(theirs.revision);
-        own.breaks.retain(|known| {
-            !known.is_open() || !theirs.breaks.iter().any(|other| includes(other, known))
-        });
+        // A break that is open here may be closed in the checkpoint.
+        for other in &theirs.breaks {
+            own.breaks.retain(|known| !(known.is_open() && includes(other, known)));
+        }
         for other in &theirs.breaks {
             let is_known = own.breaks.iter().any(|known| {
                 includes(known, other) || (other.is_open() && is_open_as(known, other))
@@ -68,9 +69,11 @@ impl Draft {
                 own.breaks.push(other.clone());
             }
         }
+
+        // A restore has marks exactly while its break is open.
         let restores = self.open_restores();
-        for finished in restores_before.difference(&restores) {
-            for mark in self.marks_of(&finished.0) {
+        for (finished, _) in restores_before.difference(&restores) {
+            for mark in self.marks_of(finished) {
                 self.barriers.remove(&mark);
             }
         }
@@ -90,6 +93,7 @@ impl Draft {
     fn adopt_registrations(&mut self, theirs: &Registrations) {
         let own = &mut self.registrations;
         own.revision = own.revision.max(theirs.revision);
+        // A backup has ended if the checkpoint is later than its last report, and lacks it.
         let ended = own.backups.extract_if(.., |known| {
             known.reported < theirs.revision && theirs.backups.iter().all(|it| it.id != known.id)
         });
@@ -97,8 +101,11 @@ impl Draft {
             self.barriers.remove(&of_backup(backup.id));
         }
         for backup in &theirs.backups {
-            let has_room = self.registrations.backups.len() < BACKUPS_MAX;
-            if self.backup(backup.id).map_or(has_room, |known| known.reported < backup.reported) {
+            let is_adopted = match self.backup(backup.id) {
+                Some(known) => known.reported < backup.reported,
+                None => self.registrations.backups.len() < BACKUPS_MAX,
+            };
+            if is_adopted {
                 self.register_backup(backup, backup.written);
             }
         }

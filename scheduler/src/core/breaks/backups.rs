@@ -86,6 +86,7 @@ impl Scheduler {
         }
         let registered = self.registrations.backups.iter();
         restorable.extend(registered.map(|backup| (backup.id, backup.restorable)));
+        // 0 means that nothing is restorable yet. A backup's id is the timestamp of its start.
         let moments = restorable.into_iter().map(|(id, last)| if last == 0 { id } else { last });
         moments.map(|moment| self.age_ms(moment, now_ms)).collect()
     }

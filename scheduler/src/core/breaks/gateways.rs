@@ -42,9 +42,11 @@ impl GatewayContacts {
         }
     }
 
-    /// Lists silent gateways apart for a while. The silence of one that has not reported to this
-    /// leader begins with the first call.
+    /// Moves the gateways that have stopped reporting from `running` to `silent`, and forgets them
+    /// after [`SILENT_MS`]. The silence of one that has not reported to this leader begins with the
+    /// first call.
     pub(super) fn drop_silent(&mut self, registrations: &mut Registrations, now_ms: u64) {
+        // The map is rebuilt, so that it keeps only the gateways that are still registered.
         let earlier = std::mem::take(&mut self.0);
         for GatewayRegistration { prefix, running, silent, .. } in &mut registrations.gateways {
             let mut silence_ms = |address: &String| {

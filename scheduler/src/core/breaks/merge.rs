@@ -29,6 +29,16 @@ enum Harm {
     RevivedRange,
 }
 
+/// Orders the possible merges, from the best on. The fields are compared in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Cost {
+    harm: Harm,
+    /// The common prefix of the merged range's bounds. A longer one means a narrower range.
+    shared_bytes: Reverse<usize>,
+    /// The end of the merged break: older breaks are merged first.
+    end: u64,
+}
+
 /// Merges breaks until each cause is within its limit, and sorts them by `begin`.
 pub(super) fn bound(
     breaks: &mut Vec<HistoryBreak>,
@@ -67,16 +77,22 @@ fn merge_one_pair(
 ) -> bool {
     closed.sort_by_key(|one| (one.end > safe_point, one.start_key.clone(), one.end_key.clone()));
     let mut pairs: Vec<_> = closed.iter().zip(&closed[1..]).enumerate().collect();
-    pairs.sort_by_cached_key(|(_, (left, right))| {
-        let both = merged(left, right);
-        let shared_bytes = both.start_key.iter().zip(&both.end_key).take_while(|(a, b)| a == b);
-        (harm(left, right, safe_point), Reverse(shared_bytes.count()), both.end)
-    });
+    pairs.sort_by_cached_key(|(_, (left, right))| cost(left, right, safe_point));
     let best = pairs.into_iter().find(|(_, (left, right))| spares_gateways(left, right, gateways));
     let Some((at, (left, right))) = best else { return false };
     closed[at] = merged(left, right);
     closed.remove(at + 1);
     true
+}
+
+fn cost(left: &HistoryBreak, right: &HistoryBreak, safe_point: u64) -> Cost {
+    let both = merged(left, right);
+    let common_prefix = both.start_key.iter().zip(&both.end_key).take_while(|(a, b)| a == b);
+    Cost {
+        harm: harm(left, right, safe_point),
+        shared_bytes: Reverse(common_prefix.count()),
+        end: both.end,
+    }
 }
 
 fn harm(left: &HistoryBreak, right: &HistoryBreak, safe_point: u64) -> Harm {

@@ -233,7 +233,7 @@ impl Scheduler {
         self.write_draft(&mut draft, change)
     }
 
-    /// Closes that break, if it is open, because the store has started.
+    /// Closes the break of [`Self::open_break_of_copy`], if it is open: the store has started.
     pub(in crate::core) fn close_break_of_copy(
         &mut self,
         store: StoreId,
@@ -250,11 +250,18 @@ impl Scheduler {
         draft.follow_marks();
         let now = draft.begin;
         draft.close_if(|one| one.expires != 0 && one.expires <= now);
-        draft.close_if(|one| {
-            let stores = self.stores.iter();
-            let mut settled = stores.filter(|it| it.is_tombstone() || it.meta.incarnation != 0);
-            one.cause() == Cause::DirectoryCopiedBack
-                && settled.any(|store| is_open_as(one, &copied_back(store.id())))
-        });
+        draft.close_if(|one| self.is_finished_copy(one));
+    }
+
+    /// Whether this is the break of a directory that was copied back, and its store has since
+    /// started or been removed.
+    fn is_finished_copy(&self, open: &HistoryBreak) -> bool {
+        if open.cause() != Cause::DirectoryCopiedBack {
+            return false;
+        }
+        self.stores.iter().any(|store| {
+            let has_started = store.meta.incarnation != 0;
+            (has_started || store.is_tombstone()) && is_open_as(open, &copied_back(store.id()))
+        })
     }
 }

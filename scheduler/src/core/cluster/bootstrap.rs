@@ -31,31 +31,24 @@ pub(super) fn ids_wanted(replicas: u32) -> u64 {
 
 /// Places the first regions. `stores` are ordered by id and at least `replicas` many; `ids` are
 /// `ids_wanted(replicas)` fresh ids.
-pub(crate) fn plan(stores: &[StoreId], replicas: u32, ids: Range<u64>) -> InitialPlan {
+pub(crate) fn plan(stores: &[StoreId], replicas: u32, mut ids: Range<u64>) -> InitialPlan {
     assert!(replicas > 0 && stores.len() >= replicas as usize, "enough stores for a plan");
     assert_eq!(ids.end - ids.start, ids_wanted(replicas), "one id per region and peer");
-    let mut ids = ids;
-    let mut take = || ids.next().expect("counted above");
+    let mut next_id = || ids.next().expect("counted above");
     let ranges = [(Bytes::new(), sentinel()), (sentinel(), Bytes::new())];
-    let regions = ranges.into_iter().enumerate().map(|(at, (start_key, end_key))| {
-        let id = take();
+    let mut regions = Vec::new();
+    for (position, (start_key, end_key)) in ranges.into_iter().enumerate() {
+        let id = next_id();
         // The second region starts with the second store, so that with more stores than replicas
         // its peers are placed differently.
-        let peer_stores = stores.iter().cycle().skip(at).take(replicas as usize);
-        let peers = peer_stores.map(|store| metapb::Peer {
-            id: take(),
-            store_id: store.get(),
-            ..Default::default()
-        });
-        metapb::Region {
-            id,
-            start_key,
-            end_key,
-            region_epoch: Some(metapb::RegionEpoch { conf_ver: 1, version: 1 }),
-            peers: peers.collect(),
+        let mut peers = Vec::new();
+        for store in stores.iter().cycle().skip(position).take(replicas as usize) {
+            peers.push(metapb::Peer { id: next_id(), store_id: store.get(), ..Default::default() });
         }
-    });
-    InitialPlan { regions: regions.collect() }
+        let region_epoch = Some(metapb::RegionEpoch { conf_ver: 1, version: 1 });
+        regions.push(metapb::Region { id, start_key, end_key, region_epoch, peers });
+    }
+    InitialPlan { regions }
 }
 
 #[cfg(test)]

@@ -5,10 +5,10 @@
 //! and registers it. A directory without the registered incarnation is a copy from before that
 //! start. Stores ask before they open their regions:
 //!
-//! - While the store is heard of, the copy was started beside it: the copy ends.
-//! - If the other stores go on with every region of the cluster, the copy is of no use. All regions
-//!   count, because the copy may hold some that were moved away later. It is erased and joins as a
-//!   new store, and the peers of the old one are replaced, under new ids.
+//! - If the store still sends heartbeats, the copy was started beside it, and has to exit.
+//! - If the other stores serve every region of the cluster, the copy is not needed. It is erased
+//!   and joins as a new store, and the peers of the old one are replaced, under new ids. All
+//!   regions count, because the copy may hold some that were moved away later.
 //! - If they do not, only an administrator can decide. All stores may have been put back from one
 //!   backup: then the copies are all there is.
 //!
@@ -17,14 +17,15 @@
 use proto::flotillapb::check_directory_response::Verdict;
 use proto::flotillapb::{CheckDirectoryRequest, CheckDirectoryResponse};
 use proto::ids::StoreId;
-use proto::metapb::{self, PeerRole};
+use proto::metapb;
 
 use super::region_info::{RegionInfo, is_down, is_pending};
 use super::store::{StateChange, StoreInfo, WaitingCopy, with_state};
 use crate::core::record::Record;
 use crate::core::{Change, Error, Scheduler};
 
-/// A heartbeat that arrives so long after a copy has first asked was sent after it.
+/// The longest time that a heartbeat is assumed to be in transit. One that arrives later than this
+/// after a copy's first request proves that the store runs beside the copy.
 const HEARTBEAT_DELAY_MS: u64 = 1000;
 
 impl StoreInfo {
@@ -56,6 +57,16 @@ impl StoreInfo {
         self.waiting_copy = Some(WaitingCopy { since_ms, last_ms: now_ms, reason: String::new() });
         since_ms
     }
+
+    /// Notes the answer that the waiting copy gets.
+    fn note_verdict(&mut self, verdict: Verdict, reason: &str) {
+        if verdict == Verdict::End {
+            // This copy exits, so forget its wait: the next copy is checked from the start.
+            self.waiting_copy = None;
+        } else if let Some(copy) = &mut self.waiting_copy {
+            reason.clone_into(&mut copy.reason);
+        }
+    }
 }
 
 impl Scheduler {
@@ -64,9 +75,9 @@ impl Scheduler {
     pub fn check_directory(
         &mut self,
         request: &CheckDirectoryRequest,
-        now_ms: u64,
+        unix_ms: u64,
     ) -> Result<(Change, CheckDirectoryResponse), Error> {
-        let now_ms = self.time.observe(now_ms);
+        let now_ms = self.time.observe(unix_ms);
         let id = StoreId::new(request.store_id);
         let silence_ms = self.settings.store_disconnect_ms;
         let mut change = Change::default();
@@ -81,76 +92,91 @@ impl Scheduler {
             store.waiting_copy = None;
             return Ok(Default::default());
         }
-        let since_ms = store.note_copy(now_ms, silence_ms);
+        let first_asked_ms = store.note_copy(now_ms, silence_ms);
         let store = store.clone();
-        let copy = format!("this data directory is an older copy of the one of store {id}");
-        let (verdict, reason) = if store.last_heartbeat_ms > since_ms + HEARTBEAT_DELAY_MS {
-            let reason = format!(
-                "{copy}, which runs at {}. Give this process an empty data directory, then it joins \
-                 as a new store",
-                store.meta.address
-            );
-            (Verdict::End, reason)
-        } else if now_ms < since_ms + silence_ms || store.is_alive(now_ms, silence_ms) {
-            (Verdict::Wait, format!("{copy}: waiting to see which stores are up"))
-        } else if let Some(region) = self.region_that_needs(id, since_ms + silence_ms) {
-            let reason = format!(
-                "{copy}, and without this store region {region} has no majority, as far as is known. \
-                 Start the other stores. If all of them were put back from one backup, let each of \
-                 them start: flotilla store restore {id}"
-            );
-            (Verdict::Wait, reason)
-        } else {
-            if !store.is_lost() {
-                // The right directory may still exist and return, unless the store was leaving.
-                let state =
-                    if store.is_leaving() { StateChange::MarkLost } else { StateChange::Replace };
-                let meta = with_state(store.meta.clone(), state);
-                change.put(Record::Store(meta));
-            }
-            let reason = format!(
-                "{copy}. The other stores have all its regions, so it is erased and joins as a new \
-                 store"
-            );
-            (Verdict::Erase, reason)
-        };
+        let (verdict, reason) = self.judge_copy(&store, first_asked_ms, now_ms);
+        if verdict == Verdict::Erase && !store.is_lost() {
+            // The right directory may still exist and return, unless the store was leaving.
+            let state =
+                if store.is_leaving() { StateChange::MarkLost } else { StateChange::Replace };
+            change.put(Record::Store(with_state(store.meta, state)));
+        }
         if let Some(store) = self.stores.get_mut(id) {
-            // This copy exits, so forget its wait: the next copy is checked from the start.
-            store.waiting_copy.take_if(|_| verdict == Verdict::End);
-            if let Some(copy) = &mut store.waiting_copy {
-                copy.reason.clone_from(&reason);
-            }
+            store.note_verdict(verdict, &reason);
         }
         Ok((change, CheckDirectoryResponse { header: None, verdict: verdict.into(), reason }))
     }
 
-    /// A region of which the other stores have no leader or no majority, or which has not reported
-    /// yet: it may have any peers. `None` if there is none. Only stores that were heard of after
-    /// `since_ms` count, and only peers that have the region's data.
-    fn region_that_needs(&self, id: StoreId, since_ms: u64) -> Option<u64> {
-        if let Some(info) = self.regions.unreported().next() {
-            return Some(info.meta.id);
+    /// The verdict on an older copy of a store's directory, and the reason for the user.
+    fn judge_copy(&self, store: &StoreInfo, first_asked_ms: u64, now_ms: u64) -> (Verdict, String) {
+        let id = store.id();
+        let copy = format!("this data directory is an older copy of the one of store {id}");
+        if store.last_heartbeat_ms > first_asked_ms + HEARTBEAT_DELAY_MS {
+            let reason = format!(
+                "{copy}, which runs at {}. Give this process an empty data directory, then it \
+                 joins as a new store",
+                store.meta.address
+            );
+            return (Verdict::End, reason);
         }
-        let goes_on = |info: &RegionInfo| {
-            let is_up = |store: u64| {
-                let known =
-                    self.stores.get(store.into()).filter(|known| known.is_described_by(info));
-                store != id.get() && known.is_some_and(|known| known.last_heartbeat_ms > since_ms)
-            };
-            let is_damaged = |id: u64| {
-                let mut damaged = self.stores.damaged_peers(&info.meta);
-                damaged.any(|damaged| damaged.peer.is_some_and(|peer| peer.id == id))
-            };
-            let has_data = |peer: &&metapb::Peer| {
-                !is_down(info, peer.id) && !is_pending(info, peer.id) && !is_damaged(peer.id)
-            };
-            let voters = || info.meta.peers.iter().filter(|peer| peer.role() != PeerRole::Learner);
-            let up = voters().filter(|peer| is_up(peer.store_id)).filter(has_data).count();
-            info.leader.is_some_and(|leader| is_up(leader.store_id)) && up > voters().count() / 2
+
+        let silence_ms = self.settings.store_disconnect_ms;
+        let wait_end_ms = first_asked_ms + silence_ms;
+        if now_ms < wait_end_ms || store.is_alive(now_ms, silence_ms) {
+            return (Verdict::Wait, format!("{copy}: waiting to see which stores are up"));
+        }
+
+        if let Some(region) = self.region_that_needs(id, wait_end_ms) {
+            let reason = format!(
+                "{copy}, and without this store region {region} has no majority, as far as is \
+                 known. Start the other stores. If all of them were put back from one backup, let \
+                 each of them start: flotilla store restore {id}"
+            );
+            return (Verdict::Wait, reason);
+        }
+
+        let reason = format!(
+            "{copy}. The other stores have all its regions, so it is erased and joins as a new \
+             store"
+        );
+        (Verdict::Erase, reason)
+    }
+
+    /// The id of a region that may be unable to serve without the store `absent`, if there is one.
+    fn region_that_needs(&self, absent: StoreId, since_ms: u64) -> Option<u64> {
+        // A region that has not reported yet may have its peers on any store.
+        if let Some(unreported) = self.regions.unreported().next() {
+            return Some(unreported.meta.id);
+        }
+        let mut regions = self.regions.entries_from(&[], usize::MAX);
+        let dependent = regions.find(|region| !self.serves_without(region, absent, since_ms))?;
+        Some(dependent.meta.id)
+    }
+
+    /// Whether the region keeps its leader and a majority without the store `absent`.
+    fn serves_without(&self, region: &RegionInfo, absent: StoreId, since_ms: u64) -> bool {
+        let is_available = |peer: &metapb::Peer| {
+            peer.store_id != absent.get() && self.is_on_live_store(region, peer, since_ms)
         };
-        self.regions
-            .entries_from(&[], usize::MAX)
-            .find(|info| !goes_on(info))
-            .map(|info| info.meta.id)
+        let has_leader = region.leader.as_ref().is_some_and(is_available);
+        let usable =
+            region.voters().filter(|peer| is_available(peer) && self.has_data(region, peer));
+        has_leader && usable.count() > region.voters().count() / 2
+    }
+
+    /// Whether the peer's store was heard of after `since_ms`, and still runs on the data that the
+    /// region's last report describes.
+    fn is_on_live_store(&self, region: &RegionInfo, peer: &metapb::Peer, since_ms: u64) -> bool {
+        let Some(store) = self.stores.get(peer.store_id.into()) else { return false };
+        store.is_described_by(region) && store.last_heartbeat_ms > since_ms
+    }
+
+    /// Whether the peer is neither down, nor waiting for the region's data, nor damaged.
+    fn has_data(&self, region: &RegionInfo, peer: &metapb::Peer) -> bool {
+        if is_down(region, peer.id) || is_pending(region, peer.id) {
+            return false;
+        }
+        let reports = self.stores.damaged_peers(&region.meta);
+        reports.filter_map(|report| report.peer).all(|damaged| damaged.id != peer.id)
     }
 }

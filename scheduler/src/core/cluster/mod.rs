@@ -30,8 +30,8 @@ const SPLIT_COUNT_MAX: u32 = 1024;
 
 impl Scheduler {
     /// Registers a store. Plans the first regions if this is the last of the `initial_stores`.
-    pub fn put_store(&mut self, store: metapb::Store, now_ms: u64) -> Result<Change, Error> {
-        let now_ms = self.time.observe(now_ms);
+    pub fn put_store(&mut self, store: metapb::Store, unix_ms: u64) -> Result<Change, Error> {
+        let now_ms = self.time.observe(unix_ms);
         let mut change = Change::default();
         self.check_boundary_format(&store)?;
         let id = StoreId::new(store.id);
@@ -78,9 +78,9 @@ impl Scheduler {
     pub fn store_heartbeat(
         &mut self,
         stats: pdpb::StoreStats,
-        now_ms: u64,
+        unix_ms: u64,
     ) -> Result<metapb::NodeState, Error> {
-        let now_ms = self.time.observe(now_ms);
+        let now_ms = self.time.observe(unix_ms);
         self.stores.heartbeat(stats, now_ms)
     }
 
@@ -106,10 +106,14 @@ impl Scheduler {
     /// The first regions that have a peer on this store; `None` before they are planned.
     pub fn initial_regions(&self, store: StoreId) -> Result<Option<Vec<metapb::Region>>, Error> {
         self.stores.get(store).ok_or(Error::StoreUnknown(store))?;
-        let here =
-            |region: &&metapb::Region| region.peers.iter().any(|peer| peer.store_id == store.get());
-        let plan = self.plan.as_ref();
-        Ok(plan.map(|plan| plan.regions.iter().filter(here).cloned().collect()))
+        let Some(plan) = &self.plan else { return Ok(None) };
+        let mut regions = Vec::new();
+        for region in &plan.regions {
+            if region.peers.iter().any(|peer| peer.store_id == store.get()) {
+                regions.push(region.clone());
+            }
+        }
+        Ok(Some(regions))
     }
 
     /// Applies a region heartbeat. The new state is valid at once; the change only persists it, and
@@ -118,10 +122,9 @@ impl Scheduler {
     pub fn region_heartbeat(
         &mut self,
         report: RegionInfo,
-        now_ms: u64,
+        unix_ms: u64,
     ) -> Result<(Change, Option<pdpb::RegionHeartbeatResponse>), Error> {
-        let unix_ms = now_ms;
-        let now_ms = self.time.observe(now_ms);
+        let now_ms = self.time.observe(unix_ms);
         self.check_leader(&report)?;
         let mut change = Change::default();
         let id = report.id();
@@ -153,10 +156,11 @@ impl Scheduler {
             if known.last_heartbeat_ms > 0 {
                 // A peer added in the meantime is pending until the leader reports that it has the
                 // data.
-                let before = |id: u64| known.meta.peers.iter().any(|peer| peer.id == id);
-                let new: Vec<_> =
-                    meta.peers.iter().filter(|peer| !before(peer.id)).copied().collect();
-                known.pending_peers.extend(new);
+                for peer in &meta.peers {
+                    if known.meta.peers.iter().all(|old| old.id != peer.id) {
+                        known.pending_peers.push(*peer);
+                    }
+                }
             }
             match self.apply_report(RegionInfo { meta, ..known }, &mut change, now_ms) {
                 // A heartbeat was faster; the other regions of the split still count.
@@ -191,6 +195,7 @@ impl Scheduler {
         Ok(())
     }
 
+    /// Moves the unsaved regions into `change`, unless a part of a split has yet to report.
     pub(crate) fn save_regions(&mut self, change: &mut Change) {
         if self.regions.is_whole() {
             for (id, meta) in std::mem::take(&mut self.unsaved) {
@@ -273,12 +278,12 @@ impl Scheduler {
         self.skip_used_ids(region);
         let peers = region.peers.len() as u64;
         let (change, mut ids) = self.alloc_ids(u64::from(count) * (1 + peers));
-        let mut take = || ids.next().expect("counted above");
-        let split = |_| {
-            let new_region_id = take();
-            pdpb::SplitId { new_region_id, new_peer_ids: (0..peers).map(|_| take()).collect() }
-        };
-        let splits = (0..count).map(split).collect();
+        let mut splits = Vec::with_capacity(count as usize);
+        for _ in 0..count {
+            let new_region_id = ids.next().expect("counted above");
+            let new_peer_ids = ids.by_ref().take(region.peers.len()).collect();
+            splits.push(pdpb::SplitId { new_region_id, new_peer_ids });
+        }
         Ok((change, splits))
     }
 }

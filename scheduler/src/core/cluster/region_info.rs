@@ -111,6 +111,20 @@ impl RegionInfo {
         self.meta.region_epoch.unwrap_or_default()
     }
 
+    /// The store of the leader that has reported last.
+    pub(crate) fn leader_store(&self) -> Option<StoreId> {
+        self.leader.map(|leader| StoreId::new(leader.store_id))
+    }
+
+    /// All peers but the learners. In a joint membership these are the old and the new voters.
+    pub(crate) fn voters(&self) -> impl Iterator<Item = &metapb::Peer> {
+        self.meta.peers.iter().filter(|peer| peer.role() != PeerRole::Learner)
+    }
+
+    pub(crate) fn learners(&self) -> impl Iterator<Item = &metapb::Peer> {
+        self.meta.peers.iter().filter(|peer| peer.role() == PeerRole::Learner)
+    }
+
     /// Milliseconds since the last heartbeat; `None` if there was none.
     pub(crate) fn heartbeat_age_ms(&self, now_ms: u64) -> Option<u64> {
         self.leader.is_some().then(|| now_ms.saturating_sub(self.last_heartbeat_ms))
@@ -137,15 +151,14 @@ impl RegionInfo {
         let same_bounds = parts.first().zip(parts.last()).is_some_and(|(first, last)| {
             first.meta.start_key == self.meta.start_key && last.meta.end_key == self.meta.end_key
         });
-        let split_ms = parts.iter().map(|part| part.split_ms).max();
-        self.split_ms = split_ms.filter(|_| same_bounds).unwrap_or(now_ms);
-        let sum = |of: fn(&Self) -> u64| {
-            parts.iter().fold(0, |sum, part| (sum + of(part)).min(ESTIMATE_MAX))
+        self.split_ms = match parts.iter().map(|part| part.split_ms).max() {
+            Some(last_split_ms) if same_bounds => last_split_ms,
+            _ => now_ms,
         };
         if self.size_unknown && same_bounds {
-            self.approximate_size = sum(|part| part.approximate_size);
-            self.unmeasured_size = sum(|part| part.unmeasured_size);
-            self.approximate_keys = sum(|part| part.approximate_keys);
+            self.approximate_size = sum_estimates(parts, |part| part.approximate_size);
+            self.unmeasured_size = sum_estimates(parts, |part| part.unmeasured_size);
+            self.approximate_keys = sum_estimates(parts, |part| part.approximate_keys);
         }
     }
 
@@ -185,10 +198,10 @@ impl RegionInfo {
 
     /// A cropped copy for each part of this region outside of `[start, end)`.
     pub(crate) fn outside(&self, start: &Bytes, end: &Bytes) -> impl Iterator<Item = Self> {
-        let below = self.meta.start_key < start;
-        let above = !end.is_empty() && before_end(end, &self.meta.end_key);
-        let below = below.then(|| self.cut(self.meta.start_key.clone(), start.clone()));
-        let above = above.then(|| self.cut(end.clone(), self.meta.end_key.clone()));
+        let starts_below = self.meta.start_key < start;
+        let ends_above = !end.is_empty() && before_end(end, &self.meta.end_key);
+        let below = starts_below.then(|| self.cut(self.meta.start_key.clone(), start.clone()));
+        let above = ends_above.then(|| self.cut(end.clone(), self.meta.end_key.clone()));
         below.into_iter().chain(above)
     }
 
@@ -201,6 +214,11 @@ impl RegionInfo {
             vec![self.clone()]
         }
     }
+}
+
+/// Adds up one estimate of several regions, to at most [`ESTIMATE_MAX`].
+fn sum_estimates(parts: &[&RegionInfo], estimate: fn(&RegionInfo) -> u64) -> u64 {
+    parts.iter().fold(0, |sum, part| (sum + estimate(part)).min(ESTIMATE_MAX))
 }
 
 /// Whether `key` is below `end`; an empty `end` is unbounded.

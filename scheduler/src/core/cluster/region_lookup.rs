@@ -32,7 +32,7 @@ pub enum Library {
     Other,
 }
 
-/// The kinds of keys that a caller has asked for.
+/// The kinds of keys that a caller has asked for, with one bit for each kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AskedKeys(pub u8);
 
@@ -103,7 +103,8 @@ impl RegionLookup<'_> {
         self.show(self.regions.by_key(&self.first_from(key))?)
     }
 
-    /// A caller that knows the id of a region outside of the rounded view does not decode.
+    /// The region with this id. One that the rounded view leaves out is returned with its exact
+    /// boundaries: a caller that knows its id does not decode them.
     pub fn by_id(&self, id: RegionId) -> Option<RegionInfo> {
         let info = self.regions.by_id(id)?;
         self.show(info).or_else(|| Some(info.clone()))
@@ -130,7 +131,11 @@ impl RegionLookup<'_> {
         while found.len() < limit
             && let Some(&info) = self.regions.scan(&from, end, 1).first()
         {
-            found.extend(self.show(info).filter(|shown| before_end(&shown.meta.start_key, end)));
+            if let Some(shown) = self.show(info)
+                && before_end(&shown.meta.start_key, end)
+            {
+                found.push(shown);
+            }
             from = match self.view {
                 View::Exact => info.meta.end_key.clone(),
                 View::Rounded => round_up(&info.meta.end_key),
@@ -209,17 +214,20 @@ impl RegionLookup<'_> {
         check_order(ranges)?;
         let mut all: Vec<RegionInfo> = Vec::new();
         for range in ranges {
+            let remaining = limit - all.len();
             // One more region is read, because the first may be the last of the range before.
-            let most = (limit - all.len()).saturating_add(1);
-            let mut found = self.scan(&range.start_key, &range.end_key, most);
-            let last = all.last().map(|info| &info.meta.start_key);
-            let known = found.first().is_some_and(|info| Some(&info.meta.start_key) == last);
-            let room = (limit - all.len()).saturating_add(usize::from(known));
-            found.truncate(room);
+            let mut found =
+                self.scan(&range.start_key, &range.end_key, remaining.saturating_add(1));
+            let repeated = match (all.last(), found.first()) {
+                (Some(last), Some(first)) if last.meta.start_key == first.meta.start_key => 1,
+                _ => 0,
+            };
+            let found_max = remaining.saturating_add(repeated);
+            found.truncate(found_max);
             if covered {
-                check_covered(range, &found, found.len() == room)?;
+                check_covered(range, &found, found.len() == found_max)?;
             }
-            all.extend(found.into_iter().skip(usize::from(known)));
+            all.extend(found.into_iter().skip(repeated));
             if all.len() == limit {
                 break;
             }
@@ -229,6 +237,7 @@ impl RegionLookup<'_> {
 
     pub fn query(&self, request: &pdpb::QueryRegionRequest) -> pdpb::QueryRegionResponse {
         let mut regions_by_id = BTreeMap::new();
+        // Returns the id of the added region. In the response, 0 means that a key has no region.
         let mut add = |found: Option<RegionInfo>| {
             let Some(info) = found else { return 0 };
             regions_by_id.entry(info.id().get()).or_insert_with(|| (&info).into());

@@ -126,24 +126,37 @@ impl StoreInfo {
         period_ms.saturating_add(HEARTBEAT_GRACE_MS).saturating_sub(age_ms)
     }
 
-    /// Returns the rates of reads, writes and log syncs.
-    pub(crate) fn rates(&self) -> [Rate; 3] {
-        let Some(activity) = self.activity() else { return Default::default() };
-        [activity.reads, activity.writes, activity.syncs].map(|timings| {
+    /// The rates between the store's last two heartbeats.
+    pub(crate) fn rates(&self) -> StoreRates {
+        let Some(activity) = self.activity() else { return StoreRates::default() };
+        // The first interval after a start is too short for a rate.
+        let seconds = activity.interval_ms.max(activity.heartbeat_ms).max(1) as f64 / 1000.0;
+        let rate = |timings: Option<Timings>| {
             let Timings { count, p50_us, p99_us } = timings.unwrap_or_default();
-            // The first interval after a start is too short for a rate.
-            let seconds = activity.interval_ms.max(activity.heartbeat_ms).max(1) as f64 / 1000.0;
             Rate { per_second: (count as f64 / seconds).ceil() as u64, p50_us, p99_us }
-        })
+        };
+        StoreRates {
+            reads: rate(activity.reads),
+            writes: rate(activity.writes),
+            syncs: rate(activity.syncs),
+        }
     }
 
     pub(crate) fn add_to(&self, sample: &mut Sample) {
-        let [reads, writes, _] = self.rates();
+        let StoreRates { reads, writes, .. } = self.rates();
         sample.reads = sample.reads.saturating_add(reads.per_second);
         sample.writes = sample.writes.saturating_add(writes.per_second);
         sample.read_p99_us = sample.read_p99_us.max(reads.p99_us);
         sample.write_p99_us = sample.write_p99_us.max(writes.p99_us);
     }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct StoreRates {
+    pub(crate) reads: Rate,
+    pub(crate) writes: Rate,
+    /// Syncs of the Raft log.
+    pub(crate) syncs: Rate,
 }
 
 /// A copy of a store's data directory that waits to be started.

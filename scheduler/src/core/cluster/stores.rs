@@ -79,12 +79,14 @@ impl Stores {
         &self,
         region: &metapb::Region,
     ) -> impl Iterator<Item = pdpb::DamagedPeer> {
-        let reported = region.peers.iter().flat_map(move |peer| {
-            let stats = self.get(peer.store_id.into()).and_then(|store| store.stats.as_ref());
-            let damaged = stats.into_iter().flat_map(|stats| &stats.damaged_peers);
-            damaged.filter(move |damaged| damaged.peer.is_some_and(|known| known.id == peer.id))
-        });
-        reported.copied()
+        region.peers.iter().flat_map(move |peer| self.damage_reports(peer))
+    }
+
+    /// The reports of damage to a peer in the last heartbeat of its store.
+    fn damage_reports(&self, peer: &metapb::Peer) -> impl Iterator<Item = pdpb::DamagedPeer> {
+        let stats = self.get(peer.store_id.into()).and_then(|store| store.stats.as_ref());
+        let reports = stats.into_iter().flat_map(|stats| &stats.damaged_peers).copied();
+        reports.filter(move |report| matches!(report.peer, Some(damaged) if damaged.id == peer.id))
     }
 
     /// Stores that can take part in the first regions.
@@ -97,13 +99,42 @@ impl Stores {
     /// store whose address it takes.
     pub(crate) fn register(
         &mut self,
-        asked: metapb::Store,
+        mut asked: metapb::Store,
         now_ms: u64,
         down_ms: u64,
     ) -> Result<Vec<metapb::Store>, Error> {
         validate(&asked)?;
         let id = StoreId::new(asked.id);
-        let mut asked = asked;
+        self.check_incarnation(&mut asked)?;
+        let mut records = match self.take_address(id, &asked.address, now_ms, down_ms) {
+            Err(taken @ Error::AddressTaken { .. }) => {
+                if let Some(store) = self.by_id.get_mut(&id) {
+                    store.is_moving = store.meta.address != asked.address;
+                }
+                return Err(taken);
+            }
+            other => other?,
+        };
+        self.inherit_labels(&mut asked);
+        asked.last_heartbeat = 0;
+        let own_record = match self.by_id.get(&id) {
+            // A restart does not change the state, except that a replaced store serves again.
+            Some(known) if !known.is_replaced() => metapb::Store {
+                state: known.meta.state,
+                node_state: known.meta.node_state,
+                physically_destroyed: known.meta.physically_destroyed,
+                ..asked
+            },
+            _ => with_state(asked, StateChange::Serve),
+        };
+        records.push(own_record);
+        Ok(records)
+    }
+
+    /// Refuses a removed store, and one that runs on an older copy of its directory. Leaves in
+    /// `asked` only the incarnation to record: its own, or the known one if it names none.
+    fn check_incarnation(&self, asked: &mut metapb::Store) -> Result<(), Error> {
+        let id = StoreId::new(asked.id);
         let mut incarnations = std::mem::take(&mut asked.earlier_incarnations);
         incarnations.push(asked.incarnation);
         match self.by_id.get(&id) {
@@ -114,41 +145,23 @@ impl Stores {
             }
             _ => {}
         }
-        let mut records = match self.take_address(id, &asked.address, now_ms, down_ms) {
-            Err(taken @ Error::AddressTaken { .. }) => {
-                if let Some(store) = self.by_id.get_mut(&id) {
-                    store.is_moving = store.meta.address != asked.address;
-                }
-                return Err(taken);
-            }
-            taken => taken?,
+        Ok(())
+    }
+
+    /// Keeps the labels that an administrator has set, unless the store sets them itself. A new
+    /// store inherits the labels of the store whose address it takes over.
+    fn inherit_labels(&self, asked: &mut metapb::Store) {
+        let predecessor = match self.by_id.get(&StoreId::new(asked.id)) {
+            Some(known) => Some(known),
+            None => self.by_id.values().rfind(|store| store.meta.address == asked.address),
         };
-        let known = self.by_id.get(&id);
-        // Labels set by an administrator are kept unless the store sets them itself; a new store
-        // inherits the labels of the store whose address it takes over.
-        let before = known.or_else(|| {
-            let of_address = |store: &&StoreInfo| store.meta.address == asked.address;
-            self.by_id.values().rfind(of_address)
-        });
-        for label in before.iter().flat_map(|store| &store.meta.labels) {
-            let same = |other: &metapb::StoreLabel| other.key == label.key;
-            if !asked.labels.iter().any(same) && asked.labels.len() < STORE_LABELS_MAX {
+        let Some(predecessor) = predecessor else { return };
+        for label in &predecessor.meta.labels {
+            let is_set = asked.labels.iter().any(|own| own.key == label.key);
+            if !is_set && asked.labels.len() < STORE_LABELS_MAX {
                 asked.labels.push(label.clone());
             }
         }
-        let known = known.filter(|store| !store.is_replaced());
-        let (state, node_state, physically_destroyed) = known
-            .map_or((StoreState::Up as i32, NodeState::Serving as i32, false), |store| {
-                (store.meta.state, store.meta.node_state, store.meta.physically_destroyed)
-            });
-        records.push(metapb::Store {
-            state,
-            node_state,
-            physically_destroyed,
-            last_heartbeat: 0,
-            ..asked
-        });
-        Ok(records)
     }
 
     /// Takes an address from the stores that have it, for store `id`. Returns their new records.
@@ -183,12 +196,12 @@ impl Stores {
                     age_ms: now_ms.saturating_sub(holder.last_heartbeat_ms),
                 });
             }
-            let without = metapb::Store { address: String::new(), ..holder.meta.clone() };
+            let mut record = metapb::Store { address: String::new(), ..holder.meta.clone() };
             let takes_place = known.is_none_or(StoreInfo::is_replaced);
-            records.push(match takes_place && !is_alive && !holder.is_leaving() {
-                true => with_state(without, StateChange::Replace),
-                false => without,
-            });
+            if takes_place && !is_alive && !holder.is_leaving() {
+                record = with_state(record, StateChange::Replace);
+            }
+            records.push(record);
         }
         Ok(records)
     }
@@ -229,11 +242,7 @@ fn validate(store: &metapb::Store) -> Result<(), Error> {
         let reason = format!("{} bytes, more than {ADDRESS_BYTES_MAX}", address.len());
         return Err(Error::invalid("store.address", reason));
     }
-    let port = address.rsplit_once(':').and_then(|(host, port)| {
-        let port = port.parse::<u16>().ok()?;
-        (!host.is_empty() && port != 0).then_some(port)
-    });
-    if port.is_none() {
+    if !is_host_and_port(address) {
         return Err(Error::invalid("store.address", format!("{address:?} is not host:port")));
     }
     if store.labels.len() > STORE_LABELS_MAX {
@@ -244,6 +253,11 @@ fn validate(store: &metapb::Store) -> Result<(), Error> {
         return Err(Error::invalid("store.state", "a store registers as Up"));
     }
     Ok(())
+}
+
+fn is_host_and_port(address: &str) -> bool {
+    let Some((host, port)) = address.rsplit_once(':') else { return false };
+    !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0)
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ use proto::ids::StoreId;
 use proto::limits::LOGICAL_BITS;
 
 use super::Scheduler;
-use super::error::Error;
+use super::error::{Error, refused};
 use super::record::{Change, Record};
 
 /// Longest name of a barrier, in bytes.
@@ -93,11 +93,11 @@ impl Barriers {
         let oldest_reader = aged.saturating_sub(READER_HOLD_MS_MAX << LOGICAL_BITS);
         let holding =
             self.0.iter().filter(|(name, barrier)| barrier.until_ms > now_ms && *name != COLLECTOR);
-        let is_bounded =
-            |name: &str| [READER_PREFIX, FOLLOWER_PREFIX].iter().any(|kind| name.starts_with(kind));
-        let held = holding.map(|(name, barrier)| match is_bounded(name) {
-            true => (name.as_str(), barrier.timestamp.max(oldest_reader)),
-            false => (name.as_str(), barrier.timestamp),
+        let held = holding.map(|(name, barrier)| {
+            let is_bounded = name.starts_with(READER_PREFIX) || name.starts_with(FOLLOWER_PREFIX);
+            let timestamp =
+                if is_bounded { barrier.timestamp.max(oldest_reader) } else { barrier.timestamp };
+            (name.as_str(), timestamp)
         });
         held.min_by_key(|(_, timestamp)| *timestamp)
     }
@@ -130,30 +130,31 @@ impl Barriers {
 
     /// Renames the barriers of the followers before version 0.1.2 whose versions a break rewrites.
     pub(super) fn end_followers(&mut self, at: &HistoryBreak) {
-        let renamed = |(name, barrier): (&String, &Barrier)| {
-            let follower = FollowerBarrier::parse(name);
-            let follower = follower.map(|one| one.after_break(&at.start_key, &at.end_key));
-            (follower.map_or(name.clone(), |follower| follower.name()), *barrier)
-        };
-        if at.cause().rewrites_past() {
-            self.0 = self.0.iter().map(renamed).collect();
+        if !at.cause().rewrites_past() {
+            return;
+        }
+        for (mut name, barrier) in std::mem::take(&mut self.0) {
+            if let Some(follower) = FollowerBarrier::parse(&name) {
+                name = follower.after_break(&at.start_key, &at.end_key).name();
+            }
+            self.0.insert(name, barrier);
         }
     }
 
     /// Refuses a new barrier of this name if there are too many.
     pub(super) fn check_room(&self, name: &str, now_ms: u64) -> Result<(), Error> {
         let Barriers(holding) = self.unexpired(now_ms);
-        let readers = holding.keys().filter(|name| name.starts_with(READER_PREFIX)).count();
-        let reason = if holding.contains_key(name) {
+        if holding.contains_key(name) {
             return Ok(());
-        } else if holding.len() >= BARRIERS_MAX {
-            format!("there are {BARRIERS_MAX} barriers already")
-        } else if name.starts_with(READER_PREFIX) && readers >= READER_BARRIERS_MAX {
-            format!("there are {READER_BARRIERS_MAX} barriers of readers already")
-        } else {
-            return Ok(());
-        };
-        Err(Error::Refused(reason))
+        }
+        if holding.len() >= BARRIERS_MAX {
+            return refused(format!("there are {BARRIERS_MAX} barriers already"));
+        }
+        let readers = holding.keys().filter(|other| other.starts_with(READER_PREFIX)).count();
+        if name.starts_with(READER_PREFIX) && readers >= READER_BARRIERS_MAX {
+            return refused(format!("there are {READER_BARRIERS_MAX} barriers of readers already"));
+        }
+        Ok(())
     }
 }
 
@@ -236,23 +237,21 @@ impl Scheduler {
         let name =
             str::from_utf8(name).map_err(|_| Error::invalid("service_id", "is not UTF-8"))?;
         let mut barriers = self.barriers.unexpired(now_ms);
-        let wanted = u64::try_from(ttl_seconds).ok().filter(|&seconds| seconds > 0);
-        let granted = wanted.is_none() || timestamp >= self.safe_point;
-        match wanted {
-            None => barriers.remove(name),
-            Some(mut seconds) if granted => {
-                barriers.check_room(name, now_ms)?;
-                if name.starts_with(READER_PREFIX) {
-                    seconds = seconds.min(RENEWED_TTL_SECONDS);
-                }
-                let until_ms =
-                    self.latest_time_ms(now_ms).saturating_add(seconds.saturating_mul(1000));
-                barriers.set(name, timestamp, until_ms);
-            }
-            Some(_) => {}
+        if ttl_seconds <= 0 {
+            barriers.remove(name);
+            return Ok((self.change_barriers(barriers, Some(name), now_ms)?, true));
         }
-        let removed = wanted.is_none().then_some(name);
-        Ok((self.change_barriers(barriers, removed, now_ms)?, granted))
+        let granted = timestamp >= self.safe_point;
+        if granted {
+            barriers.check_room(name, now_ms)?;
+            let mut seconds = ttl_seconds.cast_unsigned();
+            if name.starts_with(READER_PREFIX) {
+                seconds = seconds.min(RENEWED_TTL_SECONDS);
+            }
+            let until_ms = self.latest_time_ms(now_ms).saturating_add(seconds.saturating_mul(1000));
+            barriers.set(name, timestamp, until_ms);
+        }
+        Ok((self.change_barriers(barriers, None, now_ms)?, granted))
     }
 
     /// The barriers that have not expired.
@@ -324,11 +323,9 @@ impl Scheduler {
         }
     }
 
-    /// Whether a store may have old versions to collect. A store that leads no region has none;
-    /// others may, unless they have reported otherwise.
+    /// Whether a store may have old versions to collect. A store that leads no region has none.
     fn may_have_garbage(&self, store: StoreId) -> bool {
-        let leads = self.regions.load(store).is_some_and(|load| !load.led.is_empty());
-        leads && !self.gc_idle.contains(&store)
+        self.regions.load(store).is_some_and(|load| !load.led.is_empty())
     }
 }
 

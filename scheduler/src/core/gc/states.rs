@@ -95,15 +95,17 @@ impl Scheduler {
     ) -> Result<(Change, pdpb::AdvanceTxnSafePointResponse), Error> {
         check_keyspace(request.keyspace_scope)?;
         let (change, reached) = self.collect_up_to(request.target, now_ms)?;
-        let first = self.barriers.first(self.aged(now_ms), now_ms);
-        let blocker = first.filter(|_| reached < request.target);
+        let blocker_description = match self.barriers.first(self.aged(now_ms), now_ms) {
+            Some((name, timestamp)) if reached < request.target => {
+                format!("barrier {name:?} at {timestamp}")
+            }
+            _ => String::new(),
+        };
         let response = pdpb::AdvanceTxnSafePointResponse {
             header: None,
             old_txn_safe_point: self.safe_point,
             new_txn_safe_point: reached,
-            blocker_description: blocker
-                .map(|(name, timestamp)| format!("barrier {name:?} at {timestamp}"))
-                .unwrap_or_default(),
+            blocker_description,
         };
         Ok((change, response))
     }

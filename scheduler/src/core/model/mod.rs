@@ -286,7 +286,7 @@ impl Model {
                 return second + 1 - quiet;
             }
         }
-        let running: Vec<_> = self.core.schedule.operators.to_proto(false, 9, self.now_ms);
+        let running: Vec<_> = self.core.schedule.operators.list_running(9, self.now_ms);
         panic!("still busy after {seconds_max} s: {running:#?}");
     }
 
@@ -392,7 +392,7 @@ impl Model {
     }
 
     fn finished_operators(&self) -> Vec<flotillapb::Operator> {
-        self.core.schedule.operators.to_proto(true, usize::MAX, self.now_ms)
+        self.core.schedule.operators.list_ended(usize::MAX)
     }
 
     /// Checks that every region has `wanted` voters, each on its own live store.

@@ -52,52 +52,61 @@ pub(crate) fn steps(
     }
     let (staying, leaving): (Vec<&metapb::Peer>, Vec<_>) =
         peers.iter().partition(|peer| goal.stores.contains(&peer.store_id.into()));
-    let is_learner = |peer: &&&metapb::Peer| peer.role() == PeerRole::Learner;
-    let learners = staying.iter().filter(is_learner).map(|peer| PeerLocation::of(peer));
-    let promote: Vec<PeerLocation> = learners.chain(added.iter().copied()).collect();
-    let demote: Vec<PeerLocation> = leaving
-        .iter()
-        .filter(|peer| peer.role() != PeerRole::Learner)
-        .map(|peer| PeerLocation::of(peer))
-        .collect();
+    let learners = staying.iter().filter(|peer| peer.role() == PeerRole::Learner);
+    let mut promote: Vec<PeerLocation> = learners.map(|peer| PeerLocation::of(peer)).collect();
+    promote.extend(&added);
+    let old_voters = leaving.iter().filter(|peer| peer.role() != PeerRole::Learner);
+    let demote: Vec<PeerLocation> = old_voters.map(|peer| PeerLocation::of(peer)).collect();
 
-    let mut steps: Vec<Step> = added.iter().map(|&location| Step::AddLearner(location)).collect();
-    let leads = info.leader.map(|leader| StoreId::new(leader.store_id));
-    let leads_and_goes = leads.filter(|store| !goal.stores.contains(store));
-    let candidates: Vec<StoreId> = staying
-        .iter()
-        .filter(|peer| can_lead(info, peer))
-        .map(|peer| StoreId::new(peer.store_id))
-        .collect();
-    let wished = goal.leader.filter(|store| candidates.contains(store));
-    let mut one_by_one = false;
-    if let Some(leave) = leads_and_goes {
-        match wished.or(candidates.first().copied()) {
-            Some(to) => steps.push(Step::TransferLeader { to, leave: Some(leave) }),
-            // No remaining voter can lead, so the new peer is promoted first.
-            None => {
-                let to = promote.first()?.store;
-                steps.extend(promote.iter().map(|&location| Step::PromoteLearner(location)));
-                steps.push(Step::TransferLeader { to, leave: Some(leave) });
-                one_by_one = true;
-            }
-        }
+    let mut steps: Vec<Step> = added.into_iter().map(Step::AddLearner).collect();
+    let leader = info.leader_store();
+    let leader_leaves = leader.is_some_and(|store| !goal.stores.contains(&store));
+    if !leader_leaves {
+        change_roles(&mut steps, promote, demote);
+    } else if let Some(to) = successor(info, goal, &staying) {
+        steps.push(Step::TransferLeader { to, leave: leader });
+        change_roles(&mut steps, promote, demote);
+    } else {
+        // No remaining voter can lead, so the new peers are promoted first, one by one.
+        let to = promote.first()?.store;
+        steps.extend(promote.into_iter().map(Step::PromoteLearner));
+        steps.push(Step::TransferLeader { to, leave: leader });
     }
-    let gone = leaving.iter().map(|peer| PeerLocation::of(peer));
+    for peer in leaving {
+        steps.push(Step::RemovePeer(PeerLocation::of(peer)));
+    }
+    if let Some(to) = goal.leader
+        && leader != Some(to)
+        && goal.stores.contains(&to)
+    {
+        steps.push(Step::TransferLeader { to, leave: None });
+    }
+    Some(steps)
+}
+
+/// The store that takes over from a leader whose peer is removed: the goal's leader if its peer can
+/// lead already, else the store of the first staying peer that can.
+fn successor(info: &RegionInfo, goal: &Goal, staying: &[&metapb::Peer]) -> Option<StoreId> {
+    let eligible = staying.iter().filter(|peer| can_lead(info, peer));
+    let candidates: Vec<StoreId> = eligible.map(|peer| StoreId::new(peer.store_id)).collect();
+    match goal.leader {
+        Some(wanted) if candidates.contains(&wanted) => Some(wanted),
+        _ => candidates.first().copied(),
+    }
+}
+
+/// Appends the steps that promote learners and demote voters. More than one change needs a joint
+/// membership.
+fn change_roles(steps: &mut Vec<Step>, promote: Vec<PeerLocation>, demote: Vec<PeerLocation>) {
     match (&promote[..], &demote[..]) {
-        _ if one_by_one => {}
+        // A single voter is removed without being demoted first.
         ([], []) | ([], [_]) => {}
-        ([location], []) => steps.push(Step::PromoteLearner(*location)),
+        ([learner], []) => steps.push(Step::PromoteLearner(*learner)),
         _ => {
             steps.push(Step::EnterJoint { promote, demote });
             steps.push(Step::LeaveJoint);
         }
     }
-    steps.extend(gone.map(Step::RemovePeer));
-    if let Some(to) = goal.leader.filter(|&to| leads != Some(to) && goal.stores.contains(&to)) {
-        steps.push(Step::TransferLeader { to, leave: None });
-    }
-    Some(steps)
 }
 
 #[cfg(test)]

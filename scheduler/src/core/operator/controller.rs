@@ -124,7 +124,7 @@ impl OperatorController {
         tree: &RegionTree,
         now_ms: u64,
     ) -> bool {
-        let Some(origin) = tree.by_id(plan.region).cloned() else { return false };
+        let Some(info) = tree.by_id(plan.region).cloned() else { return false };
         let regions: Vec<RegionId> =
             [Some(plan.region), plan.partner].into_iter().flatten().collect();
         let holders: Vec<u64> =
@@ -140,7 +140,7 @@ impl OperatorController {
         for region in regions {
             self.by_region.insert(region, id);
         }
-        self.running.insert(id, Operator::new(id, plan, origin, now_ms));
+        self.running.insert(id, Operator::new(id, plan, info, now_ms));
         true
     }
 
@@ -194,27 +194,19 @@ impl OperatorController {
                 self.unanswered.insert(region);
                 let reason = "the region's leader does not answer".to_owned();
                 self.end(id, OperatorState::TimedOut, reason, now_ms);
-            } else {
-                instructions.extend(self.advance(region, tree, now_ms));
+            } else if let Some(instruction) = self.advance(region, tree, now_ms) {
+                instructions.push(instruction);
             }
         }
         instructions
     }
 
-    /// Running operators, or the history, newest first, as protobuf messages.
-    pub(crate) fn to_proto(
-        &self,
-        history: bool,
-        limit: usize,
-        now_ms: u64,
-    ) -> Vec<flotillapb::Operator> {
-        if history {
-            return self
-                .ended()
-                .take(limit)
-                .map(|(ended_ms, operator)| operator.to_proto(*ended_ms))
-                .collect();
-        }
+    pub(crate) fn list_running(&self, limit: usize, now_ms: u64) -> Vec<flotillapb::Operator> {
         self.running().take(limit).map(|operator| operator.to_proto(now_ms)).collect()
+    }
+
+    /// The finished operators, newest first. The age of each is how long it took.
+    pub(crate) fn list_ended(&self, limit: usize) -> Vec<flotillapb::Operator> {
+        self.ended().take(limit).map(|(ended_ms, operator)| operator.to_proto(*ended_ms)).collect()
     }
 }

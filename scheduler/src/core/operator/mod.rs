@@ -44,6 +44,7 @@ pub(crate) struct OperatorPlan {
     /// The other region of a merge, which must not change in the meantime.
     pub(super) partner: Option<RegionId>,
     pub(super) kind: OperatorKind,
+    /// The name of the checker, balancer or kind of request that has made the plan.
     pub(super) origin: &'static str,
     pub(super) description: String,
     pub(super) steps: Vec<Step>,
@@ -60,6 +61,10 @@ impl OperatorPlan {
     ) -> Self {
         Self { region, partner: None, kind, origin, description, steps }
     }
+
+    pub(super) fn removes_peer_from(&self, store: StoreId) -> bool {
+        self.steps.iter().any(|step| matches!(step, Step::RemovePeer(old) if old.store == store))
+    }
 }
 
 /// A running or finished operator.
@@ -72,8 +77,7 @@ pub(super) struct Operator {
     /// A queued operator holds its region, but sends no instruction and uses no slot of a store
     /// yet.
     pub(super) is_queued: bool,
-    /// The region when the operator started.
-    origin: RegionInfo,
+    region_at_start: RegionInfo,
     /// Index of the current step.
     at: usize,
     started_ms: u64,
@@ -108,7 +112,12 @@ pub(super) struct StoreInfluence {
 }
 
 impl Operator {
-    pub(super) fn new(id: u64, plan: OperatorPlan, origin: RegionInfo, now_ms: u64) -> Self {
+    pub(super) fn new(
+        id: u64,
+        plan: OperatorPlan,
+        region_at_start: RegionInfo,
+        now_ms: u64,
+    ) -> Self {
         assert!(!plan.steps.is_empty(), "an operator does something");
         Self {
             id,
@@ -116,7 +125,7 @@ impl Operator {
             state: OperatorState::Running,
             reason: String::new(),
             is_queued: false,
-            origin,
+            region_at_start,
             at: 0,
             started_ms: now_ms,
             step_started_ms: now_ms,
@@ -193,11 +202,9 @@ impl Operator {
             let reason = format!("not done after {} s: {step}", waited_ms / 1000);
             return Progress::Ended(OperatorState::TimedOut, reason);
         }
-        if !instruct
-            || self
-                .instructed_ms
-                .is_some_and(|instructed_ms| now_ms.saturating_sub(instructed_ms) < REPEAT_MS)
-        {
+        let was_just_sent =
+            self.instructed_ms.is_some_and(|sent_ms| now_ms.saturating_sub(sent_ms) < REPEAT_MS);
+        if !instruct || was_just_sent {
             return Progress::Running(None);
         }
         if self.frozen_version.is_some() {
@@ -235,15 +242,16 @@ impl Operator {
             _ => None,
         };
         match target {
-            Some(target) if target.meta.contains(&self.origin.meta.start_key) => {
+            Some(target) if target.meta.contains(&self.region_at_start.meta.start_key) => {
                 Progress::Ended(OperatorState::Finished, String::new())
             }
             _ => Progress::Ended(OperatorState::Overtaken, "the region is gone".into()),
         }
     }
 
+    /// Why the plan no longer fits, if the region has changed in a way that no step explains.
     fn overtaken_by(&self, info: &RegionInfo, tree: &RegionTree) -> Option<String> {
-        let before = self.origin.epoch();
+        let before = self.region_at_start.epoch();
         let now = info.epoch();
         let step = self.step()?;
         if let Step::MergeRegion { target } = step {
@@ -262,9 +270,9 @@ impl Operator {
         if let Some(reason) = step.conflict(info) {
             return Some(reason);
         }
-        let ranged = matches!(self.plan.kind, OperatorKind::Merge)
+        let depends_on_range = matches!(self.plan.kind, OperatorKind::Merge)
             || matches!(step, Step::SplitRegion { .. });
-        if ranged && now.version != before.version {
+        if depends_on_range && now.version != before.version {
             return Some(format!(
                 "its range changed: version {} after {}",
                 now.version, before.version
@@ -281,35 +289,27 @@ impl Operator {
     ) {
         let score = info.score() as i64;
         let flow = info.flow.bytes() as i64;
-        let has = |peer: u64| info.meta.peers.iter().any(|known| known.id == peer);
-        let mut leads = info.leader.map(|leader| StoreId::new(leader.store_id));
+        let unchanged = StoreInfluence::default();
+        let gains_peer = StoreInfluence { regions: 1, score, ..unchanged };
+        let loses_peer = StoreInfluence { regions: -1, score: -score, ..unchanged };
+        let gains_leader = StoreInfluence { leaders: 1, flow, ..unchanged };
+        let loses_leader = StoreInfluence { leaders: -1, flow: -flow, ..unchanged };
+
+        let mut leader = info.leader_store();
         for step in &self.plan.steps[self.at..] {
             match step {
-                Step::AddLearner(location) if !has(location.peer.get()) => {
-                    add(
-                        location.store,
-                        StoreInfluence { regions: 1, score, ..StoreInfluence::default() },
-                    );
-                }
-                Step::RemovePeer(location) if has(location.peer.get()) => {
-                    let gone =
-                        StoreInfluence { regions: -1, score: -score, ..StoreInfluence::default() };
-                    add(location.store, gone);
-                }
-                Step::TransferLeader { to, leave } if leads != Some(*to) => {
-                    if leave.is_some() && leads != *leave {
+                Step::AddLearner(new) if new.find(info).is_none() => add(new.store, gains_peer),
+                Step::RemovePeer(old) if old.find(info).is_some() => add(old.store, loses_peer),
+                Step::TransferLeader { to, leave } => {
+                    let has_left = leave.is_some() && leader != *leave;
+                    if leader == Some(*to) || has_left {
                         continue;
                     }
-                    if let Some(from) = leads {
-                        let lost = StoreInfluence {
-                            leaders: -1,
-                            flow: -flow,
-                            ..StoreInfluence::default()
-                        };
-                        add(from, lost);
+                    if let Some(from) = leader {
+                        add(from, loses_leader);
                     }
-                    add(*to, StoreInfluence { leaders: 1, flow, ..StoreInfluence::default() });
-                    leads = Some(*to);
+                    add(*to, gains_leader);
+                    leader = Some(*to);
                 }
                 _ => {}
             }
@@ -328,7 +328,11 @@ impl Operator {
     /// The bytes that the remaining steps copy to a store.
     pub(super) fn incoming_bytes(&self, store: StoreId) -> u64 {
         let adds = |step: &Step| matches!(step, Step::AddLearner(new) if new.store == store);
-        if self.plan.steps[self.at..].iter().any(adds) { self.origin.approximate_size } else { 0 }
+        if self.plan.steps[self.at..].iter().any(adds) {
+            self.region_at_start.approximate_size
+        } else {
+            0
+        }
     }
 
     pub(super) fn to_proto(&self, now_ms: u64) -> flotillapb::Operator {

@@ -43,7 +43,16 @@ impl PeerLocation {
         peer
     }
 
-    fn find(self, info: &RegionInfo) -> Option<&metapb::Peer> {
+    /// The membership change of this type for the peer.
+    fn change(self, change_type: ConfChangeType) -> pdpb::ChangePeer {
+        let role = match change_type {
+            ConfChangeType::AddLearnerNode => PeerRole::Learner,
+            _ => PeerRole::Voter,
+        };
+        pdpb::ChangePeer { peer: Some(self.peer(role)), change_type: change_type as i32 }
+    }
+
+    pub(super) fn find(self, info: &RegionInfo) -> Option<&metapb::Peer> {
         info.meta.peers.iter().find(|peer| peer.id == self.peer.get())
     }
 }
@@ -139,13 +148,10 @@ impl Step {
             Self::AddLearner(location) => role(location).is_some() && is_caught_up(info, *location),
             Self::PromoteLearner(location) => role(location) == Some(PeerRole::Voter),
             Self::EnterJoint { promote, demote } => {
-                let in_voters = |location: &PeerLocation| {
+                let is_new_voter = |location: &PeerLocation| {
                     matches!(role(location), Some(PeerRole::Voter | PeerRole::IncomingVoter))
                 };
-                let in_voters_only_before = |location: &PeerLocation| {
-                    !matches!(role(location), Some(PeerRole::Voter | PeerRole::IncomingVoter))
-                };
-                promote.iter().all(in_voters) && demote.iter().all(in_voters_only_before)
+                promote.iter().all(is_new_voter) && !demote.iter().any(is_new_voter)
             }
             Self::LeaveJoint => !is_joint(info),
             Self::RemovePeer(location) => role(location).is_none(),
@@ -171,12 +177,12 @@ impl Step {
         }
     }
 
-    /// Voters that the step demotes or removes.
-    fn removed_voters(&self) -> &[PeerLocation] {
+    /// Whether the step demotes or removes this peer.
+    fn removes_voter(&self, peer: &metapb::Peer) -> bool {
         match self {
-            Self::EnterJoint { demote, .. } => demote,
-            Self::RemovePeer(location) => std::slice::from_ref(location),
-            _ => &[],
+            Self::EnterJoint { demote, .. } => demote.iter().any(|old| old.peer.get() == peer.id),
+            Self::RemovePeer(old) => old.peer.get() == peer.id,
+            _ => false,
         }
     }
 
@@ -192,7 +198,7 @@ impl Step {
     /// Why the step can no longer succeed: a peer that it promotes or demotes is gone (repeating
     /// the change would add it again), or the store already holds another peer of the region.
     pub(crate) fn conflict(&self, info: &RegionInfo) -> Option<String> {
-        let gone = |location: &&PeerLocation| location.find(info).is_none();
+        let is_gone = |location: &&PeerLocation| location.find(info).is_none();
         let gone = match self {
             Self::AddLearner(location) => {
                 let taken = |peer: &&metapb::Peer| {
@@ -201,8 +207,8 @@ impl Step {
                 let there = info.meta.peers.iter().find(taken)?;
                 return Some(format!("store {} holds peer {}", location.store, there.id));
             }
-            Self::PromoteLearner(location) => std::iter::once(location).find(gone),
-            Self::EnterJoint { promote, demote } => promote.iter().chain(demote).find(gone),
+            Self::PromoteLearner(location) => std::iter::once(location).find(is_gone),
+            Self::EnterJoint { promote, demote } => promote.iter().chain(demote).find(is_gone),
             _ => None,
         };
         gone.map(|location| format!("peer {} is gone", location.peer))
@@ -221,20 +227,10 @@ impl Step {
             target_peer: Some(leader),
             ..Default::default()
         };
-        let change = |location: &PeerLocation, change_type: ConfChangeType| {
-            let role = match change_type {
-                ConfChangeType::AddLearnerNode => PeerRole::Learner,
-                _ => PeerRole::Voter,
-            };
-            pdpb::ChangePeer { peer: Some(location.peer(role)), change_type: change_type as i32 }
-        };
         // A leader cannot demote or remove itself: it transfers the leadership first.
-        if self.removed_voters().iter().any(|location| location.peer.get() == leader.id) {
-            let staying = |peer: &&metapb::Peer| {
-                !self.removed_voters().iter().any(|location| location.peer.get() == peer.id)
-                    && can_lead(info, peer)
-            };
-            let candidate = info.meta.peers.iter().find(staying)?;
+        if self.removes_voter(&leader) {
+            let mut staying = info.meta.peers.iter().filter(|peer| !self.removes_voter(peer));
+            let candidate = staying.find(|peer| can_lead(info, peer))?;
             instruction.transfer_leader =
                 Some(pdpb::TransferLeader { peer: Some(*candidate), ..Default::default() });
             return Some(instruction);
@@ -247,17 +243,17 @@ impl Step {
         let changes = match self {
             // The learner exists and receives its data.
             Self::AddLearner(location) if location.find(info).is_some() => return None,
-            Self::AddLearner(location) => vec![change(location, ConfChangeType::AddLearnerNode)],
-            Self::PromoteLearner(location) => vec![change(location, ConfChangeType::AddNode)],
+            Self::AddLearner(location) => vec![location.change(ConfChangeType::AddLearnerNode)],
+            Self::PromoteLearner(location) => vec![location.change(ConfChangeType::AddNode)],
             Self::EnterJoint { promote, demote } => {
                 let promoted =
-                    promote.iter().map(|location| change(location, ConfChangeType::AddNode));
+                    promote.iter().map(|location| location.change(ConfChangeType::AddNode));
                 let demoted =
-                    demote.iter().map(|location| change(location, ConfChangeType::AddLearnerNode));
+                    demote.iter().map(|location| location.change(ConfChangeType::AddLearnerNode));
                 promoted.chain(demoted).collect()
             }
             Self::LeaveJoint => Vec::new(),
-            Self::RemovePeer(location) => vec![change(location, ConfChangeType::RemoveNode)],
+            Self::RemovePeer(location) => vec![location.change(ConfChangeType::RemoveNode)],
             Self::TransferLeader { to, .. } => {
                 let candidate = info.meta.peers.iter().find(|peer| peer.store_id == to.get())?;
                 let peer = Some(*candidate);

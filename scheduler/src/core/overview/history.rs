@@ -148,7 +148,8 @@ impl History {
             if !now.is_silent {
                 store.add_to(&mut sample);
             }
-            if let Some((kind, what)) = now.change_from(self.stores.insert(id, now)) {
+            let before = self.stores.insert(id, now);
+            if let Some((kind, what)) = now.change_from(before) {
                 let kind = kind.to_owned();
                 let text = format!("store {id} {what}");
                 // A loss is dated at the last heartbeat: before the elections that it causes.
@@ -169,19 +170,24 @@ impl History {
     /// Returns events from the newest on. The events of one region include its last change of
     /// leader, however old.
     pub(crate) fn events(&self, of: Option<RegionId>) -> Vec<Event> {
-        let wanted = |Entry { region, event, .. }: &&Entry| {
-            of.is_none() || of == Some(*region) || of == event.other_region()
+        let is_wanted = |entry: &&Entry| match of {
+            Some(region) => entry.region == region || entry.event.other_region() == Some(region),
+            None => true,
         };
         let mut entries: Vec<_> =
-            self.of_regions.iter().rev().filter(wanted).take(REGION_EVENTS_LISTED).collect();
-        let last = of.and_then(|region| self.last_leader_changes.get(&region));
-        entries.extend(last.filter(|last| !entries.contains(last)));
-        let describe = |entry: &Entry| (entry.monotonic_ms, entry.describe());
-        let mut events: Vec<_> = entries.into_iter().map(describe).collect();
-        if of.is_none() {
-            events.extend(self.of_stores.iter().rev().cloned());
-            events.sort_by_key(|(monotonic_ms, _)| Reverse(*monotonic_ms));
+            self.of_regions.iter().rev().filter(is_wanted).take(REGION_EVENTS_LISTED).collect();
+        if let Some(region) = of {
+            if let Some(last_change) = self.last_leader_changes.get(&region)
+                && !entries.contains(&last_change)
+            {
+                entries.push(last_change);
+            }
+            return entries.into_iter().map(Entry::describe).collect();
         }
+        let with_time = |entry: &Entry| (entry.monotonic_ms, entry.describe());
+        let mut events: Vec<_> = entries.into_iter().map(with_time).collect();
+        events.extend(self.of_stores.iter().rev().cloned());
+        events.sort_by_key(|(monotonic_ms, _)| Reverse(*monotonic_ms));
         events.into_iter().map(|(_, event)| event).collect()
     }
 
@@ -194,10 +200,11 @@ impl History {
             while let Some((ms, event)) = of_stores.pop_if(|(ms, _)| *ms > entry.monotonic_ms) {
                 groups.add_store_event(*ms, event);
             }
-            let times = (entry.monotonic_ms, entry.unix_ms);
-            groups.add(entry.event.kind(), times, || entry.describe());
+            groups.add(entry.event.kind(), entry.monotonic_ms, entry.unix_ms, || entry.describe());
         }
-        of_stores.into_iter().rev().for_each(|(ms, event)| groups.add_store_event(*ms, event));
+        for (monotonic_ms, event) in of_stores.into_iter().rev() {
+            groups.add_store_event(*monotonic_ms, event);
+        }
         groups.finish()
     }
 }
@@ -207,7 +214,8 @@ impl Seen {
     fn change_from(self, before: Option<Seen>) -> Option<(&'static str, String)> {
         let Some(before) = before else { return Some(("store_joined", "joined".to_owned())) };
         let has_restarted = before.start_time.is_some() && before.start_time != self.start_time;
-        let (kind, what) = match (before.condition != self.condition).then_some(self.condition) {
+        let new_condition = (before.condition != self.condition).then_some(self.condition);
+        let (kind, what) = match new_condition {
             Some(StoreCondition::Tombstone) => ("store_state", "was removed"),
             Some(StoreCondition::Draining) => ("store_state", "is being drained"),
             Some(StoreCondition::Offline) => ("store_state", "was given up or replaced"),
@@ -241,9 +249,16 @@ const EVENTS_LISTED: usize = 5;
 #[derive(Default)]
 struct EventGroups<'a> {
     groups: Vec<EventGroup>,
-    /// For each kind whose group may still grow: its index, and the monotonic time of its oldest
-    /// event.
-    open: Vec<(&'a str, usize, u64)>,
+    open: Vec<OpenGroup<'a>>,
+}
+
+/// A group that may still grow. There is at most one of each kind.
+struct OpenGroup<'a> {
+    kind: &'a str,
+    /// The position in [`EventGroups::groups`].
+    index: usize,
+    /// The monotonic time of the group's oldest event.
+    oldest_ms: u64,
 }
 
 impl<'a> EventGroups<'a> {
@@ -251,18 +266,21 @@ impl<'a> EventGroups<'a> {
     fn add(
         &mut self,
         kind: &'a str,
-        (monotonic_ms, unix_ms): (u64, u64),
+        monotonic_ms: u64,
+        unix_ms: u64,
         describe: impl FnOnce() -> Event,
     ) {
-        self.open.retain(|(_, _, oldest_ms)| oldest_ms.abs_diff(monotonic_ms) <= PAUSE_MS_MAX);
-        if let Some((_, at, oldest_ms)) = self.open.iter_mut().find(|(open, ..)| *open == kind) {
-            let group = &mut self.groups[*at];
-            group.count = group.count + 1;
+        self.open.retain(|open| open.oldest_ms.abs_diff(monotonic_ms) <= PAUSE_MS_MAX);
+        if let Some(open) = self.open.iter_mut().find(|open| open.kind == kind) {
+            open.oldest_ms = monotonic_ms;
+            let group = &mut self.groups[open.index];
+            group.count += 1;
             group.since_ms = unix_ms;
-            *oldest_ms = monotonic_ms;
-            group.events.extend((group.count <= EVENTS_LISTED).then(describe));
+            if group.count <= EVENTS_LISTED {
+                group.events.push(describe());
+            }
         } else if self.groups.len() < GROUPS_MAX {
-            self.open.push((kind, self.groups.len(), monotonic_ms));
+            self.open.push(OpenGroup { kind, index: self.groups.len(), oldest_ms: monotonic_ms });
             self.push(describe());
         }
     }
@@ -270,7 +288,7 @@ impl<'a> EventGroups<'a> {
     /// Stores that join are grouped. Other events of stores are always listed, each by itself.
     fn add_store_event(&mut self, monotonic_ms: u64, event: &'a Event) {
         if event.kind == "store_joined" && self.groups.len() < GROUPS_MAX {
-            return self.add(&event.kind, (monotonic_ms, event.time_ms), || event.clone());
+            return self.add(&event.kind, monotonic_ms, event.time_ms, || event.clone());
         }
         self.open.clear();
         self.push(event.clone());
@@ -355,7 +373,8 @@ pub(super) fn events_between(
     let mut events = Vec::new();
     // Without a term the leader was only assumed.
     if let Some((old, new)) = before.leader.zip(now.leader)
-        && (1..now.term).contains(&before.term)
+        && before.term > 0
+        && before.term < now.term
     {
         let from = old.store_id;
         let to = new.store_id;
@@ -377,11 +396,11 @@ pub(super) fn events_between(
 }
 
 fn voters_only_in(info: &RegionInfo, other: &RegionInfo) -> impl Iterator<Item = u64> {
-    voters(info).filter(|store| voters(other).all(|known| known != *store))
+    voting_stores(info).filter(|store| voting_stores(other).all(|known| known != *store))
 }
 
 /// The stores that vote once a joint membership is left.
-fn voters(info: &RegionInfo) -> impl Iterator<Item = u64> {
+fn voting_stores(info: &RegionInfo) -> impl Iterator<Item = u64> {
     let peers = info.meta.peers.iter();
     let voters = peers.filter(|p| matches!(p.role(), PeerRole::Voter | PeerRole::IncomingVoter));
     voters.map(|peer| peer.store_id)

@@ -9,7 +9,7 @@
 //! Each round considers a bounded number of regions of each store, starting where the last one
 //! ended.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use proto::ids::{RegionId, StoreId};
 
@@ -17,6 +17,7 @@ use super::ClusterView;
 use super::capacity::{Capacities, KeepFree};
 use super::checkers::AllocPeerId;
 use crate::core::cluster::region_info::RegionInfo;
+use crate::core::cluster::regions::StoreLoad;
 use crate::core::cluster::store::StoreCondition;
 use crate::core::operator::builder::{self, Goal};
 use crate::core::operator::step::Step;
@@ -37,6 +38,7 @@ pub(super) struct Round {
     pub(crate) view: String,
 }
 
+/// The balanced quantity of each store.
 type Sums = BTreeMap<StoreId, i64>;
 
 /// The region scores of the balanced stores, including unfinished operators.
@@ -48,16 +50,19 @@ struct Scores {
 }
 
 impl Scores {
-    /// Whether moving a region of this score gains more than the estimates may be off. With a
-    /// margin of half the region on each side the move would gain nothing.
+    /// Whether moving a region of this score gains more than the estimates may be off.
     fn is_worth_moving(&self, score: i64, from: StoreId, to: StoreId) -> bool {
-        let Self { sums, capacities, average } = self;
-        let margin = |store, other| {
-            let half_gap = capacities.scale_down(average * GAP_REGIONS / 2, store, other);
-            half_gap.max(score * 3 / 4).max(sums[&store] / ERROR_SHARE)
-        };
-        capacities.share(from, sums[&from] - margin(from, to))
-            >= capacities.share(to, sums[&to] + margin(to, from))
+        let source = self.sums[&from] - self.margin(score, from, to);
+        let target = self.sums[&to] + self.margin(score, to, from);
+        self.capacities.share(from, source) >= self.capacities.share(to, target)
+    }
+
+    /// The part of the required difference between two stores that falls on `store`. It is at
+    /// least three quarters of the moved region: with half of it the move would gain nothing.
+    fn margin(&self, score: i64, store: StoreId, other: StoreId) -> i64 {
+        let half_gap = self.capacities.scale_down(self.average * GAP_REGIONS / 2, store, other);
+        let estimate_error = self.sums[&store] / ERROR_SHARE;
+        half_gap.max(score * 3 / 4).max(estimate_error)
     }
 }
 
@@ -68,28 +73,34 @@ impl<'a> ClusterView<'a> {
         self.stores.iter().map(|store| store.id()).filter(up).collect()
     }
 
-    fn sums(&self, now: impl Fn(StoreId) -> i64, more: impl Fn(&StoreInfluence) -> i64) -> Sums {
+    /// For each balanced store, a quantity of its load plus what running operators will add to it.
+    fn sums(&self, current: fn(&StoreLoad) -> i64, pending: fn(&StoreInfluence) -> i64) -> Sums {
         let influence = self.operators.influence(self.tree);
-        let sum = |store: StoreId| now(store) + influence.get(&store).map_or(0, &more);
-        self.balanced_stores().into_iter().map(|store| (store, sum(store))).collect()
+        let mut sums = Sums::new();
+        for store in self.balanced_stores() {
+            let now = self.tree.load(store).map_or(0, current);
+            sums.insert(store, now + influence.get(&store).map_or(0, pending));
+        }
+        sums
+    }
+
+    fn leader_counts(&self) -> Sums {
+        self.sums(|load| load.led.len() as i64, |influence| influence.leaders)
     }
 
     /// Up to [`CANDIDATES`] of the given regions that have no operator; `round_number` selects the
     /// slice.
-    fn free_regions(
-        &self,
-        regions: impl Iterator<Item = RegionId> + Clone,
-        count: usize,
-        round_number: u64,
-    ) -> Vec<&'a RegionInfo> {
-        let skip = if count > CANDIDATES {
-            (round_number as usize).wrapping_mul(CANDIDATES) % count
+    fn free_regions(&self, regions: &BTreeSet<RegionId>, round_number: u64) -> Vec<&'a RegionInfo> {
+        let skip = if regions.len() > CANDIDATES {
+            (round_number as usize).wrapping_mul(CANDIDATES) % regions.len()
         } else {
             0
         };
         let tree = self.tree;
-        let in_turn = regions.clone().skip(skip).chain(regions.take(skip)).take(CANDIDATES);
+        let in_turn = regions.iter().skip(skip).chain(regions.iter().take(skip));
         in_turn
+            .take(CANDIDATES)
+            .copied()
             .filter(|region| self.operators.of_region(*region).is_none())
             .filter_map(|region| tree.by_id(region))
             .collect()
@@ -97,7 +108,7 @@ impl<'a> ClusterView<'a> {
 
     fn led_by(&self, store: StoreId, round_number: u64) -> Vec<&'a RegionInfo> {
         let Some(load) = self.tree.load(store) else { return Vec::new() };
-        self.free_regions(load.led.iter().copied(), load.led.len(), round_number)
+        self.free_regions(&load.led, round_number)
     }
 
     /// For each pair of stores, one region whose leader could move from the first to the second.
@@ -109,9 +120,7 @@ impl<'a> ClusterView<'a> {
         let mut found = BTreeMap::new();
         for &from in sums.keys() {
             for info in self.led_by(from, round_number) {
-                for peer in info.meta.peers.iter().filter(|peer| self.is_leader_target(info, peer))
-                {
-                    let to = StoreId::new(peer.store_id);
+                for to in self.leader_targets(info) {
                     let is_new = to != from && !found.contains_key(&(from, to));
                     if is_new && sums.contains_key(&to) && self.why_unreachable(info).is_none() {
                         found.insert((from, to), info);
@@ -124,42 +133,41 @@ impl<'a> ClusterView<'a> {
 
     /// Balances the number of leaders.
     pub(super) fn balance_leaders(&self, round_number: u64) -> Round {
-        let leads = |store| self.tree.load(store).map_or(0, |load| load.led.len() as i64);
-        let sums = self.sums(leads, |more| more.leaders);
-        let mut round = Round { view: show("leader counts", &sums), ..Round::default() };
-        let (Some((&most, high)), Some((&least, low))) =
-            (sums.iter().max_by_key(|(_, sum)| **sum), sums.iter().min_by_key(|(_, sum)| **sum))
-        else {
-            return round;
-        };
-        if high - low < 2 {
-            return round;
+        let counts = self.leader_counts();
+        let plans = self.plan_leader_transfers(&counts, round_number).unwrap_or_default();
+        Round { plans, view: show("leader counts", &counts) }
+    }
+
+    /// The transfers that make the leader counts more even; `None` if they are even already.
+    fn plan_leader_transfers(&self, counts: &Sums, round_number: u64) -> Option<Vec<OperatorPlan>> {
+        let (&busiest, highest) = counts.iter().max_by_key(|(_, count)| **count)?;
+        let (&idlest, lowest) = counts.iter().min_by_key(|(_, count)| **count)?;
+        if highest - lowest < 2 {
+            return None;
         }
-        let edges = self.transfers(&sums, round_number);
-        // If no direct transfer helps, leaders move along a path of stores, all at once.
-        let direct = edges.keys().filter(|(from, to)| sums[from] - sums[to] >= 2);
-        let best = direct.max_by_key(|(from, to)| (sums[from] - sums[to], *from, *to));
-        let path = match best {
+        let edges = self.transfers(counts, round_number);
+        let direct = edges.keys().filter(|(from, to)| counts[from] - counts[to] >= 2);
+        let path = match direct.max_by_key(|(from, to)| (counts[from] - counts[to], *from, *to)) {
             Some(&edge) => vec![edge],
-            None => path(&edges, most, least),
+            // If no direct transfer helps, leaders move along a path of stores, all at once.
+            None => shortest_path(&edges, busiest, idlest),
         };
-        let mut used = Vec::new();
-        for edge in path {
-            let info = edges[&edge];
-            if used.contains(&info.id()) {
-                return round;
+        let mut plans: Vec<OperatorPlan> = Vec::new();
+        for (from, to) in path {
+            let info = edges[&(from, to)];
+            if plans.iter().any(|plan| plan.region == info.id()) {
+                break;
             }
-            used.push(info.id());
-            round.plans.push(transfer(info, edge.1, "balance-leader"));
+            plans.push(transfer(info, to, "balance-leader"));
         }
-        round
+        Some(plans)
     }
 
     fn scores(&self) -> Scores {
-        let score = |store| self.tree.load(store).map_or(0, |load| load.score as i64);
-        let sums = self.sums(score, |more| more.score);
-        let total: i64 = sums.keys().map(|&store| score(store)).sum();
-        let peers: usize = sums.keys().map(|&store| self.tree.counts(store).1).sum();
+        let sums = self.sums(|load| load.score as i64, |influence| influence.score);
+        let loads = sums.keys().filter_map(|&store| self.tree.load(store));
+        let total: i64 = loads.map(|load| load.score as i64).sum();
+        let peers: usize = sums.keys().map(|&store| self.tree.peer_count(store)).sum();
         Scores { sums, capacities: self.capacities(), average: total / peers.max(1) as i64 }
     }
 
@@ -173,11 +181,11 @@ impl<'a> ClusterView<'a> {
     /// Regions of a store that have no operator: pending peers first, leaders last.
     pub(super) fn movable(&self, from: StoreId, round_number: u64) -> Vec<&'a RegionInfo> {
         let Some(load) = self.tree.load(from) else { return Vec::new() };
-        let mut found =
-            self.free_regions(load.regions.iter().copied(), load.regions.len(), round_number);
+        let mut found = self.free_regions(&load.regions, round_number);
         found.sort_by_cached_key(|info| {
-            let pending = info.pending_peers.iter().any(|peer| peer.store_id == from.get());
-            (!pending, info.leader.is_some_and(|leader| leader.store_id == from.get()))
+            let has_data = info.pending_peers.iter().all(|peer| peer.store_id != from.get());
+            let leads = info.leader_store() == Some(from);
+            (has_data, leads)
         });
         found
     }
@@ -188,36 +196,55 @@ impl<'a> ClusterView<'a> {
         let scores = self.scores();
         let mut stores = self.balanced_stores();
         let mut round = Round { view: self.show_regions(&stores), ..Round::default() };
-        let lacks_space = |store| self.lacks_space(store, scores.sums[&store]);
         stores.retain(|&store| !self.is_at_limit(store));
         stores.sort_by_cached_key(|&store| {
-            let share = scores.capacities.share(store, scores.sums[&store]);
-            (lacks_space(store), share, store)
+            let score = scores.sums[&store];
+            (self.lacks_space(store, score), scores.capacities.share(store, score), store)
         });
-        for &from in stores.iter().rev() {
-            let must_leave = lacks_space(from);
-            let helps = |score, to| must_leave || scores.is_worth_moving(score, from, to);
-            let mut movable = None;
-            for &to in stores.iter().take_while(|&&to| to != from).filter(|&&to| helps(0, to)) {
-                let room_bytes = self.room_bytes(to, KeepFree::ReserveAndHeadroom);
-                let fits = |info: &&&RegionInfo| {
-                    i128::from(info.approximate_size) <= room_bytes
-                        && helps(info.score() as i64, to)
-                        && self.can_replace(info, from, to)
-                        && self.can_move(info, from)
-                };
-                let movable = movable.get_or_insert_with(|| self.movable(from, round_number));
-                let Some(info) = movable.iter().find(fits) else { continue };
-                let goal = Goal::of(info).without(from).with(to);
-                let Some(steps) = builder::steps(info, &goal, alloc_peer) else { return round };
+        // The fullest store comes first, and its targets are the stores that remain.
+        while let Some(from) = stores.pop() {
+            let Some((info, to)) = self.find_move(from, &stores, &scores, round_number) else {
+                continue;
+            };
+            let goal = Goal::of(info).without(from).with(to);
+            if let Some(steps) = builder::steps(info, &goal, alloc_peer) {
                 let kind = OperatorKind::Region;
                 let origin = "balance-region";
                 let description = format!("move peer from store {from} to store {to}");
                 round.plans.push(OperatorPlan::new(info.id(), kind, origin, description, steps));
-                return round;
             }
+            break;
         }
         round
+    }
+
+    /// A region whose peer should leave `from`, and the first of `targets` that can take one.
+    fn find_move(
+        &self,
+        from: StoreId,
+        targets: &[StoreId],
+        scores: &Scores,
+        round_number: u64,
+    ) -> Option<(&'a RegionInfo, StoreId)> {
+        let must_leave = self.lacks_space(from, scores.sums[&from]);
+        let helps = |score, to| must_leave || scores.is_worth_moving(score, from, to);
+        // The regions are listed only if there is a target for a region of the least score.
+        let mut targets = targets.iter().copied().filter(|&to| helps(0, to)).peekable();
+        targets.peek()?;
+        let movable = self.movable(from, round_number);
+        for to in targets {
+            let room_bytes = self.room_bytes(to, KeepFree::ReserveAndHeadroom);
+            for &info in &movable {
+                if i128::from(info.approximate_size) <= room_bytes
+                    && helps(info.score() as i64, to)
+                    && self.can_replace(info, from, to)
+                    && self.can_move(info, from)
+                {
+                    return Some((info, to));
+                }
+            }
+        }
+        None
     }
 
     /// Whether a region is healthy enough to move its peer on `from`; only that peer may be
@@ -248,46 +275,49 @@ impl<'a> ClusterView<'a> {
         hot: impl Iterator<Item = RegionId>,
         round_number: u64,
     ) -> Round {
-        let flow = |store| self.tree.load(store).map_or(0, |load| load.flow as i64);
-        let sums = self.sums(flow, |more| more.flow);
-        let leads = |store| self.tree.load(store).map_or(0, |load| load.led.len() as i64);
-        let counts = self.sums(leads, |more| more.leaders);
-        let mut round = Round { view: show("bytes per second", &sums), ..Round::default() };
-        let free = |region: &RegionId| self.operators.of_region(*region).is_none();
-        for info in hot.filter(free).filter_map(|region| self.tree.by_id(region)) {
-            let rate = info.flow.bytes() as i64;
-            let Some(from) = info.leader.map(|leader| StoreId::new(leader.store_id)) else {
-                continue;
-            };
-            let Some(&here) = sums.get(&from) else { continue };
-            let candidates =
-                info.meta.peers.iter().filter(|peer| self.is_leader_target(info, peer));
-            let candidates =
-                candidates.filter_map(|peer| sums.get_key_value(&peer.store_id.into()));
-            let Some((&to, &there)) = candidates.min_by_key(|(store, sum)| (**sum, **store)) else {
-                continue;
-            };
-            // Rates are rough estimates: the gain must be at least half of the region's rate.
-            if to == from || 2 * (here - there) <= 3 * rate || self.why_unreachable(info).is_some()
-            {
-                continue;
-            }
-            if counts[&from] <= counts[&to] {
-                let cold = self.led_by(to, round_number).into_iter().find(|cold| {
-                    let back = |peer: &proto::metapb::Peer| {
-                        peer.store_id == from.get() && self.is_leader_target(cold, peer)
-                    };
-                    cold.flow.bytes() as i64 * 8 < rate
-                        && cold.meta.peers.iter().any(back)
-                        && self.why_unreachable(cold).is_none()
-                });
-                let Some(cold) = cold else { continue };
-                round.plans.push(transfer(cold, from, "balance-hot"));
-            }
-            round.plans.push(transfer(info, to, "balance-hot"));
-            return round;
+        let flows = self.sums(|load| load.flow as i64, |influence| influence.flow);
+        let counts = self.leader_counts();
+        let plans = hot
+            .filter(|region| self.operators.of_region(*region).is_none())
+            .filter_map(|region| self.tree.by_id(region))
+            .find_map(|info| self.plan_hot_transfer(info, &flows, &counts, round_number));
+        Round { plans: plans.unwrap_or_default(), view: show("bytes per second", &flows) }
+    }
+
+    /// Moves the leader of a hot region to its store with the least load, if that gains enough.
+    /// Unless that store has fewer leaders, a cold leader moves the other way.
+    fn plan_hot_transfer(
+        &self,
+        hot: &RegionInfo,
+        flows: &Sums,
+        leader_counts: &Sums,
+        round_number: u64,
+    ) -> Option<Vec<OperatorPlan>> {
+        let from = hot.leader_store()?;
+        let candidates = self.leader_targets(hot).filter(|store| flows.contains_key(store));
+        let to = candidates.min_by_key(|store| (flows[store], *store))?;
+        let difference = flows.get(&from)? - flows[&to];
+        let rate = hot.flow.bytes() as i64;
+        // Rates are rough estimates: the gain must be at least half of the region's rate.
+        if to == from || 2 * difference <= 3 * rate || self.why_unreachable(hot).is_some() {
+            return None;
         }
-        round
+        let mut plans = Vec::new();
+        if leader_counts[&from] <= leader_counts[&to] {
+            let mut others = self.led_by(to, round_number).into_iter();
+            let cold = others.find(|other| {
+                let is_cold = other.flow.bytes() as i64 * 8 < rate;
+                is_cold && self.can_transfer(other, from)
+            })?;
+            plans.push(transfer(cold, from, "balance-hot"));
+        }
+        plans.push(transfer(hot, to, "balance-hot"));
+        Some(plans)
+    }
+
+    /// Whether the leader of a region can move to this store now.
+    fn can_transfer(&self, info: &RegionInfo, to: StoreId) -> bool {
+        self.leader_targets(info).any(|store| store == to) && self.why_unreachable(info).is_none()
     }
 }
 
@@ -297,21 +327,19 @@ fn transfer(info: &RegionInfo, to: StoreId, origin: &'static str) -> OperatorPla
     OperatorPlan::new(info.id(), OperatorKind::Leader, origin, description, steps)
 }
 
-/// The shortest path from one store to another; empty if there is none.
-fn path(
+/// The edges of the shortest path between two stores, the last one first; empty if there is none.
+fn shortest_path(
     edges: &BTreeMap<(StoreId, StoreId), &RegionInfo>,
     from: StoreId,
     to: StoreId,
 ) -> Vec<(StoreId, StoreId)> {
     let mut came_from: BTreeMap<StoreId, StoreId> = BTreeMap::new();
-    let mut reached = vec![from];
-    let mut next = 0;
-    while let Some(&here) = reached.get(next) {
-        next += 1;
+    let mut queue = VecDeque::from([from]);
+    while let Some(here) = queue.pop_front() {
         for &(_, there) in edges.keys().filter(|(start, _)| *start == here) {
             if there != from && !came_from.contains_key(&there) {
                 came_from.insert(there, here);
-                reached.push(there);
+                queue.push_back(there);
             }
         }
     }

@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proto::flotillapb::StuckWork;
 use proto::flotillapb::stuck_work::Kind;
-use proto::ids::{PeerId, RegionId, StoreId};
+use proto::ids::{RegionId, StoreId};
 
 use super::ClusterView;
 use super::capacity::KeepFree;
-use super::checkers::AllocPeerId;
+use super::checkers::{AllocPeerId, unused_peer_id};
 use crate::core::cluster::region_info::{RegionInfo, region_stores};
 use crate::core::operator::OperatorPlan;
 use crate::core::operator::step::Step;
@@ -43,15 +43,16 @@ pub(super) struct BlockedMoves {
 #[derive(Debug)]
 struct BlockedMove {
     kind: Kind,
-    region: RegionId,
-    reason: String,
+    obstacle: Obstacle,
     /// Every search since this time has found such a move, of any region.
     since_ms: u64,
 }
 
-/// These plans are never started, so they use no ids.
-fn unused_peer_id() -> Option<PeerId> {
-    Some(PeerId::new(u64::MAX))
+/// A region that cannot move, and why.
+#[derive(Debug)]
+struct Obstacle {
+    region: RegionId,
+    reason: String,
 }
 
 impl BlockedMoves {
@@ -71,28 +72,28 @@ impl BlockedMoves {
         }
         let settings = Settings { low_space_percent: 0, ..view.settings.clone() };
         let without_reserve = ClusterView { settings: &settings, ..view };
-        let mut record = |origin, kind, found: Option<(RegionId, String)>| {
-            let since_ms = before.get(origin).map_or(view.now_ms, |earlier| earlier.since_ms);
-            if let Some((region, reason)) = found.filter(|_| !is_paused(origin)) {
-                self.found.insert(origin, BlockedMove { kind, region, reason, since_ms });
+        let mut record = |origin, kind, found: Option<Obstacle>| {
+            if let Some(obstacle) = found
+                && !is_paused(origin)
+            {
+                let since_ms = before.get(origin).map_or(view.now_ms, |earlier| earlier.since_ms);
+                self.found.insert(origin, BlockedMove { kind, obstacle, since_ms });
             }
         };
+
         let balancing = view.blocked_departure().or_else(|| {
             let round = without_reserve.balance_regions(0, &mut unused_peer_id);
             view.blocked_arrival(round.plans.first()?)
         });
         record("balance-region", Kind::Move, balancing);
+
         let slice: Vec<_> = view.tree.entries_from(&self.next_key, SLICE_REGIONS).collect();
         for (origin, kind, check) in CHECKERS {
-            let earlier = before.get(origin).and_then(|earlier| view.tree.by_id(earlier.region));
-            let blocked = |info: &RegionInfo| {
-                let plan = check(without_reserve, info, &mut unused_peer_id)?;
-                let is_blocked = view.operators.of_region(info.id()).is_none()
-                    && check(view, info, &mut unused_peer_id).is_none();
-                is_blocked.then(|| view.blocked_arrival(&plan))?
-            };
+            let earlier =
+                before.get(origin).and_then(|earlier| view.tree.by_id(earlier.obstacle.region));
             let mut regions = earlier.into_iter().chain(slice.iter().copied());
-            record(origin, kind, regions.find_map(blocked));
+            let found = regions.find_map(|info| view.blocked_check(check, info, without_reserve));
+            record(origin, kind, found);
         }
         self.next_key = slice.last().map(|info| info.meta.end_key.clone()).unwrap_or_default();
     }
@@ -100,8 +101,8 @@ impl BlockedMoves {
     pub(crate) fn stuck_work(&self, now_ms: u64) -> impl Iterator<Item = StuckWork> {
         self.found.values().map(move |blocked| StuckWork {
             kind: blocked.kind.into(),
-            region_id: blocked.region.get(),
-            reason: blocked.reason.clone(),
+            region_id: blocked.obstacle.region.get(),
+            reason: blocked.obstacle.reason.clone(),
             age_ms: now_ms.saturating_sub(blocked.since_ms),
             ..StuckWork::default()
         })
@@ -113,53 +114,79 @@ impl ClusterView<'_> {
         self.room_bytes(store, KeepFree::ReserveAndHeadroom) >= info.approximate_size.into()
     }
 
-    /// The region of a plan and the reason, if a store that would get a peer has no room for it.
-    fn blocked_arrival(&self, plan: &OperatorPlan) -> Option<(RegionId, String)> {
+    /// The obstacle of a move that a checker would plan only without the reserve of free space.
+    fn blocked_check(
+        &self,
+        check: Checker,
+        info: &RegionInfo,
+        without_reserve: ClusterView<'_>,
+    ) -> Option<Obstacle> {
+        let plan = check(without_reserve, info, &mut unused_peer_id)?;
+        let is_busy = self.operators.of_region(info.id()).is_some();
+        if is_busy || check(*self, info, &mut unused_peer_id).is_some() {
+            return None;
+        }
+        self.blocked_arrival(&plan)
+    }
+
+    /// The obstacle of a plan, if a store that would get a peer has no room for it.
+    fn blocked_arrival(&self, plan: &OperatorPlan) -> Option<Obstacle> {
         let info = self.tree.by_id(plan.region)?;
         let store = plan.steps.iter().find_map(|step| match step {
             Step::AddLearner(new) if !self.has_room_for(new.store, info) => Some(new.store),
             _ => None,
         })?;
         let space = self.describe_space(store, KeepFree::ReserveAndHeadroom)?;
-        Some((plan.region, format!("no room to {}: {space}", plan.description)))
+        let reason = format!("no room to {}: {space}", plan.description);
+        Some(Obstacle { region: plan.region, reason })
     }
 
-    /// A region and the reason, if peers have to leave a store and the other stores take none. A
-    /// region with a peer on every store has no move to make.
-    fn blocked_departure(&self) -> Option<(RegionId, String)> {
+    /// An obstacle, if peers have to leave a store and the other stores take none.
+    fn blocked_departure(&self) -> Option<Obstacle> {
         let stores = self.balanced_stores();
-        let is_stalled = |store: &&StoreId| {
-            self.is_below_reserve(**store) && self.operators.count_on(**store) == 0
-        };
-        stores.iter().filter(is_stalled).find_map(|&from| {
-            let regions = self.movable(from, 0);
+        stores.iter().find_map(|&from| self.blocked_departure_from(from, &stores))
+    }
+
+    fn blocked_departure_from(&self, from: StoreId, stores: &[StoreId]) -> Option<Obstacle> {
+        if !self.is_below_reserve(from) || self.operators.count_on(from) > 0 {
+            return None;
+        }
+        let regions = self.movable(from, 0);
+        for info in &regions {
             let accepts =
-                |info, to| self.has_room_for(to, info) && self.can_replace(info, from, to);
-            if regions.iter().any(|info| stores.iter().any(|&to| accepts(info, to))) {
+                |&to: &StoreId| self.has_room_for(to, info) && self.can_replace(info, from, to);
+            if stores.iter().any(accepts) {
                 return None;
             }
-            regions.iter().find_map(|info| {
-                let held = region_stores(&info.meta);
-                let mut others = stores.iter().filter(|store| !held.contains(store)).peekable();
-                others.peek()?;
-                let obstacle = match others.any(|&to| self.has_room_for(to, info)) {
-                    true => "the stores with room would make its spread worse",
-                    false => "no other store has room",
-                };
-                let space = self.describe_space(from, KeepFree::Reserve)?;
-                Some((info.id(), format!("it has to leave, but {obstacle}: {space}")))
-            })
-        })
+        }
+        for info in regions {
+            let held = region_stores(&info.meta);
+            let mut others = stores.iter().filter(|store| !held.contains(store)).peekable();
+            // A region with a peer on every store has no move to make.
+            if others.peek().is_none() {
+                continue;
+            }
+            let cause = if others.any(|&to| self.has_room_for(to, info)) {
+                "the stores with room would make its spread worse"
+            } else {
+                "no other store has room"
+            };
+            let space = self.describe_space(from, KeepFree::Reserve)?;
+            let reason = format!("it has to leave, but {cause}: {space}");
+            return Some(Obstacle { region: info.id(), reason });
+        }
+        None
     }
 
     fn describe_space(&self, store: StoreId, keep: KeepFree) -> Option<String> {
-        let free = i128::from(self.stores.get(store)?.disk()?.available);
-        let kept = free - self.spare_bytes(store, keep)?;
-        let free = free >> 20;
-        let kept = kept >> 20;
+        let free_bytes = i128::from(self.stores.get(store)?.disk()?.available);
+        let kept_bytes = free_bytes - self.spare_bytes(store, keep)?;
+        let free_mib = free_bytes >> 20;
+        let kept_mib = kept_bytes >> 20;
         let percent = self.settings.low_space_percent;
         Some(format!(
-            "store {store} has {free} MiB free, and low_space_percent={percent} keeps {kept} MiB free"
+            "store {store} has {free_mib} MiB free, and low_space_percent={percent} keeps \
+             {kept_mib} MiB free"
         ))
     }
 }

@@ -51,14 +51,9 @@ pub(crate) struct Capacities {
 
 impl Capacities {
     pub(crate) fn new(stores: &Stores, settings: &Settings) -> Self {
-        let usable = |store: &StoreInfo| {
-            let disk = store.disk()?;
-            let spare = store.spare_bytes(settings, KeepFree::ReserveAndHeadroom)?;
-            let usable = (spare + i128::from(disk.used_size)).clamp(1, disk.capacity.into());
-            Some((disk.capacity, usable, store.id()))
-        };
         let members = stores.iter().filter(|store| !store.is_tombstone());
-        let reported = without_noise(members.filter_map(usable).collect());
+        let disks = members.filter_map(|store| Disk::of(store, settings));
+        let reported = without_noise(disks.collect());
         let mean = reported.values().sum::<i128>().checked_div(reported.len() as i128);
         Self { reported, mean: mean.unwrap_or(1) }
     }
@@ -78,17 +73,35 @@ impl Capacities {
     }
 }
 
-/// Returns the capacity of each store, given its disk size, usable bytes and id.
+/// The disk of a store. Disks are ordered by size, then by usable bytes.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Disk {
+    size: u64,
+    usable: i128,
+    store: StoreId,
+}
+
+impl Disk {
+    /// Returns `None` if the store has not reported its disk.
+    fn of(store: &StoreInfo, settings: &Settings) -> Option<Disk> {
+        let stats = store.disk()?;
+        let spare = store.spare_bytes(settings, KeepFree::ReserveAndHeadroom)?;
+        let usable = (spare + i128::from(stats.used_size)).clamp(1, stats.capacity.into());
+        Some(Disk { size: stats.capacity, usable, store: store.id() })
+    }
+}
+
+/// Returns the capacity of each store.
 ///
 /// Stores measure at different moments, while compactions and other programs write. So among disks
 /// of one size, what is within an eighth of their median counts as the median. From a quarter on a
 /// difference counts in full; a step in between would turn noise into moves again.
-fn without_noise(mut stores: Vec<(u64, i128, StoreId)>) -> BTreeMap<StoreId, i128> {
-    stores.sort_unstable();
+fn without_noise(mut disks: Vec<Disk>) -> BTreeMap<StoreId, i128> {
+    disks.sort_unstable();
     let mut capacities = BTreeMap::new();
-    for equal_disks in stores.chunk_by(|a, b| a.0 == b.0) {
-        let median = equal_disks[equal_disks.len() / 2].1;
-        for (_, usable, store) in equal_disks {
+    for equal_disks in disks.chunk_by(|a, b| a.size == b.size) {
+        let median = equal_disks[equal_disks.len() / 2].usable;
+        for Disk { usable, store, .. } in equal_disks {
             let difference = usable - median;
             let counted = (2 * (difference.abs() - median / 8)).clamp(0, difference.abs());
             capacities.insert(*store, median + counted * difference.signum());
@@ -104,7 +117,11 @@ mod tests {
     #[test]
     fn small_differences_between_equal_disks_are_ignored() {
         let disks = [(999, 400), (999, 650), (999, 800), (999, 810), (999, 900), (888, 790)];
-        let stores = (1..).zip(disks).map(|(id, (size, usable))| (size, usable, StoreId::new(id)));
+        let stores = (1..).zip(disks).map(|(id, (size, usable))| Disk {
+            size,
+            usable,
+            store: StoreId::new(id),
+        });
         let capacities: Vec<i128> = without_noise(stores.collect()).into_values().collect();
         assert_eq!(capacities, [400, 700, 800, 800, 800, 790]);
     }

@@ -16,7 +16,13 @@ use crate::core::operator::builder::{self, Goal};
 use crate::core::operator::step::Step;
 use crate::core::operator::{OperatorKind, OperatorPlan};
 
+/// Allocates the id of a new peer; returns `None` if the persisted window has none left.
 pub(super) type AllocPeerId<'a> = &'a mut dyn FnMut() -> Option<PeerId>;
+
+/// The [`AllocPeerId`] for plans that are only examined and never started. It uses up no ids.
+pub(super) fn unused_peer_id() -> Option<PeerId> {
+    Some(PeerId::new(u64::MAX))
+}
 
 impl ClusterView<'_> {
     /// The most urgent repair that the region needs, apart from its isolation.
@@ -45,7 +51,7 @@ impl ClusterView<'_> {
 
     /// The description of the repair that [`Self::check_peers`] would plan; uses no ids.
     pub(crate) fn needed_repair(&self, info: &RegionInfo) -> Result<Option<String>, Blocked> {
-        let plan = self.check_peers(info, &mut || Some(PeerId::new(u64::MAX)))?;
+        let plan = self.check_peers(info, &mut unused_peer_id)?;
         Ok(plan.map(|plan| plan.description))
     }
 
@@ -66,7 +72,7 @@ impl ClusterView<'_> {
         let down_s = down_seconds(info, peer);
         let peers = info.meta.peers.len();
         let healthy = peers.saturating_sub(info.down_peers.len());
-        self.check_target(peer.store_id.into(), true).is_ok()
+        self.accepts_peer_now(peer.store_id.into())
             && down_s.saturating_mul(1000) / 3 >= self.settings.max_store_down_ms
             && peers >= 3
             && 2 * healthy > peers - 1
@@ -83,19 +89,20 @@ impl ClusterView<'_> {
         alloc_peer: AllocPeerId<'_>,
     ) -> Result<Option<OperatorPlan>, Blocked> {
         // A learner on a silent store cannot catch up, and would delay every other repair.
-        let stuck = info.meta.peers.iter().find(|peer| {
-            peer.role() == PeerRole::Learner && self.is_disconnected(peer.store_id.into())
-        });
-        let lost = stuck.or_else(|| info.meta.peers.iter().find(|peer| self.is_lost(info, peer)));
-        let leaving = || info.meta.peers.iter().find(|peer| self.is_leaving(peer));
-        let (peer, origin) = match (lost, leaving()) {
+        let stuck = info.learners().find(|peer| self.is_disconnected(peer.store_id.into()));
+        let dead = info.meta.peers.iter().find(|peer| self.is_lost(info, peer));
+        let lost = stuck.or(dead);
+        let leaving = info.meta.peers.iter().find(|peer| self.is_leaving(peer));
+        let (peer, origin) = match (lost, leaving) {
             (Some(peer), _) => (peer, "replace-down-peer"),
             (None, Some(peer)) => (peer, "drain-store"),
             (None, None) => return Ok(None),
         };
         let from = StoreId::new(peer.store_id);
-        let learners = info.meta.peers.iter().filter(|peer| peer.role() == PeerRole::Learner);
-        let useful: Vec<StoreId> = learners
+
+        // A learner that stays can replace the peer.
+        let useful: Vec<StoreId> = info
+            .learners()
             .filter(|learner| !self.is_lost(info, learner) && !self.is_leaving(learner))
             .map(|learner| learner.store_id.into())
             .collect();
@@ -105,6 +112,7 @@ impl ClusterView<'_> {
             let goal = self.goal_without_learners(info, from);
             return Ok(build_plan(info, origin, description, &goal, alloc_peer));
         }
+
         let mut others = region_stores(&info.meta);
         others.remove(&from);
         let need = if lost.is_some() { Need::Copy } else { Need::Drain(from) };
@@ -127,9 +135,8 @@ impl ClusterView<'_> {
 
     /// The stores of the voters without `from`; learners are handled separately.
     fn goal_without_learners(&self, info: &RegionInfo, from: StoreId) -> Goal {
-        let voters = info.meta.peers.iter().filter(|peer| peer.role() != PeerRole::Learner);
         let stores: BTreeSet<StoreId> =
-            voters.map(|peer| peer.store_id.into()).filter(|&store| store != from).collect();
+            info.voters().map(|peer| peer.store_id.into()).filter(|&store| store != from).collect();
         if stores.is_empty() { Goal::of(info).without(from) } else { Goal { stores, leader: None } }
     }
 
@@ -139,12 +146,9 @@ impl ClusterView<'_> {
         info: &RegionInfo,
         alloc_peer: AllocPeerId<'_>,
     ) -> Option<OperatorPlan> {
-        let learner = info.meta.peers.iter().find(|peer| peer.role() == PeerRole::Learner)?;
+        let learner = info.learners().next()?;
         let store = StoreId::new(learner.store_id);
-        let learners =
-            info.meta.peers.iter().filter(|peer| peer.role() == PeerRole::Learner).count();
-        let voters = info.meta.peers.len() - learners;
-        if voters >= self.target_replicas() {
+        if info.voters().count() >= self.target_replicas() {
             let goal = Goal::of(info).without(store);
             let description = format!("remove the learner left behind on store {store}");
             return build_plan(info, "remove-learner", description, &goal, alloc_peer);
@@ -245,8 +249,8 @@ impl ClusterView<'_> {
             return None;
         }
         let held = region_stores(&info.meta);
-        let now = self.isolation_score(&held);
-        let mut best: Option<(u128, StoreId, StoreId)> = None;
+        let mut best_score = self.isolation_score(&held);
+        let mut best_move = None;
         for &from in &held {
             let mut others = held.clone();
             others.remove(&from);
@@ -254,11 +258,12 @@ impl ClusterView<'_> {
             let mut after = others;
             after.insert(to);
             let score = self.isolation_score(&after);
-            if score > best.map_or(now, |(score, _, _)| score) {
-                best = Some((score, from, to));
+            if score > best_score {
+                best_score = score;
+                best_move = Some((from, to));
             }
         }
-        let (_, from, to) = best?;
+        let (from, to) = best_move?;
         let description = format!("move the peer on store {from} to store {to}: better spread");
         let goal = Goal::of(info).without(from).with(to);
         build_plan(info, "spread", description, &goal, alloc_peer)

@@ -3,7 +3,8 @@
 //!
 //! - [`checkers`] repair a region's peers, [`size_checkers`] split and merge regions, and
 //!   [`balance`] and [`scatter`] spread them. All of them return plans of operators.
-//! - [`schedule`] decides when they run, and starts the operators.
+//! - [`schedule`] decides when they run, and starts the operators. Repairs that find no free slot
+//!   wait in [`repair_queue`].
 //! - [`stuck_work`] and [`blocked_moves`] report what does not get done.
 //!
 //! A region without a leader sends no heartbeats and a hibernated one few, so its last report is
@@ -13,6 +14,7 @@ mod balance;
 mod blocked_moves;
 mod capacity;
 mod checkers;
+mod repair_queue;
 mod scatter;
 pub(super) mod schedule;
 pub(super) mod size_checkers;
@@ -38,9 +40,23 @@ use super::settings::Settings;
 /// Replicas of each region unless `max_replicas` is set.
 const REPLICAS: usize = 3;
 
-/// Orders candidates by better isolation, then being below the operator limit, then lower share of
-/// the capacity, then lower id.
-type Rank = (u128, bool, Reverse<i128>, Reverse<StoreId>);
+/// The bits of an isolation score for each level of labels. A region has at most 64 peers, and so
+/// fewer than 2^11 pairs: pairs that differ at a lower level never outweigh one at a higher level.
+const BITS_PER_LEVEL: usize = 11;
+/// The last location label has level 0. Labels above this level count like it.
+const LOCATION_LEVEL_MAX: usize = 4;
+const ISOLATION_LABEL_LEVEL: usize = LOCATION_LEVEL_MAX + 1;
+
+/// How well a store suits a new peer. The fields are compared in this order, and greater is better.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    isolation: u128,
+    /// Whether the store is below its limit of operators.
+    has_slot: bool,
+    /// The store's score with the new peer, in relation to its capacity.
+    share: Reverse<i128>,
+    store: Reverse<StoreId>,
+}
 
 /// Why a region needs a new peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,8 +98,6 @@ pub(super) enum TargetRejection {
     Condition(StoreCondition),
     /// Percentage of free space.
     LowSpace(u64),
-    /// Number of operators that already move peers to or from the store.
-    OperatorLimit(u64),
     /// The isolation label and the value that another peer's store has, too.
     SharedLabel(String, String),
 }
@@ -94,7 +108,6 @@ impl std::fmt::Display for TargetRejection {
             Self::Unknown => write!(out, "is not registered"),
             Self::Condition(condition) => write!(out, "is {}", condition_name(*condition)),
             Self::LowSpace(percent) => write!(out, "has only {percent} % of its space free"),
-            Self::OperatorLimit(count) => write!(out, "has {count} operators under way already"),
             Self::SharedLabel(label, value) => {
                 write!(out, "shares {label} {value} with another peer")
             }
@@ -102,7 +115,7 @@ impl std::fmt::Display for TargetRejection {
     }
 }
 
-impl<'a> ClusterView<'a> {
+impl ClusterView<'_> {
     /// A store's condition; an unknown store is a tombstone.
     pub(super) fn condition(&self, store: StoreId) -> StoreCondition {
         let known = self.stores.get(store);
@@ -135,27 +148,24 @@ impl<'a> ClusterView<'a> {
         self.stores.iter().filter(counts).count().clamp(1, REPLICAS.max(self.first_replicas))
     }
 
-    /// Checks whether a store may receive a peer; with `limits`, also whether it may do so now.
-    pub(super) fn check_target(
-        &self,
-        store: StoreId,
-        limits: bool,
-    ) -> Result<&'a StoreInfo, TargetRejection> {
+    /// Checks whether a store may receive a peer, whatever its running operators.
+    pub(super) fn check_target(&self, store: StoreId) -> Result<(), TargetRejection> {
         let info = self.stores.get(store).ok_or(TargetRejection::Unknown)?;
-        match self.condition(store) {
-            StoreCondition::Up => {}
-            condition => return Err(TargetRejection::Condition(condition)),
+        let condition = self.condition(store);
+        if condition != StoreCondition::Up {
+            return Err(TargetRejection::Condition(condition));
         }
-        match info.free_percent() {
-            Some(percent) if percent < self.settings.low_space_percent => {
-                return Err(TargetRejection::LowSpace(percent));
-            }
-            _ => {}
+        if let Some(percent) = info.free_percent()
+            && percent < self.settings.low_space_percent
+        {
+            return Err(TargetRejection::LowSpace(percent));
         }
-        if limits && self.is_at_limit(store) {
-            return Err(TargetRejection::OperatorLimit(self.operators.count_on(store)));
-        }
-        Ok(info)
+        Ok(())
+    }
+
+    /// Whether a store may receive a peer, and is below its limit of operators.
+    fn accepts_peer_now(&self, store: StoreId) -> bool {
+        self.check_target(store).is_ok() && !self.is_at_limit(store)
     }
 
     /// Whether no further peer may join or leave a store now.
@@ -185,25 +195,24 @@ impl<'a> ClusterView<'a> {
         is_low(store) && 2 * low.count() < info.meta.peers.len()
     }
 
-    pub(super) fn is_leader_target(&self, info: &RegionInfo, peer: &metapb::Peer) -> bool {
-        can_lead(info, peer) && !self.lacks_space_to_lead(info, peer.store_id.into())
+    /// The stores that are eligible to lead the region, which may include the one that does.
+    fn leader_targets(&self, info: &RegionInfo) -> impl Iterator<Item = StoreId> {
+        let eligible = info.meta.peers.iter().filter(move |peer| can_lead(info, peer));
+        let stores = eligible.map(|peer| StoreId::new(peer.store_id));
+        stores.filter(move |&store| !self.lacks_space_to_lead(info, store))
     }
 
     /// Replaces the successor of a leaving leader if its store lacks space.
     pub(super) fn choose_successor_with_space(&self, plan: &mut OperatorPlan) {
         let Some(info) = self.tree.by_id(plan.region) else { return };
-        let stays = |store: &StoreId| {
-            let removes =
-                |step: &Step| matches!(step, Step::RemovePeer(old) if old.store == *store);
-            !plan.steps.iter().any(removes)
-        };
-        let targets = info.meta.peers.iter().filter(|peer| self.is_leader_target(info, peer));
-        let successor = targets.map(|peer| StoreId::new(peer.store_id)).find(stays);
+        let staying = self.leader_targets(info).find(|&store| !plan.removes_peer_from(store));
+        let Some(successor) = staying else { return };
         for step in &mut plan.steps {
             if let Step::TransferLeader { to, leave: Some(leave) } = step
                 && self.lacks_space_to_lead(info, *to)
+                && successor != *leave
             {
-                *to = successor.filter(|store| *store != *leave).unwrap_or(*to);
+                *to = successor;
             }
         }
     }
@@ -214,9 +223,14 @@ impl<'a> ClusterView<'a> {
 
     /// Whether two stores have the same value of the isolation label.
     fn share_label(&self, one: &StoreInfo, other: &StoreInfo) -> bool {
-        let label = self.settings.isolation_label.first();
-        label
-            .is_some_and(|name| !one.label(name).is_empty() && one.label(name) == other.label(name))
+        let Some(name) = self.settings.isolation_label.first() else { return false };
+        !one.label(name).is_empty() && one.label(name) == other.label(name)
+    }
+
+    /// How many of `others` have the same value of the isolation label as `store`.
+    fn count_sharing(&self, store: &StoreInfo, others: &BTreeSet<StoreId>) -> usize {
+        let known = others.iter().filter_map(|other| self.stores.get(*other));
+        known.filter(|other| self.share_label(store, other)).count()
     }
 
     /// Checks the isolation label for a move: `to` may not share its value with more stores of
@@ -228,31 +242,38 @@ impl<'a> ClusterView<'a> {
         others: &BTreeSet<StoreId>,
     ) -> Option<TargetRejection> {
         let label = self.settings.isolation_label.first()?;
-        let sharing = |store: &StoreInfo| {
-            let others = others.iter().filter_map(|other| self.stores.get(*other));
-            others.filter(|other| self.share_label(store, other)).count()
-        };
-        let worse = sharing(to) > self.stores.get(from).map_or(0, sharing);
-        worse.then(|| TargetRejection::SharedLabel(label.clone(), to.label(label).to_owned()))
+        let before = self.stores.get(from).map_or(0, |from| self.count_sharing(from, others));
+        if self.count_sharing(to, others) <= before {
+            return None;
+        }
+        Some(TargetRejection::SharedLabel(label.clone(), to.label(label).to_owned()))
     }
 
     /// Isolation of a set of stores: every pair scores by the isolation label, then by the highest
     /// location label in which it differs.
     pub(super) fn isolation_score(&self, stores: &BTreeSet<StoreId>) -> u128 {
-        let labels = &self.settings.location_labels;
         let known: Vec<&StoreInfo> = stores.iter().filter_map(|&id| self.stores.get(id)).collect();
         let mut sum = 0;
         for (at, one) in known.iter().enumerate() {
             for other in &known[at + 1..] {
-                let differs =
-                    labels.iter().position(|label| one.label(label) != other.label(label));
-                // A region has at most 64 peers, so pairs that differ at a lower level never
-                // outweigh one at a higher level.
-                sum += differs.map_or(0, |level| 1u128 << (11 * (labels.len() - 1 - level).min(4)));
-                sum += u128::from(!self.share_label(one, other)) << 55;
+                sum += self.pair_isolation(one, other);
             }
         }
         sum
+    }
+
+    fn pair_isolation(&self, one: &StoreInfo, other: &StoreInfo) -> u128 {
+        let weight = |level: usize| 1u128 << (BITS_PER_LEVEL * level);
+        let labels = &self.settings.location_labels;
+        let mut score = 0;
+        if !self.share_label(one, other) {
+            score += weight(ISOLATION_LABEL_LEVEL);
+        }
+        if let Some(index) = labels.iter().position(|name| one.label(name) != other.label(name)) {
+            let level = labels.len() - 1 - index;
+            score += weight(level.min(LOCATION_LEVEL_MAX));
+        }
+        score
     }
 
     /// A store's region score, including unfinished operators.
@@ -284,8 +305,11 @@ impl<'a> ClusterView<'a> {
         let mut reasons = Vec::new();
         for store in self.stores.iter().filter(|store| !held.contains(&store.id())) {
             let id = store.id();
-            let conflict = || self.isolation_conflict(from?, store, others);
-            if let Some(rejection) = self.check_target(id, false).err().or_else(conflict) {
+            if let Err(rejection) = self.check_target(id) {
+                reasons.push(rejection);
+            } else if let Some(from) = from
+                && let Some(rejection) = self.isolation_conflict(from, store, others)
+            {
                 reasons.push(rejection);
             } else if self.room_bytes(id, keep) < info.approximate_size.into() {
                 reasons.push(TargetRejection::LowSpace(store.free_percent().unwrap_or(0)));
@@ -293,29 +317,19 @@ impl<'a> ClusterView<'a> {
                 let mut with = others.clone();
                 with.insert(id);
                 let score = self.region_score(id, &influence) + info.score() as i64;
-                let isolation = self.isolation_score(&with);
-                let share = capacities.share(id, score);
-                best =
-                    best.max(Some((isolation, !self.is_at_limit(id), Reverse(share), Reverse(id))));
+                let rank = Rank {
+                    isolation: self.isolation_score(&with),
+                    has_slot: !self.is_at_limit(id),
+                    share: Reverse(capacities.share(id, score)),
+                    store: Reverse(id),
+                };
+                best = best.max(Some(rank));
             }
         }
         match best {
-            Some((_, true, _, Reverse(id))) => Ok(id),
+            Some(Rank { has_slot: true, store: Reverse(id), .. }) => Ok(id),
             Some(_) => Err(Blocked::Limits),
-            None => Err(Blocked::Reason(self.explain(&reasons))),
-        }
-    }
-
-    fn explain(&self, reasons: &[TargetRejection]) -> String {
-        if let Some(label) = reasons.iter().find_map(|reason| match reason {
-            TargetRejection::SharedLabel(label, _) => Some(label),
-            _ => None,
-        }) {
-            format!("no store satisfies {label} isolation")
-        } else if reasons.iter().any(|reason| matches!(reason, TargetRejection::LowSpace(_))) {
-            "no other store has enough free space".into()
-        } else {
-            "no other store is up".into()
+            None => Err(Blocked::Reason(explain_rejections(&reasons))),
         }
     }
 
@@ -332,13 +346,30 @@ impl<'a> ClusterView<'a> {
     }
 }
 
+/// Sums up why no store can receive a peer.
+fn explain_rejections(rejections: &[TargetRejection]) -> String {
+    for rejection in rejections {
+        if let TargetRejection::SharedLabel(label, _) = rejection {
+            return format!("no store satisfies {label} isolation");
+        }
+    }
+    if rejections.iter().any(|rejection| matches!(rejection, TargetRejection::LowSpace(_))) {
+        return "no other store has enough free space".into();
+    }
+    "no other store is up".into()
+}
+
 /// Whether a majority of the voters is live; in a joint membership, of the old and of the new ones.
 pub(super) fn has_majority(info: &RegionInfo, is_live: impl Fn(&metapb::Peer) -> bool) -> bool {
-    [PeerRole::IncomingVoter, PeerRole::DemotingVoter].into_iter().all(|joint| {
-        let votes = |peer: &&metapb::Peer| [PeerRole::Voter, joint].contains(&peer.role());
-        let voters = info.meta.peers.iter().filter(votes);
-        2 * voters.clone().filter(|peer| is_live(peer)).count() > voters.count()
-    })
+    for joint_role in [PeerRole::IncomingVoter, PeerRole::DemotingVoter] {
+        let roles = [PeerRole::Voter, joint_role];
+        let voters = info.meta.peers.iter().filter(|peer| roles.contains(&peer.role()));
+        let live = voters.clone().filter(|peer| is_live(peer)).count();
+        if 2 * live <= voters.count() {
+            return false;
+        }
+    }
+    true
 }
 
 impl ClusterView<'_> {
@@ -394,11 +425,8 @@ impl ClusterView<'_> {
 
     /// The number of voters that are neither lost nor on a disconnected store.
     pub(super) fn live_copies(&self, info: &RegionInfo) -> usize {
-        let works = |peer: &&metapb::Peer| {
-            peer.role() != PeerRole::Learner
-                && !self.is_disconnected(peer.store_id.into())
-                && !self.is_lost(info, peer)
-        };
-        info.meta.peers.iter().filter(works).count()
+        info.voters()
+            .filter(|peer| !self.is_disconnected(peer.store_id.into()) && !self.is_lost(info, peer))
+            .count()
     }
 }

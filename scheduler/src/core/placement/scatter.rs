@@ -9,34 +9,33 @@ use proto::metapb::PeerRole;
 use super::ClusterView;
 use super::capacity::KeepFree;
 use super::checkers::AllocPeerId;
-use crate::core::cluster::region_info::{RegionInfo, is_joint, region_stores};
+use crate::core::cluster::region_info::{RegionInfo, region_stores};
 use crate::core::operator::builder::{self, Goal};
 use crate::core::operator::{OperatorKind, OperatorPlan};
+
+/// How the regions of the set are spread over the stores, with the moves planned so far.
+#[derive(Default)]
+struct Distribution {
+    peers: BTreeMap<StoreId, i64>,
+    leaders: BTreeMap<StoreId, i64>,
+    /// The room that is left on each store that may receive peers.
+    room_bytes: BTreeMap<StoreId, i128>,
+}
 
 impl ClusterView<'_> {
     /// One plan for each region that has to change; every region of `set` has a leader.
     pub(crate) fn scatter(
         &self,
-        set: &[&RegionInfo],
+        set: &[RegionInfo],
         alloc_peer: AllocPeerId<'_>,
     ) -> Vec<OperatorPlan> {
-        let mut peers: BTreeMap<StoreId, i64> = BTreeMap::new();
-        for store in self.stores.iter().filter(|store| self.check_target(store.id(), false).is_ok())
-        {
-            peers.insert(store.id(), 0);
+        let mut planned = self.distribution_of(set);
+        let mut goals = Vec::with_capacity(set.len());
+        for info in set {
+            goals.push(self.scattered(info, &mut planned));
         }
-        let keep = KeepFree::ReserveAndHeadroom;
-        let mut room_bytes: BTreeMap<StoreId, i128> =
-            peers.keys().map(|&store| (store, self.room_bytes(store, keep))).collect();
-        for store in set.iter().flat_map(|info| region_stores(&info.meta)) {
-            *peers.entry(store).or_default() += 1;
-        }
-        let mut leaders: BTreeMap<StoreId, i64> = peers.keys().map(|&store| (store, 0)).collect();
-        let mut goals: Vec<Goal> = set
-            .iter()
-            .map(|info| self.scattered(info, &mut peers, &mut leaders, &mut room_bytes))
-            .collect();
-        while self.even_out(&mut goals, &mut leaders) {}
+        while self.even_out(&mut goals, &mut planned.leaders) {}
+
         let mut plans = Vec::new();
         for (info, goal) in set.iter().zip(goals) {
             let steps = builder::steps(info, &goal, alloc_peer).unwrap_or_default();
@@ -55,57 +54,79 @@ impl ClusterView<'_> {
         plans
     }
 
-    fn scattered(
-        &self,
-        info: &RegionInfo,
-        peers: &mut BTreeMap<StoreId, i64>,
-        leaders: &mut BTreeMap<StoreId, i64>,
-        room_bytes: &mut BTreeMap<StoreId, i128>,
-    ) -> Goal {
-        let mut goal = Goal::of(info);
-        let settled =
-            !is_joint(info) && info.meta.peers.iter().all(|peer| peer.role() == PeerRole::Voter);
-        if settled {
-            let capacities = self.capacities();
-            let bytes = i128::from(info.approximate_size);
-            // In quarters of a peer: equal stores must differ by two peers.
-            let share = |store, quarters| capacities.share(store, 4 * peers[&store] + quarters);
-            let most = goal.stores.iter().copied().max_by_key(|&store| (share(store, -3), store));
-            let least = room_bytes
-                .iter()
-                .filter_map(|(&store, &room)| (room >= bytes).then_some(store))
-                .filter(|&store| most.is_some_and(|from| self.can_replace(info, from, store)))
-                .min_by_key(|&store| (share(store, 3), store));
-            if let (Some(from), Some(to)) = (most, least)
-                && share(from, -3) > share(to, 3)
-            {
-                *room_bytes.entry(to).or_default() -= bytes;
-                *peers.entry(from).or_default() -= 1;
-                *peers.entry(to).or_default() += 1;
-                goal = goal.without(from).with(to);
+    /// Counts the peers of the set. All leaders are assigned anew, so their counts begin at 0.
+    fn distribution_of(&self, set: &[RegionInfo]) -> Distribution {
+        let mut current = Distribution::default();
+        for store in self.stores.iter().map(|store| store.id()) {
+            if self.check_target(store).is_ok() {
+                let room_bytes = self.room_bytes(store, KeepFree::ReserveAndHeadroom);
+                current.room_bytes.insert(store, room_bytes);
+                current.peers.insert(store, 0);
             }
         }
-        let leader =
-            goal.stores.iter().copied().filter(|&store| self.check_target(store, false).is_ok());
-        goal.leader = leader.min_by_key(|store| (leaders[store], *store));
-        if let Some(leads) = goal.leader {
-            *leaders.entry(leads).or_default() += 1;
+        for store in set.iter().flat_map(|info| region_stores(&info.meta)) {
+            *current.peers.entry(store).or_default() += 1;
+        }
+        current.leaders = current.peers.keys().map(|&store| (store, 0)).collect();
+        current
+    }
+
+    /// Chooses the stores and the leader of one region, and counts them in `planned`.
+    fn scattered(&self, info: &RegionInfo, planned: &mut Distribution) -> Goal {
+        let mut goal = Goal::of(info);
+        if let Some((from, to)) = self.scattering_move(info, planned) {
+            *planned.room_bytes.entry(to).or_default() -= i128::from(info.approximate_size);
+            *planned.peers.entry(from).or_default() -= 1;
+            *planned.peers.entry(to).or_default() += 1;
+            goal = goal.without(from).with(to);
+        }
+        goal.leader = self.store_with_fewest_leaders(&goal, &planned.leaders);
+        if let Some(leader) = goal.leader {
+            *planned.leaders.entry(leader).or_default() += 1;
         }
         goal
+    }
+
+    /// The source and the target of a move that spreads the peers more evenly, if there is one.
+    fn scattering_move(
+        &self,
+        info: &RegionInfo,
+        planned: &Distribution,
+    ) -> Option<(StoreId, StoreId)> {
+        if info.meta.peers.iter().any(|peer| peer.role() != PeerRole::Voter) {
+            return None;
+        }
+        // The shares count quarters of a peer, with a margin of three quarters on each side. So
+        // stores of equal capacity must differ by two peers.
+        let capacities = self.capacities();
+        let source_share = |store| capacities.share(store, 4 * planned.peers[&store] - 3);
+        let target_share = |store| capacities.share(store, 4 * planned.peers[&store] + 3);
+
+        let sources = info.meta.peers.iter().map(|peer| StoreId::new(peer.store_id));
+        let from = sources.max_by_key(|&store| (source_share(store), store))?;
+        let targets = planned.room_bytes.keys().copied().filter(|&store| {
+            let has_room = planned.room_bytes[&store] >= i128::from(info.approximate_size);
+            has_room && self.can_replace(info, from, store)
+        });
+        let to = targets.min_by_key(|&store| (target_share(store), store))?;
+        (source_share(from) > target_share(to)).then_some((from, to))
+    }
+
+    /// Chooses among the stores of the goal that are up and have space.
+    fn store_with_fewest_leaders(
+        &self,
+        goal: &Goal,
+        leaders: &BTreeMap<StoreId, i64>,
+    ) -> Option<StoreId> {
+        let usable = goal.stores.iter().copied().filter(|&store| self.check_target(store).is_ok());
+        usable.min_by_key(|store| (leaders[store], *store))
     }
 
     /// Moves one leader to a store with at least two fewer leaders; false if there is none.
     fn even_out(&self, goals: &mut [Goal], leaders: &mut BTreeMap<StoreId, i64>) -> bool {
         for goal in goals {
             let Some(from) = goal.leader else { continue };
-            let Some(&to) = goal
-                .stores
-                .iter()
-                .filter(|store| self.check_target(**store, false).is_ok())
-                .min_by_key(|store| (leaders[store], **store))
-            else {
-                continue;
-            };
+            let Some(to) = self.store_with_fewest_leaders(goal, leaders) else { continue };
             if leaders[&from] - leaders[&to] >= 2 {
                 *leaders.entry(from).or_default() -= 1;
                 *leaders.entry(to).or_default() += 1;

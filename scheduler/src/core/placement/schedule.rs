@@ -3,15 +3,16 @@
 //! balancers that are due, in this order.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 
 use bytes::Bytes;
 use proto::flotillapb::OperatorState;
-use proto::ids::{PeerId, RegionId, StoreId};
+use proto::ids::{RegionId, StoreId};
 use proto::pdpb;
 
 use super::balance::Round;
 use super::blocked_moves::BlockedMoves;
+use super::checkers::AllocPeerId;
+use super::repair_queue::{QueuedRepair, RepairQueue};
 use super::size_checkers::DueSplits;
 use super::{Blocked, ClusterView};
 use crate::core::Scheduler;
@@ -35,6 +36,26 @@ const INTERVAL_MS_MAX: u64 = 5000;
 /// Balancers and checkers that can be paused; the names are the origins of their operators.
 pub(crate) const BALANCERS: [&str; 6] =
     ["balance-leader", "balance-region", "balance-hot", "merge-small", "split-large", "spread"];
+
+/// The recorded end of a pause that lasts until an administrator resumes the balancer.
+pub(crate) const UNTIL_RESUMED: u64 = 0;
+
+/// What causes the check of a region.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Trigger {
+    /// A heartbeat comes between ticks, so the queued repairs have not been offered the free slots.
+    Heartbeat,
+    Tick,
+}
+
+/// The kinds of operators that the check of a region may plan.
+#[derive(Clone, Copy)]
+struct Allowed {
+    repair: bool,
+    spread: bool,
+    split: bool,
+    merge: bool,
+}
 
 /// When a balancer runs next, and what it saw last.
 #[derive(Debug, Default)]
@@ -123,7 +144,7 @@ impl Scheduler {
     pub(crate) fn plan<R>(
         &mut self,
         now_ms: u64,
-        decide: impl FnOnce(ClusterView<'_>, &mut dyn FnMut() -> Option<PeerId>) -> R,
+        decide: impl FnOnce(ClusterView<'_>, AllocPeerId<'_>) -> R,
     ) -> R {
         let view = ClusterView {
             settings: &self.settings,
@@ -147,9 +168,8 @@ impl Scheduler {
 
     /// Does the periodic work; call it every 100 ms to 1 s while leading. Each instruction is sent
     /// to the store of its `target_peer`; a lost one is repeated after the region's next heartbeat.
-    pub fn tick(&mut self, now_ms: u64) -> (Change, Vec<pdpb::RegionHeartbeatResponse>) {
-        let unix_ms = now_ms;
-        let now_ms = self.time.observe(now_ms);
+    pub fn tick(&mut self, unix_ms: u64) -> (Change, Vec<pdpb::RegionHeartbeatResponse>) {
+        let now_ms = self.time.observe(unix_ms);
         let mut change = Change::default();
         self.history.tick(&self.stores, &self.settings, unix_ms, now_ms);
         self.cancel_stuck_operators(now_ms);
@@ -167,23 +187,15 @@ impl Scheduler {
         (change, self.schedule.operators.advance_all(&self.regions, now_ms))
     }
 
-    /// Cancels operators whose region or target store cannot execute them. A requested operator
-    /// waits for a silent target until that is down.
+    /// Cancels operators whose region or target store cannot execute them.
     fn cancel_stuck_operators(&mut self, now_ms: u64) {
         let view = self.cluster_view(now_ms);
-        let stuck = |operator: &Operator| {
-            let automatic = operator.plan.kind != OperatorKind::Admin;
-            let lost =
-                |store: &StoreId| view.is_dead(*store) || automatic && view.is_disconnected(*store);
-            let reason = match operator.required_stores().into_iter().find(lost) {
-                Some(store) => {
-                    format!("store {store} is {}", condition_name(view.condition(store)))
-                }
-                None => view.why_leaderless(view.tree.by_id(operator.plan.region)?)?.to_owned(),
-            };
-            Some((operator.id, reason))
-        };
-        let stuck: Vec<_> = view.operators.running().filter_map(stuck).collect();
+        let mut stuck = Vec::new();
+        for operator in view.operators.running() {
+            if let Some(reason) = view.why_stuck(operator) {
+                stuck.push((operator.id, reason));
+            }
+        }
         for (id, reason) in stuck {
             self.schedule.operators.end(id, OperatorState::Cancelled, reason, now_ms);
         }
@@ -197,11 +209,13 @@ impl Scheduler {
         }
         let led = self.regions.led_count();
         let all = self.regions.len();
-        let heard = all > 0 && led * 5 >= all * 4;
+        let most_have_reported = all > 0 && led * 5 >= all * 4;
         let waited_ms = now_ms.saturating_sub(self.schedule.opened_ms);
-        let schedule = &mut self.schedule;
-        schedule.prepared |= heard || self.plan.is_some() && waited_ms >= self.settings.prepare_ms;
-        schedule.prepared
+        let is_wait_over = self.is_bootstrapped() && waited_ms >= self.settings.prepare_ms;
+        if most_have_reported || is_wait_over {
+            self.schedule.prepared = true;
+        }
+        self.schedule.prepared
     }
 
     /// Checks a region after its heartbeat; returns the instruction for its leader.
@@ -215,16 +229,17 @@ impl Scheduler {
             .regions
             .by_id(region)
             .is_some_and(|info| info.flow.bytes() >= self.settings.hot_region_bytes_per_s);
-        match hot {
-            true => self.schedule.hot.insert(region),
-            false => self.schedule.hot.remove(&region),
-        };
+        if hot {
+            self.schedule.hot.insert(region);
+        } else {
+            self.schedule.hot.remove(&region);
+        }
         self.watch_size(region, now_ms);
         self.schedule.operators.on_report(region);
         let instruction = self.schedule.operators.advance(region, &self.regions, now_ms);
         if instruction.is_none() && self.is_prepared(now_ms) {
             self.refresh_repairs(now_ms);
-            self.check_region(region, true, unix_ms, now_ms);
+            self.check_region(region, Trigger::Heartbeat, unix_ms, now_ms);
             return self.schedule.operators.advance(region, &self.regions, now_ms);
         }
         instruction
@@ -238,6 +253,7 @@ impl Scheduler {
         let _ = self.schedule.operators.advance(region, &self.regions, now_ms);
     }
 
+    /// Checks the next slice of regions, in key order. After the last slice it begins again.
     fn patrol(&mut self, unix_ms: u64, now_ms: u64) {
         let from = self.schedule.patrol.clone();
         let slice: Vec<(RegionId, Bytes)> = self
@@ -250,7 +266,7 @@ impl Scheduler {
             _ => Bytes::new(),
         };
         for (region, _) in slice {
-            self.check_region(region, false, unix_ms, now_ms);
+            self.check_region(region, Trigger::Tick, unix_ms, now_ms);
         }
     }
 
@@ -279,52 +295,50 @@ impl Scheduler {
             && self.has_repair_slot()
             && let Some(entry) = self.schedule.repairs.take_after(last)
         {
-            deferred += usize::from(self.check_region(entry.1, false, unix_ms, now_ms));
+            let is_queued_again = self.check_region(entry.region, Trigger::Tick, unix_ms, now_ms);
+            if is_queued_again {
+                deferred += 1;
+            }
             last = Some(entry);
         }
     }
 
     /// Starts the operator that a region needs most, if it has none; returns whether a repair was
-    /// queued instead. `between_ticks` says that the queue has not been offered the free slots yet.
+    /// queued instead.
     fn check_region(
         &mut self,
         region: RegionId,
-        between_ticks: bool,
+        trigger: Trigger,
         unix_ms: u64,
         now_ms: u64,
     ) -> bool {
         let view = self.cluster_view(now_ms);
         let Some(info) = self.regions.by_id(region) else { return false };
         let info = view.with_store_reports(info);
-        let entry = (view.live_copies(&info), region);
+        let entry = QueuedRepair { live_copies: view.live_copies(&info), region };
         self.cancel_for_repair(&info, now_ms);
         if self.schedule.operators.of_region(region).is_some() {
             return false;
         }
-        let yields = between_ticks && self.schedule.repairs.has_more_urgent(entry);
+        let yields = trigger == Trigger::Heartbeat && self.schedule.repairs.has_more_urgent(entry);
         let has_slot = !yields && self.has_repair_slot();
-        let paused = |name| self.is_paused(name, unix_ms);
-        let spread = has_slot && !paused("spread");
-        let merge = !paused("merge-small");
-        let split = !paused("split-large");
-        let plan = self.plan(now_ms, |view, alloc_peer| {
-            let repair = match has_slot {
-                true => view.check_peers(&info, alloc_peer)?,
-                false if view.needed_repair(&info)?.is_some() => return Err(Blocked::Limits),
-                false => None,
-            };
-            Ok(repair
-                .or_else(|| spread.then(|| view.check_isolation(&info, alloc_peer))?)
-                .or_else(|| split.then(|| view.check_split(&info))?)
-                .or_else(|| merge.then(|| view.check_merge(&info, alloc_peer))?))
-        });
-        let deferred = matches!(plan, Err(Blocked::Limits));
-        if deferred {
-            self.schedule.repairs.push(entry);
-        } else if let Ok(Some(plan)) = plan {
-            self.start_operator(plan, now_ms);
+        let allowed = Allowed {
+            repair: has_slot,
+            spread: has_slot && !self.is_paused("spread", unix_ms),
+            split: !self.is_paused("split-large", unix_ms),
+            merge: !self.is_paused("merge-small", unix_ms),
+        };
+        match self.plan(now_ms, |view, alloc_peer| view.run_checkers(&info, allowed, alloc_peer)) {
+            Ok(Some(plan)) => {
+                self.start_operator(plan, now_ms);
+                false
+            }
+            Err(Blocked::Limits) => {
+                self.schedule.repairs.push(entry);
+                true
+            }
+            Ok(None) | Err(Blocked::Reason(_)) => false,
         }
-        deferred
     }
 
     /// Cancels a merge if the region has lost a peer: a region freezes only when all its peers
@@ -352,34 +366,41 @@ impl Scheduler {
             if !due || self.is_paused(name, unix_ms) {
                 continue;
             }
-            let (mut made, view) = self.balance_once(name, round_number, now_ms);
-            for _ in 1..ROUNDS_MAX {
-                made = made && self.balance_once(name, round_number, now_ms).0;
+            // Rounds follow each other until one starts nothing. The view of the first is kept.
+            let Round { plans, view } = self.plan_round(name, round_number, now_ms);
+            let mut has_started = self.start_operators(plans, now_ms);
+            let mut rounds = 1;
+            while has_started && rounds < ROUNDS_MAX {
+                let next = self.plan_round(name, round_number, now_ms);
+                has_started = self.start_operators(next.plans, now_ms);
+                rounds += 1;
             }
             let busy = self.schedule.operators.count_by_origin(name) > 0;
             self.schedule.balancers.entry(name).or_default().finish_round(busy, view, now_ms);
         }
     }
 
-    /// Runs one round of a balancer; returns whether it started an operator, and what it saw.
-    fn balance_once(&mut self, name: &str, round_number: u64, now_ms: u64) -> (bool, String) {
+    /// Runs one round of a balancer, unless its kind of operator is at its limit.
+    fn plan_round(&mut self, name: &str, round_number: u64, now_ms: u64) -> Round {
         let hot: Vec<RegionId> = self.schedule.hot.iter().copied().collect();
-        let round = self.plan(now_ms, |view, alloc_peer| {
-            let room = |kind, limit| view.operators.count(kind) < limit;
-            let leaders = room(OperatorKind::Leader, view.settings.leader_schedule_limit);
-            let regions = room(OperatorKind::Region, view.settings.region_schedule_limit);
-            match name {
-                "balance-leader" if leaders => view.balance_leaders(round_number),
-                "balance-region" if regions => view.balance_regions(round_number, alloc_peer),
-                "balance-hot" if leaders => view.balance_hot(hot.into_iter(), round_number),
-                _ => Round { view: Blocked::Limits.to_string(), ..Round::default() },
-            }
-        });
-        let mut made = false;
-        for plan in round.plans {
-            made |= self.start_operator(plan, now_ms).is_some();
+        let is_below = |kind, limit| self.schedule.operators.count(kind) < limit;
+        let may_transfer = is_below(OperatorKind::Leader, self.settings.leader_schedule_limit);
+        let may_move = is_below(OperatorKind::Region, self.settings.region_schedule_limit);
+        self.plan(now_ms, |view, alloc_peer| match name {
+            "balance-leader" if may_transfer => view.balance_leaders(round_number),
+            "balance-region" if may_move => view.balance_regions(round_number, alloc_peer),
+            "balance-hot" if may_transfer => view.balance_hot(hot.into_iter(), round_number),
+            _ => Round { view: Blocked::Limits.to_string(), ..Round::default() },
+        })
+    }
+
+    /// Tries to start each plan; returns whether any has started.
+    fn start_operators(&mut self, plans: Vec<OperatorPlan>, now_ms: u64) -> bool {
+        let mut has_started = false;
+        for plan in plans {
+            has_started |= self.start_operator(plan, now_ms).is_some();
         }
-        (made, round.view)
+        has_started
     }
 
     /// Updates the progress of draining stores; a lost store without peers becomes a tombstone.
@@ -393,13 +414,13 @@ impl Scheduler {
             .collect();
         self.schedule.drains.retain(|store, _| leaving.contains(store));
         for store in leaving {
-            let peers = self.regions.counts(store).1 as u64;
+            let peers = self.regions.peer_count(store) as u64;
             let total = self.schedule.drains.entry(store).or_default();
             *total = (*total).max(peers);
             let lost = self.stores.get(store).filter(|info| info.is_lost());
             if let Some(info) = lost
                 && (info.is_given_up() || !info.is_alive(now_ms, self.settings.max_store_down_ms))
-                && self.has_peers(store).is_none()
+                && self.why_not_empty(store).is_none()
             {
                 change.put(Record::Store(with_state(info.meta.clone(), StateChange::Remove)));
             }
@@ -407,8 +428,8 @@ impl Scheduler {
     }
 
     /// Why a store may still have peers; `None` if it certainly has none.
-    pub(crate) fn has_peers(&self, store: StoreId) -> Option<String> {
-        let peers = self.regions.counts(store).1;
+    pub(crate) fn why_not_empty(&self, store: StoreId) -> Option<String> {
+        let peers = self.regions.peer_count(store);
         let unheard = self.regions.len() - self.regions.led_count();
         let coming = self.schedule.operators.count_on(store);
         let reports_empty = self.stores.get(store).is_some_and(|store| {
@@ -428,53 +449,55 @@ impl Scheduler {
     }
 
     pub(super) fn is_paused(&self, balancer: &str, unix_ms: u64) -> bool {
-        self.pauses.get(balancer).is_some_and(|&until_ms| until_ms == 0 || unix_ms < until_ms)
+        self.pauses
+            .get(balancer)
+            .is_some_and(|&until_ms| until_ms == UNTIL_RESUMED || unix_ms < until_ms)
     }
 }
 
-/// A region's live copies when it was queued, and the region.
-type Entry = (usize, RegionId);
-
-/// Regions that wait for a repair slot, ordered by their number of live copies.
-///
-/// An entry only requests a check: the region is judged anew when its turn comes. A region whose
-/// repair is impossible leaves the queue, and is found again by the patrol.
-#[derive(Debug, Default)]
-struct RepairQueue {
-    waiting: BTreeSet<Entry>,
-    /// For each store at the last scan: whether it was silent, and whether it was dead.
-    stores: Vec<(bool, bool)>,
-}
-
-impl RepairQueue {
-    /// Queues all regions that lack copies, if a store has failed, returned or joined.
-    fn refresh(&mut self, view: ClusterView<'_>) {
-        let ids = || view.stores.iter().map(|store| store.id());
-        let stores = || ids().map(|store| (view.is_disconnected(store), view.is_dead(store)));
-        if stores().eq(self.stores.iter().copied()) {
-            return;
+impl ClusterView<'_> {
+    /// Runs the allowed checkers, the most urgent first, until one has a plan. A needed repair that
+    /// is not allowed blocks all the others.
+    fn run_checkers(
+        &self,
+        info: &RegionInfo,
+        allowed: Allowed,
+        alloc_peer: AllocPeerId<'_>,
+    ) -> Result<Option<OperatorPlan>, Blocked> {
+        if !allowed.repair && self.needed_repair(info)?.is_some() {
+            return Err(Blocked::Limits);
         }
-        self.stores = stores().collect();
-        let wanted = view.target_replicas();
-        let all = view.tree.entries_from(&[], usize::MAX);
-        let all = all.map(|info| (view.live_copies(info), info.id()));
-        self.waiting.extend(all.filter(|(copies, _)| *copies < wanted));
+        if allowed.repair
+            && let Some(plan) = self.check_peers(info, alloc_peer)?
+        {
+            return Ok(Some(plan));
+        }
+        if allowed.spread
+            && let Some(plan) = self.check_isolation(info, alloc_peer)
+        {
+            return Ok(Some(plan));
+        }
+        if allowed.split
+            && let Some(plan) = self.check_split(info)
+        {
+            return Ok(Some(plan));
+        }
+        if allowed.merge {
+            return Ok(self.check_merge(info, alloc_peer));
+        }
+        Ok(None)
     }
 
-    fn push(&mut self, entry: Entry) {
-        self.waiting.insert(entry);
-    }
-
-    /// Removes and returns the entry that follows `last`, or the first one.
-    fn take_after(&mut self, last: Option<Entry>) -> Option<Entry> {
-        let from = last.map_or(Bound::Unbounded, Bound::Excluded);
-        let entry = *self.waiting.range((from, Bound::Unbounded)).next()?;
-        self.waiting.take(&entry)
-    }
-
-    /// Whether another region with fewer live copies waits.
-    fn has_more_urgent(&self, (copies, region): Entry) -> bool {
-        let other = self.waiting.iter().find(|(_, other)| *other != region);
-        other.is_some_and(|(fewest, _)| *fewest < copies)
+    /// Why an operator cannot go on; `None` if it can. One that an administrator has requested
+    /// waits for a disconnected store until that is down.
+    fn why_stuck(&self, operator: &Operator) -> Option<String> {
+        let is_automatic = operator.plan.kind != OperatorKind::Admin;
+        for store in operator.required_stores() {
+            if self.is_dead(store) || (is_automatic && self.is_disconnected(store)) {
+                return Some(format!("store {store} is {}", condition_name(self.condition(store))));
+            }
+        }
+        let info = self.tree.by_id(operator.plan.region)?;
+        self.why_leaderless(info).map(str::to_owned)
     }
 }

@@ -41,11 +41,12 @@ impl ClusterView<'_> {
         // Size estimates lag behind a split, and a region that cannot be split must not be asked
         // all the time.
         let settled = self.now_ms.saturating_sub(info.range_since_ms) >= SPLIT_PAUSE_MS;
+        if !large || !settled || !self.is_healthy(info) {
+            return None;
+        }
         let description = format!("split: {} bytes", info.approximate_size);
         let steps = vec![Step::SplitRegion { keys: Vec::new(), version: info.epoch().version }];
-        let plan =
-            OperatorPlan::new(info.id(), OperatorKind::Split, "split-large", description, steps);
-        (large && settled && self.is_healthy(info)).then_some(plan)
+        Some(OperatorPlan::new(info.id(), OperatorKind::Split, "split-large", description, steps))
     }
 
     /// Merges a small region with a neighbour, after moving its peers to the same stores. If the
@@ -94,23 +95,28 @@ impl ClusterView<'_> {
 
     /// The largest size and load of a merged region. All stores count, since it may move to any.
     fn merged_limits(&self) -> SplitLimits {
-        let lowest = |of: fn(SplitLimits) -> u64| {
-            let stores = self.stores.iter().filter(|store| !self.is_dead(store.id()));
-            let limits = stores.filter_map(|store| self.split_limits(store.id())).map(of);
-            limits.filter(|limit| *limit > 0).min().unwrap_or(u64::MAX)
-        };
-        let requests_per_second = lowest(|limits| limits.requests_per_second) / 4;
+        let bytes = self.lowest_split_limit(|limits| limits.bytes);
+        let keys = self.lowest_split_limit(|limits| limits.keys);
+        let requests_per_second = self.lowest_split_limit(|limits| limits.requests_per_second);
         SplitLimits {
-            bytes: (lowest(|limits| limits.bytes) / 2).min(self.settings.region_max_bytes / 4),
-            keys: (lowest(|limits| limits.keys) / 2).min(self.settings.merge_max_keys * 4),
-            requests_per_second: requests_per_second.min(MERGED_KEYS_PER_S_MAX),
+            bytes: (bytes / 2).min(self.settings.region_max_bytes / 4),
+            keys: (keys / 2).min(self.settings.merge_max_keys * 4),
+            requests_per_second: (requests_per_second / 4).min(MERGED_KEYS_PER_S_MAX),
         }
+    }
+
+    /// The lowest value of one limit among the stores that are not dead. A store reports 0 if it
+    /// has no such limit.
+    fn lowest_split_limit(&self, field: fn(SplitLimits) -> u64) -> u64 {
+        let stores = self.stores.iter().filter(|store| !self.is_dead(store.id()));
+        let limits = stores.filter_map(|store| self.split_limits(store.id())).map(field);
+        limits.filter(|limit| *limit > 0).min().unwrap_or(u64::MAX)
     }
 
     fn can_merge(&self, info: &RegionInfo) -> bool {
         let interval_ms = self.settings.split_merge_interval_ms;
         let limits = info.leader.and_then(|leader| self.split_limits(leader.store_id.into()));
-        let pause_ms = limits.map_or(MERGE_PAUSE_EARLIER_STORE_MS, |_| MERGE_PAUSE_MS);
+        let pause_ms = if limits.is_some() { MERGE_PAUSE_MS } else { MERGE_PAUSE_EARLIER_STORE_MS };
         self.now_ms.saturating_sub(info.split_ms) >= interval_ms
             && self.now_ms.saturating_sub(info.range_since_ms) >= pause_ms.min(interval_ms)
             && info.is_measured()
@@ -162,11 +168,13 @@ impl ClusterView<'_> {
         // The stores of `other` hold the merged region, so the new ones among them need room.
         let accepts = |&store: &StoreId| {
             let room_bytes = self.room_bytes(store, KeepFree::ReserveAndHeadroom);
-            self.check_target(store, true).is_ok() && room_bytes >= moved.approximate_size.into()
+            self.accepts_peer_now(store) && room_bytes >= moved.approximate_size.into()
         };
         let accepted = goal.stores.difference(&region_stores(&moved.meta)).all(accepts);
-        (kind == OperatorKind::Admin || accepted)
-            .then(|| builder::steps(moved, &goal, alloc_peer))?
+        if !accepted && kind != OperatorKind::Admin {
+            return None;
+        }
+        builder::steps(moved, &goal, alloc_peer)
     }
 
     /// Moves the peers of the merge source to the stores of the target, then merges it.

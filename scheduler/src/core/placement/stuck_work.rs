@@ -28,6 +28,35 @@ const FAILURES_MIN: usize = 3;
 const RETRY_MS_MAX: u64 = 120_000;
 const LISTED_MAX: usize = 1000;
 
+/// The automatic operators of a region that have failed since its last success.
+struct Failures<'a> {
+    count: usize,
+    /// When the first and the last of them ended.
+    first_ms: u64,
+    last_ms: u64,
+    last: &'a Operator,
+}
+
+impl Failures<'_> {
+    fn describe(&self, now_ms: u64) -> StuckWork {
+        let Operator { plan, reason, .. } = self.last;
+        let kind = match plan.kind {
+            OperatorKind::Split => Kind::Split,
+            OperatorKind::Merge => Kind::Merge,
+            _ => Kind::Move,
+        };
+        let count = self.count;
+        let description = &plan.description;
+        StuckWork {
+            kind: kind.into(),
+            region_id: plan.region.get(),
+            reason: format!("{count} operators in a row have failed ({description}): {reason}"),
+            age_ms: now_ms.saturating_sub(self.first_ms),
+            ..StuckWork::default()
+        }
+    }
+}
+
 impl ClusterView<'_> {
     /// The size of a region and the limit of its leader's store, if that is exceeded. The number of
     /// keys includes overwrites since the last measurement, so it gets a margin.
@@ -67,12 +96,13 @@ impl Scheduler {
 
     /// Lists the work that does not get done, the oldest first.
     pub(crate) fn stuck_work(&self, now_ms: u64) -> Vec<StuckWork> {
-        let splits = self.schedule.due_splits.iter();
-        let mut stuck: BTreeMap<_, _> = self.failing_operators(now_ms).collect();
-        stuck.extend(
-            splits.filter_map(|(id, due)| Some((*id, self.stuck_split(*id, due, now_ms)?))),
-        );
-        let mut stuck: Vec<_> = stuck.into_values().collect();
+        let mut by_region = self.failing_operators(now_ms);
+        for (&region, due) in self.schedule.due_splits.iter() {
+            if let Some(split) = self.stuck_split(region, due, now_ms) {
+                by_region.insert(region, split);
+            }
+        }
+        let mut stuck: Vec<_> = by_region.into_values().collect();
         stuck.extend(self.schedule.blocked_moves.stuck_work(now_ms));
         stuck.sort_by_key(|work| Reverse(work.age_ms));
         stuck.truncate(LISTED_MAX);
@@ -83,7 +113,10 @@ impl Scheduler {
         let view = self.cluster_view(now_ms);
         let info = self.regions.by_id(region).filter(|info| info.epoch().version == due.version)?;
         // A region without a leader has a larger problem.
-        let excess = view.excess(info).filter(|_| view.why_leaderless(info).is_none())?;
+        if view.why_leaderless(info).is_some() {
+            return None;
+        }
+        let excess = view.excess(info)?;
         let no_key = "its leader finds no key to split at: one key, or its versions, fill it";
         let cause = match &due.ids {
             // A leader of an earlier release finds no key between two with a common prefix.
@@ -105,40 +138,38 @@ impl Scheduler {
         })
     }
 
-    fn failing_operators(&self, now_ms: u64) -> impl Iterator<Item = (RegionId, StuckWork)> {
-        let operators = &self.schedule.operators;
-        // The failures since each region's last success, the oldest first.
-        let mut failures: BTreeMap<RegionId, Vec<(u64, &Operator)>> = BTreeMap::new();
-        for (ended_ms, operator) in operators.ended().rev() {
-            let region = operator.plan.region;
-            if operator.state == OperatorState::Finished {
-                failures.remove(&region);
-            } else if operator.has_failed() && operator.plan.kind != OperatorKind::Admin {
-                failures.entry(region).or_default().push((*ended_ms, operator));
+    /// The regions whose operators keep failing, and are still being retried.
+    fn failing_operators(&self, now_ms: u64) -> BTreeMap<RegionId, StuckWork> {
+        let mut stuck = BTreeMap::new();
+        for (region, failures) in self.failures_by_region() {
+            let exists = self.regions.by_id(region).is_some();
+            let is_retried = self.schedule.operators.of_region(region).is_some()
+                || now_ms.saturating_sub(failures.last_ms) < RETRY_MS_MAX;
+            if exists && is_retried && failures.count >= FAILURES_MIN {
+                stuck.insert(region, failures.describe(now_ms));
             }
         }
-        failures.into_iter().filter_map(move |(region, failures)| {
-            let (first_ms, _) = *failures.first()?;
-            let (last_ms, last) = *failures.last()?;
-            let is_retried = operators.of_region(region).is_some()
-                || now_ms.saturating_sub(last_ms) < RETRY_MS_MAX;
-            let count = failures.len();
-            let kind = match last.plan.kind {
-                OperatorKind::Split => Kind::Split,
-                OperatorKind::Merge => Kind::Merge,
-                _ => Kind::Move,
-            };
-            let description = &last.plan.description;
-            let reason = &last.reason;
-            let work = StuckWork {
-                kind: kind.into(),
-                region_id: region.get(),
-                reason: format!("{count} operators in a row have failed ({description}): {reason}"),
-                age_ms: now_ms.saturating_sub(first_ms),
-                ..StuckWork::default()
-            };
-            let is_stuck = count >= FAILURES_MIN && is_retried;
-            (is_stuck && self.regions.by_id(region).is_some()).then_some((region, work))
-        })
+        stuck
+    }
+
+    fn failures_by_region(&self) -> BTreeMap<RegionId, Failures<'_>> {
+        let mut by_region: BTreeMap<RegionId, Failures<'_>> = BTreeMap::new();
+        let oldest_first = self.schedule.operators.ended().rev();
+        for (ended_ms, operator) in oldest_first {
+            let region = operator.plan.region;
+            if operator.state == OperatorState::Finished {
+                by_region.remove(&region);
+            } else if operator.has_failed() && operator.plan.kind != OperatorKind::Admin {
+                let earlier = by_region.get(&region);
+                let failures = Failures {
+                    count: earlier.map_or(1, |earlier| earlier.count + 1),
+                    first_ms: earlier.map_or(*ended_ms, |earlier| earlier.first_ms),
+                    last_ms: *ended_ms,
+                    last: operator,
+                };
+                by_region.insert(region, failures);
+            }
+        }
+        by_region
     }
 }

@@ -44,6 +44,13 @@ const WAIT_MS_MAX: u64 = 5000;
 /// Bounds the set of stores that have reported.
 const STORES_MAX: usize = 1 << 16;
 
+/// The ends of the id window and of the timestamp window.
+#[derive(Clone, Copy, Debug, Default)]
+struct WindowEnds {
+    id: u64,
+    timestamp_ms: u64,
+}
+
 /// What one leadership knows of the stores' reports.
 #[derive(Debug, Default)]
 pub(crate) struct StoreReports {
@@ -56,8 +63,8 @@ pub(crate) struct StoreReports {
     /// This leader has had to wait, and no majority has reported yet.
     is_unconfirmed: bool,
     has_skipped_ids: bool,
-    /// The ends of the id and timestamp windows in the records that this leader has loaded.
-    loaded_ends: (u64, u64),
+    /// The windows in the records that this leader has loaded.
+    loaded_ends: WindowEnds,
 }
 
 impl StoreReports {
@@ -73,10 +80,10 @@ impl StoreReports {
 
     /// Notes the checkpoint of a recovery: the reports that it was made from are not ahead.
     pub(super) fn note_recovery(&mut self, checkpoint: &SchedulerCheckpoint) {
-        self.loaded_ends = (
-            checkpoint.id_end.saturating_sub(ID_MARGIN),
-            checkpoint.timestamp_end_ms.saturating_sub(TIMESTAMP_MARGIN_MS),
-        );
+        self.loaded_ends = WindowEnds {
+            id: checkpoint.id_end.saturating_sub(ID_MARGIN),
+            timestamp_ms: checkpoint.timestamp_end_ms.saturating_sub(TIMESTAMP_MARGIN_MS),
+        };
     }
 }
 
@@ -99,9 +106,9 @@ impl Scheduler {
     pub(crate) fn skip_unconfirmed_ids(&mut self) {
         if self.reports.needs_id_margin() {
             self.reports.has_skipped_ids = true;
-            let (id_end, end_ms) = self.window_ends();
-            let age_ms = end_ms.saturating_sub(self.reports.loaded_ends.1);
-            self.ids.skip_used(id_end + ID_MARGIN + age_ms);
+            let ends = self.window_ends();
+            let age_ms = ends.timestamp_ms.saturating_sub(self.reports.loaded_ends.timestamp_ms);
+            self.ids.skip_used(ends.id + ID_MARGIN + age_ms);
         }
     }
 
@@ -110,18 +117,18 @@ impl Scheduler {
         self.reports.wait_until_ms.is_some()
     }
 
-    fn window_ends(&self) -> (u64, u64) {
-        (self.ids.durable_end(), self.timestamps.durable_end_ms())
+    fn window_ends(&self) -> WindowEnds {
+        WindowEnds { id: self.ids.durable_end(), timestamp_ms: self.timestamps.durable_end_ms() }
     }
 
     /// The checkpoint of the committed records.
     pub fn checkpoint(&self) -> SchedulerCheckpoint {
-        let (id_end, timestamp_end_ms) = self.window_ends();
+        let ends = self.window_ends();
         SchedulerCheckpoint {
             breaks: Some(self.breaks.clone()),
             registrations: Some(self.registrations.clone()),
-            id_end,
-            timestamp_end_ms,
+            id_end: ends.id,
+            timestamp_end_ms: ends.timestamp_ms,
             safe_point: self.safe_point,
             stores: self.stores.iter().map(|store| store.meta.clone()).collect(),
             settings: Some(self.settings_record.clone()),
@@ -141,8 +148,10 @@ impl Scheduler {
         let reported = &mut self.reports.reported;
         let is_first = reported.len() < STORES_MAX && reported.insert(report.store_id.into());
         // Later reports contain the windows of this leader.
-        let (id_end, end_ms) = if is_first { self.reports.loaded_ends } else { self.window_ends() };
-        let is_ahead = theirs.id_end > id_end || theirs.timestamp_end_ms > end_ms;
+        let own = if is_first { self.reports.loaded_ends } else { self.window_ends() };
+        let is_ahead = theirs.id_end > own.id || theirs.timestamp_end_ms > own.timestamp_ms;
+
+        // Skip the ids and timestamps that may have been handed out.
         if is_ahead || report.id_max >= self.ids.durable_end() {
             self.ids.skip_used(theirs.id_end.max(report.id_max) + ID_MARGIN);
         }
@@ -150,6 +159,8 @@ impl Scheduler {
         if is_ahead {
             self.timestamps.skip_to(theirs.timestamp_end_ms + report.age_ms + TIMESTAMP_MARGIN_MS);
         }
+
+        // Write the new windows, and the records that are later in the checkpoint.
         let mut change = Change { has_revisions: true, ..Change::default() };
         if is_ahead || !self.has_confirmed_records() {
             self.timestamps.maintain(now_ms, &mut change)?;
@@ -161,6 +172,8 @@ impl Scheduler {
             self.adopt_history(&theirs, now_ms, &mut change)?;
         }
         self.merge_records(theirs, is_ahead, &mut change);
+
+        // The wait does not end with a change that adds stores: those have to report as well.
         if self.reports.recorded_term.is_none() {
             change.put(self.reports_record());
         } else if !adds_stores {
@@ -193,8 +206,9 @@ impl Scheduler {
             }
         }
         let own = self.settings_record.revision;
-        if let Some(settings) =
-            theirs.settings.filter(|theirs| may_replace(own) && theirs.revision > own)
+        if let Some(settings) = theirs.settings
+            && may_replace(own)
+            && settings.revision > own
         {
             change.put(Record::Settings(settings));
         }

@@ -55,21 +55,7 @@ pub fn plan_recovery(inventories: &[InventoryResponse]) -> Result<RecoveryPlan, 
     if found.is_empty() {
         return Err(Error::Refused("the stores that answer have no regions".into()));
     }
-    let mut checkpoint = SchedulerCheckpoint { is_bootstrapped: true, ..Default::default() };
-    for report in &reports {
-        let theirs = report.checkpoint.clone().unwrap_or_default();
-        let id_end = theirs.id_end.max(report.id_max) + ID_MARGIN;
-        checkpoint.id_end = checkpoint.id_end.max(id_end);
-        let end_ms = theirs.timestamp_end_ms + report.age_ms + TIMESTAMP_MARGIN_MS;
-        checkpoint.timestamp_end_ms = checkpoint.timestamp_end_ms.max(end_ms);
-        checkpoint.safe_point = checkpoint.safe_point.max(theirs.safe_point);
-        let settings = checkpoint.settings.into_iter().chain(theirs.settings);
-        checkpoint.settings = settings.max_by_key(|settings| settings.revision);
-        let breaks = checkpoint.breaks.into_iter().chain(theirs.breaks);
-        checkpoint.breaks = breaks.max_by_key(|record| record.revision);
-        let registrations = checkpoint.registrations.into_iter().chain(theirs.registrations);
-        checkpoint.registrations = registrations.max_by_key(|record| record.revision);
-    }
+    let mut checkpoint = combine_checkpoints(&reports);
     checkpoint.stores = latest_stores(&reports, &found);
     let is_missing = |store: &&metapb::Store| {
         store.state() != StoreState::Tombstone
@@ -106,6 +92,28 @@ fn check_reports<'a>(reports: &[&'a CheckpointReport]) -> Result<&'a CheckpointR
     Ok(first)
 }
 
+/// A checkpoint without stores, whose windows end a margin above all reported ones, and which has
+/// the latest revision of each record.
+fn combine_checkpoints(reports: &[&CheckpointReport]) -> SchedulerCheckpoint {
+    let mut checkpoint = SchedulerCheckpoint { is_bootstrapped: true, ..Default::default() };
+    for report in reports {
+        let theirs = report.checkpoint.clone().unwrap_or_default();
+        let id_end = theirs.id_end.max(report.id_max) + ID_MARGIN;
+        checkpoint.id_end = checkpoint.id_end.max(id_end);
+        let end_ms = theirs.timestamp_end_ms + report.age_ms + TIMESTAMP_MARGIN_MS;
+        checkpoint.timestamp_end_ms = checkpoint.timestamp_end_ms.max(end_ms);
+        checkpoint.safe_point = checkpoint.safe_point.max(theirs.safe_point);
+
+        let settings = checkpoint.settings.into_iter().chain(theirs.settings);
+        checkpoint.settings = settings.max_by_key(|settings| settings.revision);
+        let breaks = checkpoint.breaks.into_iter().chain(theirs.breaks);
+        checkpoint.breaks = breaks.max_by_key(|record| record.revision);
+        let registrations = checkpoint.registrations.into_iter().chain(theirs.registrations);
+        checkpoint.registrations = registrations.max_by_key(|record| record.revision);
+    }
+    checkpoint
+}
+
 /// The latest record of each store, and a new one for each store that no checkpoint has.
 fn latest_stores(reports: &[&CheckpointReport], regions: &[metapb::Region]) -> Vec<metapb::Store> {
     let mut stores = BTreeMap::new();
@@ -119,9 +127,11 @@ fn latest_stores(reports: &[&CheckpointReport], regions: &[metapb::Region]) -> V
     let peers = regions.iter().flat_map(|region| &region.peers);
     for (id, address) in answering.chain(peers.map(|peer| (peer.store_id, ""))) {
         // The record gets the lowest revision, so that any checkpoint replaces it.
-        let new =
-            || metapb::Store { id, address: address.into(), revision: 1, ..Default::default() };
-        stores.entry(id).or_insert_with(|| with_state(new(), StateChange::Serve));
+        stores.entry(id).or_insert_with(|| {
+            let address = address.to_owned();
+            let store = metapb::Store { id, address, revision: 1, ..Default::default() };
+            with_state(store, StateChange::Serve)
+        });
     }
     stores.into_values().collect()
 }
@@ -159,13 +169,7 @@ fn cover_key_space(
     store_id: u64,
     id_end: &mut u64,
 ) -> Vec<metapb::Region> {
-    let mut placeholder = |(start_key, end_key)| {
-        *id_end += 2;
-        let peers = vec![metapb::Peer { id: *id_end - 1, store_id, ..Default::default() }];
-        let region_epoch = Some(metapb::RegionEpoch::default());
-        metapb::Region { id: *id_end - 2, start_key, end_key, region_epoch, peers }
-    };
-    regions.extend(gaps(&regions).into_iter().map(&mut placeholder));
+    fill_gaps(&mut regions, store_id, id_end);
     regions.sort_by(|left, right| left.start_key.cmp(&right.start_key));
     regions.truncate(REGIONS_MAX);
     let mut bytes = 0;
@@ -173,8 +177,21 @@ fn cover_key_space(
         bytes += region.encoded_len();
         bytes <= REGION_BYTES_MAX
     });
-    regions.extend(gaps(&regions).into_iter().map(placeholder));
+    // One more placeholder stands for all regions that were cut off.
+    fill_gaps(&mut regions, store_id, id_end);
     regions
+}
+
+/// Appends a placeholder for each gap. The ids are taken from `id_end` on, which is raised.
+fn fill_gaps(regions: &mut Vec<metapb::Region>, store_id: u64, id_end: &mut u64) {
+    for (start_key, end_key) in gaps(regions) {
+        let region_id = *id_end;
+        let peer_id = region_id + 1;
+        *id_end += 2;
+        let peers = vec![metapb::Peer { id: peer_id, store_id, ..Default::default() }];
+        let region_epoch = Some(metapb::RegionEpoch::default());
+        regions.push(metapb::Region { id: region_id, start_key, end_key, region_epoch, peers });
+    }
 }
 
 fn validate_regions(all: &[metapb::Region]) -> Result<(), Error> {
@@ -207,9 +224,10 @@ impl Scheduler {
                 self.cluster_id
             )));
         }
-        let checkpoint = checkpoint.filter(|_| cluster_id != 0);
-        let checkpoint =
-            checkpoint.ok_or_else(|| Error::invalid("cluster_id, checkpoint", "must be set"))?;
+        let checkpoint = match checkpoint {
+            Some(checkpoint) if cluster_id != 0 => checkpoint,
+            _ => return Err(Error::invalid("cluster_id, checkpoint", "must be set")),
+        };
         validate(&checkpoint)?;
         validate_regions(&regions)?;
         if dry_run {
@@ -226,7 +244,9 @@ impl Scheduler {
         change.put(Record::Plan(InitialPlan::default()));
         change.put(Record::SafePoint(checkpoint.safe_point));
         change.put(self.reports_record());
-        change.puts.extend(checkpoint.settings.map(Record::Settings));
+        if let Some(settings) = checkpoint.settings {
+            change.put(Record::Settings(settings));
+        }
         change.puts.extend(checkpoint.stores.into_iter().map(Record::Store));
         change.puts.extend(regions.into_iter().map(Record::Region));
         Ok((change, false))
@@ -245,7 +265,10 @@ impl Scheduler {
 
     /// What to do, if this scheduler has no regions and stores of another cluster have called.
     pub fn recovery_advice(&self) -> Option<String> {
-        let (cluster_id, address) = self.foreign_store.as_ref().filter(|_| self.plan.is_none())?;
+        if self.is_bootstrapped() {
+            return None;
+        }
+        let (cluster_id, address) = self.foreign_store.as_ref()?;
         Some(format!(
             "the scheduler was started with an empty data directory, but the store at {address} \
              belongs to cluster {cluster_id}. Start the scheduler with its own directory; if that is \

@@ -12,14 +12,26 @@ use crate::core::{Change, Config, Record, Scheduler};
 /// Distinguishes the items of flags from those of settings.
 const PREFIX: &str = "flag.";
 
-/// The name and value of each flag, and the setting that changes its effect.
-fn flags(config: &Config) -> [(&'static str, u64, &'static str); 3] {
-    [
-        ("replicas", config.replicas.into(), "max_replicas"),
-        ("store_down_ms", config.store_down_ms, "store_disconnect_ms"),
-        ("max_store_down_ms", config.max_store_down_ms, "max_store_down_ms"),
-    ]
+struct Flag {
+    name: &'static str,
+    value_in: fn(&Config) -> u64,
+    /// The setting that changes the flag's effect while the cluster runs.
+    setting: &'static str,
 }
+
+const FLAGS: [Flag; 3] = [
+    Flag { name: "replicas", value_in: |config| config.replicas.into(), setting: "max_replicas" },
+    Flag {
+        name: "store_down_ms",
+        value_in: |config| config.store_down_ms,
+        setting: "store_disconnect_ms",
+    },
+    Flag {
+        name: "max_store_down_ms",
+        value_in: |config| config.max_store_down_ms,
+        setting: "max_store_down_ms",
+    },
+];
 
 fn recorded<T: std::str::FromStr>(record: &flotillapb::Settings, flag: &str) -> Option<T> {
     let item = record.items.iter().find(|item| item.name.strip_prefix(PREFIX) == Some(flag))?;
@@ -41,11 +53,13 @@ impl Scheduler {
     pub(crate) fn record_of(&self, settings: &Settings) -> flotillapb::Settings {
         let mut record = settings.record(&self.config);
         if self.plan.is_some() {
-            record.items.extend(flags(&self.config).map(|(flag, value, _)| ConfigItem {
-                name: format!("{PREFIX}{flag}"),
-                value: value.to_string(),
-                ..ConfigItem::default()
-            }));
+            for Flag { name, value_in, .. } in FLAGS {
+                record.items.push(ConfigItem {
+                    name: format!("{PREFIX}{name}"),
+                    value: value_in(&self.config).to_string(),
+                    ..ConfigItem::default()
+                });
+            }
         }
         record
     }
@@ -65,18 +79,17 @@ impl Scheduler {
 
     /// A warning for each flag of a process that is not the default, and has no effect.
     pub fn ignored_flags(&self, process: &Config) -> Vec<String> {
-        let defaults = flags(&Config::default());
-        let kept = flags(&self.config);
         let mut warnings = Vec::new();
-        for (at, (flag, given, setting)) in flags(process).into_iter().enumerate() {
-            let default = defaults[at].1;
-            let kept = kept[at].1;
+        for Flag { name, value_in, setting } in FLAGS {
+            let given = value_in(process);
+            let default = value_in(&Config::default());
+            let kept = value_in(&self.config);
             // Fewer replicas than the default apply only to the first regions.
-            let is_set = if flag == "replicas" { given > default } else { given != default };
+            let is_set = if name == "replicas" { given > default } else { given != default };
             let in_force = self.settings.value_of(setting);
             if is_set && given != kept && in_force != Some(given.to_string()) {
                 warnings.push(format!(
-                    "{flag} = {given} of this process is ignored, because the cluster was created \
+                    "{name} = {given} of this process is ignored, because the cluster was created \
                      with {kept}; `flotilla config set {setting}={given}` changes the cluster"
                 ));
             }

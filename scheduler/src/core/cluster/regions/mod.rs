@@ -136,6 +136,11 @@ impl RegionTree {
         self.load(store).map_or((0, 0), |load| (load.led.len(), load.regions.len()))
     }
 
+    /// The number of regions that a store has a peer of.
+    pub(crate) fn peer_count(&self, store: StoreId) -> usize {
+        self.load(store).map_or(0, |load| load.regions.len())
+    }
+
     /// Number of regions that have reported since the scheduler started.
     pub(crate) fn led_count(&self) -> usize {
         self.led
@@ -226,10 +231,9 @@ impl RegionTree {
         for start in overlapping(&self.entries, &meta.start_key, &meta.end_key) {
             let other = &self.entries[&start];
             let have = other.epoch();
-            let older = epoch.version < have.version
-                || known.is_none()
-                    && epoch.version == have.version
-                    && epoch.conf_ver < have.conf_ver;
+            let has_older_range = epoch.version < have.version;
+            let has_older_peers = epoch.version == have.version && epoch.conf_ver < have.conf_ver;
+            let older = has_older_range || (known.is_none() && has_older_peers);
             if other.id() != id && older {
                 let epoch = show(epoch);
                 let have = show(have);
