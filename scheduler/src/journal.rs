@@ -98,12 +98,15 @@ pub fn load(engine: &dyn Engine) -> Result<Vec<Record>, JournalError> {
 
 /// The stores in this member's copy of the records, which may be outdated.
 pub fn stores(engine: &dyn Engine) -> Result<Vec<metapb::Store>, JournalError> {
-    let [first, end] = [0, u64::MAX].map(|id| row(Key::Store(StoreId::new(id)).encode()));
-    let store = |record| if let Record::Store(store) = record { Some(store) } else { None };
-    Ok(read(&*engine.snapshot(), KeyRange::new(first, end))?
-        .into_iter()
-        .filter_map(store)
-        .collect())
+    let first = row(Key::Store(StoreId::new(0)).encode());
+    let end = row(Key::Store(StoreId::new(u64::MAX)).encode());
+    let mut stores = Vec::new();
+    for record in read(&*engine.snapshot(), KeyRange::new(first, end))? {
+        if let Record::Store(store) = record {
+            stores.push(store);
+        }
+    }
+    Ok(stores)
 }
 
 fn read(snapshot: &dyn engine::Snapshot, rows: KeyRange) -> Result<Vec<Record>, JournalError> {

@@ -183,38 +183,56 @@ pub fn steps(list: &MemberList, leader: &RegionStatus, deferred: &[u64]) -> Vec<
     if leader.raft.transferee.is_some() {
         return Vec::new();
     }
-    let change = |kind: ConfChangeType, id| {
-        let peer = Some(metapb::Peer { id, store_id: id, ..Default::default() });
-        Step::ChangePeer(pdpb::ChangePeer { change_type: kind.into(), peer })
-    };
-    let peers = &leader.region.peers;
-    let step = |member: &Member| {
-        let id = member.id;
-        let votes = peers.iter().find(|peer| peer.id == id).map(is_voter);
-        match (member.state(), votes) {
-            (MemberState::Voter, _) => None,
-            (MemberState::Joining, None) => Some(change(ConfChangeType::AddLearnerNode, id)),
-            (MemberState::Joining, Some(false)) => {
-                has_caught_up(&leader.raft, id).then(|| change(ConfChangeType::AddNode, id))
-            }
-            (MemberState::Joining, Some(true)) => {
-                Some(Step::Write(with_member(list, with_state(member, MemberState::Voter))))
-            }
-            (MemberState::Leaving, Some(true)) if deferred.contains(&id) => None,
-            (MemberState::Leaving, Some(_)) => Some(change(ConfChangeType::RemoveNode, id)),
-            (MemberState::Leaving, None) => {
-                let mut next = successor(list);
-                next.members.retain(|member| member.id != id);
-                Some(Step::Write(next))
-            }
-        }
-    };
+    let mut steps = Vec::new();
     // A peer is not listed if its member was removed before the entry that adds it was applied.
-    let unlisted = peers.iter().filter(|peer| is_removed(list, peer.id));
-    let unlisted = unlisted.map(|peer| change(ConfChangeType::RemoveNode, peer.id));
+    for peer in &leader.region.peers {
+        if is_removed(list, peer.id) {
+            steps.push(change_peer(ConfChangeType::RemoveNode, peer.id));
+        }
+    }
     // The leader leaves last, so that it does not hand over to another member that leaves.
     let others = list.members.iter().filter(|member| member.id != leader.peer.id);
-    unlisted.chain(others.chain(find(list, leader.peer.id)).filter_map(step)).collect()
+    for member in others.chain(find(list, leader.peer.id)) {
+        if let Some(step) = next_step(member, list, leader, deferred) {
+            steps.push(step);
+        }
+    }
+    steps
+}
+
+/// The next step of a member that joins or leaves; `None` if it has none or has to wait.
+fn next_step(
+    member: &Member,
+    list: &MemberList,
+    leader: &RegionStatus,
+    deferred: &[u64],
+) -> Option<Step> {
+    let id = member.id;
+    let peer = leader.region.peers.iter().find(|peer| peer.id == id);
+    match (member.state(), peer) {
+        (MemberState::Voter, _) => None,
+        (MemberState::Joining, None) => Some(change_peer(ConfChangeType::AddLearnerNode, id)),
+        (MemberState::Joining, Some(peer)) if is_voter(peer) => {
+            Some(Step::Write(with_member(list, with_state(member, MemberState::Voter))))
+        }
+        (MemberState::Joining, Some(_)) if has_caught_up(&leader.raft, id) => {
+            Some(change_peer(ConfChangeType::AddNode, id))
+        }
+        (MemberState::Joining, Some(_)) => None,
+        (MemberState::Leaving, Some(peer)) if is_voter(peer) && deferred.contains(&id) => None,
+        (MemberState::Leaving, Some(_)) => Some(change_peer(ConfChangeType::RemoveNode, id)),
+        (MemberState::Leaving, None) => {
+            let mut next = successor(list);
+            next.members.retain(|other| other.id != id);
+            Some(Step::Write(next))
+        }
+    }
+}
+
+/// A change of a member's peer. The peer and its store have the id of the member.
+fn change_peer(kind: ConfChangeType, member_id: u64) -> Step {
+    let peer = Some(metapb::Peer { id: member_id, store_id: member_id, ..Default::default() });
+    Step::ChangePeer(pdpb::ChangePeer { change_type: kind.into(), peer })
 }
 
 fn has_caught_up(leader: &raft::Status, id: u64) -> bool {

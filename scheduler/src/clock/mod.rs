@@ -139,7 +139,8 @@ impl FilteredClock {
         };
         let age_ms = reading.monotonic_ms.saturating_sub(step.since_ms);
         let agrees = |store_ms: u64| store_ms.abs_diff(reading.wall_ms) <= TOLERANCE_MS;
-        let is_confirmed = age_ms >= self.delays.confirmed_step_ms && most(&stores(), agrees);
+        let is_confirmed =
+            age_ms >= self.delays.confirmed_step_ms && is_majority(&stores(), agrees);
         if !is_confirmed && age_ms < self.delays.step_ms {
             return None;
         }
@@ -148,6 +149,8 @@ impl FilteredClock {
         Some(Event::StepFollowed { step_ms })
     }
 
+    /// Ends the gap once enough stores have told their time, or the wait is over. The time moves on
+    /// to the stores' median if that is behind the member's own time, and else to the own time.
     fn close_gap(
         &mut self,
         gap: Candidate,
@@ -156,16 +159,18 @@ impl FilteredClock {
     ) -> Option<Event> {
         let own_ms = reading.monotonic_ms.saturating_add_signed(gap.offset_ms);
         let is_behind = |store_ms: u64| store_ms < own_ms.saturating_sub(TOLERANCE_MS);
-        let is_decided = most(stores, is_behind)
-            || most(stores, |store_ms| !is_behind(store_ms))
+        let is_decided = is_majority(stores, is_behind)
+            || is_majority(stores, |store_ms| !is_behind(store_ms))
             || stores.iter().all(Option::is_some);
         if !is_decided && reading.monotonic_ms < gap.since_ms + self.delays.gap_ms {
             return None;
         }
         let mut known: Vec<u64> = stores.iter().flatten().copied().collect();
         known.sort_unstable();
-        let median_ms = known.get(known.len() / 2).copied();
-        let time_ms = median_ms.filter(|median_ms| is_behind(*median_ms)).unwrap_or(own_ms);
+        let time_ms = match known.get(known.len() / 2) {
+            Some(&median_ms) if is_behind(median_ms) => median_ms,
+            _ => own_ms,
+        };
         let gap_ms = time_ms.saturating_sub(self.time_ms(reading)).cast_signed();
         self.offset_ms += gap_ms;
         self.gap = None;
@@ -174,7 +179,7 @@ impl FilteredClock {
 }
 
 /// Whether the times of a majority of the stores are known and meet a condition.
-fn most(stores: &[Option<u64>], holds: impl Fn(u64) -> bool) -> bool {
+fn is_majority(stores: &[Option<u64>], holds: impl Fn(u64) -> bool) -> bool {
     2 * stores.iter().flatten().filter(|time_ms| holds(**time_ms)).count() > stores.len()
 }
 

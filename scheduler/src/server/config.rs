@@ -94,6 +94,7 @@ impl Config {
     /// A random id for a new cluster: not 0, and positive as a signed 64-bit number.
     pub(super) fn fresh_cluster_id(&self) -> u64 {
         let seed = self.cluster_id_seed.unwrap_or_else(random);
+        // One step of SplitMix64, which gives unrelated ids to seeds that are close together.
         let mut id = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
         id = (id ^ (id >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         id = (id ^ (id >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

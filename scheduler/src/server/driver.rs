@@ -70,8 +70,8 @@ pub(super) struct Driver {
     had_leader: Mutex<Instant>,
     /// Held by the request for timestamps that waits for the clock. Others wait in line.
     clock_wait: tokio::sync::Mutex<()>,
-    /// Wakes the lookups that wait for a region.
-    regions_changed: Notify,
+    /// Wakes the requests that wait for a region or for the reports of the stores.
+    change_applied: Notify,
     /// Makes the driver poll the role at once.
     poll_role: Notify,
     log: Logger,
@@ -99,7 +99,7 @@ impl Driver {
             role: watch::Sender::new(Role::NoLeader),
             had_leader: Mutex::new(Instant::now()),
             clock_wait: tokio::sync::Mutex::new(()),
-            regions_changed: Notify::new(),
+            change_applied: Notify::new(),
             poll_role: Notify::new(),
             log,
         }
@@ -125,7 +125,9 @@ impl Driver {
             // Reading renews the lease, so that the first timestamp after a pause does not wait for
             // a quorum.
             let serving = self.leadership.lock().serving();
-            serving.map(|term| self.replica.has_lease(term));
+            if let Some(term) = serving {
+                self.replica.has_lease(term);
+            }
             let is_alone = serving.is_some() && self.members.len() == 1;
             let interval = if is_alone { SOLE_ROLE_INTERVAL } else { ROLE_INTERVAL };
             tokio::select! {
@@ -188,7 +190,7 @@ impl Driver {
             self.with_time(|leadership, now_ms| leadership.committed(term, &outcome, now_ms));
         if applied {
             self.metrics.changes.increment();
-            self.regions_changed.notify_waiters();
+            self.change_applied.notify_waiters();
         } else {
             self.metrics.changes_lost.increment();
             warn!(self.log, "a change may not have been committed"; "term" => term.0,
@@ -314,14 +316,14 @@ impl Driver {
         };
         let (term, mut builder) = self.with_time(begin).ok()?;
         loop {
-            let (now, has_more) = {
+            let (step_term, has_more) = {
                 let mut leadership = self.leadership.lock();
                 let stepped = leadership.with_core(|core| builder.step(core));
                 MutexGuard::unlock_fair(leadership);
                 stepped.ok()?
             };
             if !has_more {
-                return (now == term).then(|| (term, builder.finish()));
+                return (step_term == term).then(|| (term, builder.finish()));
             }
             tokio::task::yield_now().await;
         }
@@ -432,7 +434,7 @@ impl Driver {
     /// Waits while this member leads and the stores have not reported their checkpoints.
     pub(super) async fn await_stores(&self) {
         loop {
-            let changed = self.regions_changed.notified();
+            let changed = self.change_applied.notified();
             let awaits = self.leadership.lock().core().is_some_and(Scheduler::awaits_stores);
             if !awaits || self.is_stopped() {
                 return;
@@ -547,7 +549,7 @@ impl Driver {
     ) -> Result<Option<R>, Refusal> {
         let search = async {
             loop {
-                let changed = self.regions_changed.notified();
+                let changed = self.change_applied.notified();
                 tokio::pin!(changed);
                 changed.as_mut().enable();
                 if let Some(found) = self.with_core(|core, _| find(core)).await? {

@@ -47,6 +47,7 @@ use admission::{
     Acceptor, Authorize, Limit, Listener, MemoryLimits, NodeRole, OpenPort, Port, Readiness,
     http_server,
 };
+use axum::middleware::{from_fn, from_fn_with_state};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use proto::etcdserverpb::cluster_server::ClusterServer;
@@ -117,6 +118,8 @@ async fn run(
     let security = &config.security;
     let OpenPort { address, acceptor, mut port } =
         port.open(security, MemoryLimits::default(), &logger)?;
+
+    // Find out which member this is. A new one may have to wait until its group accepts it.
     let configured = config.members(&address.to_string())?;
     tokio::pin!(shutdown);
     let identified = identify(configured, security, engine.as_ref(), &logger);
@@ -124,6 +127,8 @@ async fn run(
         members = port.while_starting(Box::pin(identified)) => Arc::new(members?),
         () = &mut shutdown => return Ok(()),
     };
+
+    // Start the replica, and the driver that follows its role.
     let mut leadership = Leadership::new(config.core(), config.fresh_cluster_id());
     leadership.set_clock_delays(clock_delays);
     let (fatal, failed) = tokio::sync::oneshot::channel();
@@ -138,6 +143,8 @@ async fn run(
     }
     let driver = Driver::new(Arc::clone(&members), replica, leadership, clock, logger.clone());
     let driver = Arc::new(driver);
+
+    // Serve until the shutdown or a failure.
     let (health, health_service) = tonic_health::server::health_reporter();
     let service = Service::new(Arc::clone(&driver), logger.clone());
     let changes = Arc::clone(&service.member_changes);
@@ -153,8 +160,10 @@ async fn run(
         }
     };
     let outcome = supervise(&driver, &changes, &health, serving, (shutdown, failed), &logger).await;
-    let last = Arc::clone(&driver);
-    let _ = tokio::task::spawn_blocking(move || last.replica.stop()).await;
+
+    // Stopping the replica blocks until its threads have ended.
+    let stopping = Arc::clone(&driver);
+    let _ = tokio::task::spawn_blocking(move || stopping.replica.stop()).await;
     outcome
 }
 
@@ -212,14 +221,15 @@ fn routes(
         .add_service(KeyspaceServer::new(service.clone()))
         .add_service(BootstrapServer::new(service.clone()))
         .add_service(OperationsServer::new(service.clone()));
-    let layer = axum::middleware::from_fn_with_state(forwarder, forward::middleware);
-    let routes = http::routes(grpc.into_axum_router(), service, acceptor, doctor).layer(layer);
-    let routes = routes.layer(axum::middleware::from_fn(caller_view::middleware));
-    let routes = routes.layer(axum::middleware::from_fn(access::middleware));
-    let routes =
-        routes.layer(axum::middleware::from_fn_with_state(guess, forwarded_port::middleware));
-    let routes = routes.layer(axum::middleware::from_fn(used_address::middleware));
-    Routes::from(routes.layer(axum::middleware::from_fn(middleware::name_unknown_call)))
+    // A request passes the layers from the last to the first.
+    let router = http::routes(grpc.into_axum_router(), service, acceptor, doctor)
+        .layer(from_fn_with_state(forwarder, forward::middleware))
+        .layer(from_fn(caller_view::middleware))
+        .layer(from_fn(access::middleware))
+        .layer(from_fn_with_state(guess, forwarded_port::middleware))
+        .layer(from_fn(used_address::middleware))
+        .layer(from_fn(middleware::name_unknown_call));
+    Routes::from(router)
 }
 
 /// Runs the server, the leadership and its periodic tasks; ends them all when one ends.
@@ -233,11 +243,11 @@ async fn supervise(
 ) -> Result<(), Error> {
     tokio::pin!(serving);
     // The first reason for stopping is reported; the end of the server may be only its consequence.
-    let mut ended = None;
+    let mut server_result = None;
     let mut error = None;
     let mut is_requested = false;
     tokio::select! {
-        end = &mut serving => ended = Some(end),
+        result = &mut serving => server_result = Some(result),
         () = transfer_on_shutdown(driver, shutdown) => {
             is_requested = !driver.is_stopped();
             driver.stop("the scheduler is shutting down");
@@ -254,6 +264,7 @@ async fn supervise(
         () = tick(driver) => {}
         () = report_health(driver, health) => {}
     }
+
     driver.stop("the server ended");
     health.set_service_status("", tonic_health::ServingStatus::NotServing).await;
     health.set_not_serving::<PdServer<Service>>().await;
@@ -262,18 +273,19 @@ async fn supervise(
         true => info!(logger, "scheduler stops"),
         false => warn!(logger, "scheduler stops by itself"; "reason" => &reason),
     }
-    let ended = match ended {
-        Some(ended) => ended,
+
+    let server_result = match server_result {
+        Some(result) => result,
         None => tokio::time::timeout(CLOSE_TIMEOUT, serving).await.unwrap_or_else(|_| {
             warn!(logger, "calls were cut off"; "after_ms" => CLOSE_TIMEOUT.as_millis() as u64);
             Ok(())
         }),
     };
-    match error {
-        _ if is_requested => Ok(ended?),
-        Some(error) => Err(error),
-        None => ended.map_err(Error::from).and(Err(Error::Stopped(reason))),
+    if let Some(error) = error {
+        return Err(error);
     }
+    server_result?;
+    if is_requested { Ok(()) } else { Err(Error::Stopped(reason)) }
 }
 
 /// Waits for the shutdown signal and transfers the leadership.

@@ -189,14 +189,23 @@ impl Replica {
         // A member that has lost entries hears its leader, but follows it no more.
         let leader = leader.filter(|_| region.lost_entries.is_none());
         let leading = (raft.role == Role::Leader).then_some(raft.term);
-        let members = |which: fn(&raft::ProgressStatus) -> bool| -> Vec<StoreId> {
-            let members = raft.progress.iter().filter(|member| leading.is_some() && which(member));
-            members.map(|member| StoreId::new(member.id.0)).collect()
-        };
-        let mut active = members(|member| member.recent_active);
-        active.extend(leader);
+        let mut active = Vec::new();
+        let mut replicating = Vec::new();
+        if leading.is_some() {
+            for progress in &raft.progress {
+                let member = StoreId::new(progress.id.0);
+                if progress.recent_active {
+                    active.push(member);
+                }
+                if progress.matched > raftstore::INITIAL_INDEX {
+                    replicating.push(member);
+                }
+            }
+        }
+        if let Some(leader) = leader {
+            active.push(leader);
+        }
         active.push(self.me);
-        let replicating = members(|member| member.matched > raftstore::INITIAL_INDEX);
         let leader_term = leader.map(|_| raft.term);
         ReplicaStatus { leading, leader, leader_term, active, replicating }
     }
@@ -229,8 +238,10 @@ impl Replica {
         let permit = self.permit(term).await?;
         let engine = self.engine.clone();
         let read = move || permit.read(|_| journal::load(engine.as_ref()));
-        let read = tokio::task::spawn_blocking(read).await;
-        Ok(read.map_err(|panic| LoadError::Broken(panic.to_string()))???)
+        let joined = tokio::task::spawn_blocking(read).await;
+        let permitted = joined.map_err(|panic| LoadError::Broken(panic.to_string()))?;
+        let loaded = permitted.map_err(LoadError::NotLeader)?;
+        loaded.map_err(LoadError::Journal)
     }
 
     /// Proposes a write in `term` and waits until it is applied.

@@ -70,9 +70,13 @@ impl MemberChanges {
             false => Vec::new(),
         };
         let mut steps = membership::steps(&list, &region, &deferred);
-        let announced = list.members.iter().map(|member| members.as_announced(member));
-        let moved = announced.filter(|member| !list.members.contains(member));
-        steps.extend(moved.map(|member| Step::Write(membership::with_member(&list, member))));
+        // A member that has announced other addresses gets them written into the list.
+        for member in &list.members {
+            let announced = members.as_announced(member);
+            if !list.members.contains(&announced) {
+                steps.push(Step::Write(membership::with_member(&list, announced)));
+            }
+        }
         for step in steps {
             let is_taken = match step {
                 Step::ChangePeer(change) => replica.change_peer(&region, change).await.is_ok(),
@@ -149,7 +153,9 @@ impl MemberChanges {
         let answers = self.exchange.ask_all().await;
         let list = self.stored_list().map_err(refused)?;
         self.driver.replica.confirm(term).await.map_err(|_| Refusal::NotLeader)?;
-        if let Some(address) = answers.outdated.first().filter(|_| list.version == 0) {
+        if list.version == 0
+            && let Some(address) = answers.outdated.first()
+        {
             return Err(refused(format!(
                 "the member at {address} runs a version with a fixed list of members: upgrade it \
                  first"
@@ -158,7 +164,7 @@ impl MemberChanges {
         let Some(next) = decide(&list, &answers.running).map_err(refused)? else { return Ok(list) };
         // After `NotLeader` the request is repeated, and decided on the list that is stored by
         // then.
-        self.write(term, &list, next.clone()).await.then_some(next).ok_or(Refusal::NotLeader)
+        if self.write(term, &list, next.clone()).await { Ok(next) } else { Err(Refusal::NotLeader) }
     }
 
     /// Begins the removal of a member.

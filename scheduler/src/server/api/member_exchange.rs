@@ -34,9 +34,16 @@ pub(super) struct MemberExchange {
     driver: Arc<Driver>,
     /// Connections that have worked, by address.
     channels: Mutex<BTreeMap<String, Channel>>,
-    /// The last view from another cluster: its id, the sender, and when it came.
-    foreign: Mutex<Option<(u64, Member, Instant)>>,
+    /// The sender of the last view from another cluster.
+    foreign: Mutex<Option<ForeignMember>>,
     log: Logger,
+}
+
+#[derive(Clone)]
+struct ForeignMember {
+    cluster_id: u64,
+    member: Member,
+    seen_at: Instant,
 }
 
 /// The result of asking all members.
@@ -122,8 +129,9 @@ impl MemberExchange {
 
     /// A running scheduler of that other cluster, which has this address in its list.
     pub(super) fn foreign_member(&self, cluster_id: u64) -> Option<Member> {
-        let (cluster, member, seen_at) = self.foreign.lock().clone()?;
-        (cluster == cluster_id && seen_at.elapsed() < FOREIGN_TIMEOUT).then_some(member)
+        let foreign = self.foreign.lock().clone()?;
+        let is_running = foreign.seen_at.elapsed() < FOREIGN_TIMEOUT;
+        (foreign.cluster_id == cluster_id && is_running).then_some(foreign.member)
     }
 
     /// Takes the view of another member and returns its id; `None` if the view is invalid or from
@@ -140,12 +148,17 @@ impl MemberExchange {
             || (ours != 0 && view.cluster_id != 0 && ours != view.cluster_id);
         check_member(&sender).ok()?;
         if is_foreign && view.cluster_id != 0 {
-            *self.foreign.lock() = Some((view.cluster_id, sender.clone(), Instant::now()));
+            *self.foreign.lock() = Some(ForeignMember {
+                cluster_id: view.cluster_id,
+                member: sender.clone(),
+                seen_at: Instant::now(),
+            });
         }
         if is_foreign || sender.id == me {
             return None;
         }
-        // Only a member that has stored entries is registered, so that was an earlier process.
+        // Only a member that has stored entries is registered. If this one is registered and has
+        // none, it has lost its disk.
         let is_new = ours == 0 && known.version == 0;
         if is_new && view.registered.contains(&me) && self.driver.replica.is_pristine().await {
             let error = registry::lost_disk(&members.own().name, &sender.name);

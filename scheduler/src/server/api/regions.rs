@@ -114,15 +114,15 @@ impl Service {
         }
         let limit = limit(request.limit);
         let covered = request.contain_all_key_range;
-        let find = |core: &Scheduler| match core.lookup(view).batch_scan(
-            &request.ranges,
-            limit,
-            covered,
-        ) {
-            Ok(found) if found.is_empty() => None,
-            Ok(found) => Some(Ok(found.into_iter().map(pdpb::Region::from).collect())),
-            Err(_) if core.region_count() == 0 => None,
-            Err(error) => Some(Err(error)),
+        // `None` makes the lookup wait for regions to be reported.
+        let find = |core: &Scheduler| {
+            let scanned = core.lookup(view).batch_scan(&request.ranges, limit, covered);
+            match scanned {
+                Ok(found) if found.is_empty() => None,
+                Ok(found) => Some(Ok(found.into_iter().map(pdpb::Region::from).collect())),
+                Err(_) if core.region_count() == 0 => None,
+                Err(error) => Some(Err(error)),
+            }
         };
         let regions = self.find(find).await?.transpose()?.unwrap_or_default();
         Ok(pdpb::BatchScanRegionsResponse { header: None, regions })

@@ -30,19 +30,21 @@ impl ConfiguredMembers {
         let wrong = |reason: String| MembersError::new("peers", reason);
         let mut list = Vec::new();
         for entry in peers {
-            let (name, addresses) = entry
+            let (member_name, addresses) = entry
                 .split_once('=')
                 .ok_or_else(|| wrong(format!("`{entry}` is not name=host:port")))?;
             let (peer, client) = addresses.split_once('@').unwrap_or((addresses, addresses));
             list.push(Member {
-                name: checked_name("peers", name)?,
+                name: checked_name("peers", member_name)?,
                 peer_address: bare(peer).map_err(&wrong)?,
                 client_url: format!("http://{}", bare(client).map_err(&wrong)?),
                 ..Member::default()
             });
         }
         list.sort_by(|a, b| a.name.cmp(&b.name));
-        (1..).zip(&mut list).for_each(|(id, member)| member.id = id);
+        for (id, member) in (1..).zip(&mut list) {
+            member.id = id;
+        }
         if !COUNTS.contains(&list.len()) {
             let count = list.len();
             return Err(wrong(format!("{count} members; a scheduler has 1, 3 or 5")));
@@ -119,7 +121,9 @@ impl ConfiguredMembers {
 /// Checks the name and the addresses that another process has sent.
 pub(crate) fn check_member(member: &Member) -> Result<(), String> {
     checked_name("name", &member.name).map_err(|error| error.reason)?;
-    bare(&member.peer_address).and(bare(&member.client_url)).map(drop)
+    bare(&member.peer_address)?;
+    bare(&member.client_url)?;
+    Ok(())
 }
 
 fn checked_name(setting: &'static str, name: &str) -> Result<String, MembersError> {

@@ -39,7 +39,7 @@ pub(crate) const PATH: &str = "/flotilla/roll/{member}";
 /// How long to wait for another member's answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The token has the key of a member with this id, which none has.
+/// The token is stored like the entry of a member with this id. The ids of members begin at 1.
 pub(crate) const TOKEN: StoreId = StoreId::new(0);
 
 /// Key of a member's entry.
@@ -89,12 +89,15 @@ impl IncarnationCheck for TokenCheck {
     }
 
     fn refusal(&self, member: StoreId, theirs: &Incarnations) -> Option<String> {
-        (self.token()? != *theirs.known.first()?).then(|| {
-            format!(
-                "the data directory of member {member} is from another cluster with the same \
-                 names: stop that scheduler"
-            )
-        })
+        let own_token = self.token()?;
+        let their_token = *theirs.known.first()?;
+        if own_token == their_token {
+            return None;
+        }
+        Some(format!(
+            "the data directory of member {member} is from another cluster with the same names: \
+             stop that scheduler"
+        ))
     }
 }
 

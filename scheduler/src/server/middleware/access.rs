@@ -25,34 +25,47 @@ const RESTRICTED_TO: &str = "flotilla-restricted-to";
 /// The role that an encoded request needs from a caller with these rights; `None` if it is invalid.
 type RequiredRole = fn(&[u8], &Rights) -> Option<Role>;
 
-fn by_content(path: &str) -> Option<RequiredRole> {
-    fn admin_if(changes: bool) -> Option<Role> {
-        Some(if changes { Role::Admin } else { Role::Restricted })
+/// The rule for a call whose required role depends on its request; `None` for all other calls.
+fn rule_for(path: &str) -> Option<RequiredRole> {
+    match path.strip_prefix("/flotilla.Operations/")? {
+        "Config" => Some(role_for_config),
+        "Balance" => Some(role_for_balance),
+        "Gc" => Some(role_for_gc),
+        "History" => Some(role_for_history),
+        _ => None,
     }
-    Some(match path.strip_prefix("/flotilla.Operations/")? {
-        "Config" => |bytes, _| admin_if(!ConfigRequest::decode(bytes).ok()?.set.is_empty()),
-        "Balance" => |bytes, _| {
-            admin_if(
-                BalanceRequest::decode(bytes).ok()?.action != balance_request::Action::Show as i32,
-            )
-        },
-        "Gc" => |bytes, _| match GcRequest::decode(bytes).ok()? {
-            GcRequest { change: Some(Change::Progress(_)), .. } | GcRequest { idle: true, .. } => {
-                Some(Role::Server)
-            }
-            GcRequest { change: Some(Change::Barrier(barrier)), .. } => {
-                let is_reader = barrier.name.starts_with(READER_PREFIX);
-                Some(if is_reader { Role::Restricted } else { Role::Client })
-            }
-            GcRequest { change: Some(Change::HistoryBreak(_)), .. } => Some(Role::Client),
-            GcRequest { change, .. } => admin_if(change.is_some()),
-        },
-        "History" => |bytes, rights| {
-            let is_permitted = is_within_rights(&HistoryRequest::decode(bytes).ok()?, rights);
-            Some(if is_permitted { Role::Restricted } else { Role::Client })
-        },
-        _ => return None,
+}
+
+fn role_for_config(message: &[u8], _: &Rights) -> Option<Role> {
+    let request = ConfigRequest::decode(message).ok()?;
+    Some(if request.set.is_empty() { Role::Restricted } else { Role::Admin })
+}
+
+fn role_for_balance(message: &[u8], _: &Rights) -> Option<Role> {
+    let request = BalanceRequest::decode(message).ok()?;
+    let only_shows = request.action == balance_request::Action::Show as i32;
+    Some(if only_shows { Role::Restricted } else { Role::Admin })
+}
+
+fn role_for_gc(message: &[u8], _: &Rights) -> Option<Role> {
+    let request = GcRequest::decode(message).ok()?;
+    if request.idle {
+        return Some(Role::Server);
+    }
+    Some(match request.change {
+        None => Role::Restricted,
+        Some(Change::Barrier(barrier)) if barrier.name.starts_with(READER_PREFIX) => {
+            Role::Restricted
+        }
+        Some(Change::Barrier(_) | Change::HistoryBreak(_)) => Role::Client,
+        Some(Change::SafePoint(_)) => Role::Admin,
+        Some(Change::Progress(_)) => Role::Server,
     })
+}
+
+fn role_for_history(message: &[u8], rights: &Rights) -> Option<Role> {
+    let request = HistoryRequest::decode(message).ok()?;
+    Some(if is_within_rights(&request, rights) { Role::Restricted } else { Role::Client })
 }
 
 /// Whether a restricted client may make the request. It may read the records, and run gateways and
@@ -81,7 +94,7 @@ fn only_message(body: &[u8]) -> Option<&[u8]> {
 }
 
 async fn check(request: Request) -> Result<Request, Status> {
-    let Some(required) = by_content(request.uri().path()) else { return Ok(request) };
+    let Some(required) = rule_for(request.uri().path()) else { return Ok(request) };
     let (mut parts, body) = request.into_parts();
     let invalid = || Status::invalid_argument("the request is invalid, or larger than 1 MiB");
     let body = axum::body::to_bytes(body, REQUEST_BYTES_MAX).await.map_err(|_| invalid())?;

@@ -118,7 +118,8 @@ impl Forwarder {
 
     fn channel(&self, leader: StoreId, caller: &CallerId) -> Option<Channel> {
         let url = format!("http://{}", self.driver.members.get(leader)?.peer_address);
-        let (mut connections, now) = (self.connections.lock(), Instant::now());
+        let mut connections = self.connections.lock();
+        let now = Instant::now();
         if let Some(known) = connections.get_mut(caller).filter(|known| known.url == url) {
             known.used = now;
             return Some(known.channel.clone());
@@ -226,12 +227,11 @@ impl Forwarder {
         let forwarded = is_forwarded(&parts.headers);
         let mut role = self.driver.role();
         let settled = |role: &Role| !matches!(role, Role::Loading(_) | Role::NoLeader);
-        let now = tokio::time::timeout(LEADER_TIMEOUT, role.wait_for(settled)).await;
-        let now = match now.map(|now| now.map(|now| now.clone())) {
-            Ok(Ok(now)) => now,
+        let current = match tokio::time::timeout(LEADER_TIMEOUT, role.wait_for(settled)).await {
+            Ok(Ok(current)) => current.clone(),
             _ => return refuse(&parts, self.no_leader()),
         };
-        let leader = match now {
+        let leader = match current {
             Role::Serving(_) => return next.run(Request::from_parts(parts, body)).await,
             Role::Follower(leader) if !forwarded => leader,
             Role::Stopped(reason) => return refuse(&parts, Status::unavailable(reason)),

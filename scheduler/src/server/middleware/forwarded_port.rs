@@ -51,15 +51,18 @@ impl Guess {
             && self.has_seen_forwarded_port.load(Ordering::Relaxed)
     }
 
-    /// Takes a call of etcd's API. The scheduler lists the members itself, so that a client which
-    /// updates its addresses keeps the forwarded one.
+    /// Whether a call of etcd's API is relayed to a gateway. The scheduler lists the members
+    /// itself, so that a client which updates its addresses keeps the forwarded one.
     pub(in crate::server) fn needs_relay_to_gateway(&self, uri: &Uri, caller: &Caller) -> bool {
         uri.path() != MEMBER_LIST
             && (self.is_listed_without_port(uri) || self.forwarded_port(uri, caller).is_some())
     }
 
     fn is_listed_without_port(&self, uri: &Uri) -> bool {
-        let Some(host) = uri.host().filter(|_| uri.port().is_none()) else { return false };
+        if uri.port().is_some() {
+            return false;
+        }
+        let Some(host) = uri.host() else { return false };
         let used = Address { host: host.trim_matches(['[', ']']).to_owned(), port: 0 };
         is_listed(&used, &self.hosts)
     }
