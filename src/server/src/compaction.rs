@@ -23,7 +23,7 @@ impl Compaction for DiagnosticsService {
     ) -> Result<Response<CompactResponse>, Status> {
         let request = crate::addressee::admit(request, self.info.identity)?;
         let ours = self.info.identity.map_or(0, |identity| identity.cluster_id);
-        if ![0, ours].contains(&request.cluster_id) {
+        if request.cluster_id != 0 && request.cluster_id != ours {
             let reason = format!("it belongs to cluster {ours}, not to {}", request.cluster_id);
             return Err(Status::failed_precondition(reason));
         }
@@ -40,34 +40,67 @@ impl Compaction for DiagnosticsService {
     }
 }
 
-/// A range of engine keys, and its number among those of a request.
-type Numbered = (u32, Cf, KeyRange);
+/// One of the ranges of engine keys that a request covers.
+#[derive(Debug, PartialEq)]
+struct EngineRange {
+    /// The position among the ranges of the request, by which a call resumes.
+    number: u32,
+    cf: Cf,
+    keys: KeyRange,
+}
+
+impl EngineRange {
+    fn start(&self) -> CompactPosition {
+        CompactPosition { range: self.number, key: self.keys.lower.clone() }
+    }
+
+    fn approximate_bytes(&self, engine: &dyn Engine) -> engine::Result<u64> {
+        if self.keys.is_empty() {
+            return Ok(0);
+        }
+        let upper = self.keys.upper.as_deref().unwrap_or_default();
+        engine.approximate_size_bytes(self.cf, &self.keys.lower, upper)
+    }
+}
+
+/// Returns the range of each family for these user keys. The range of all keys covers the Raft logs
+/// too.
+fn engine_ranges(start_key: &Bytes, end_key: &Bytes) -> Vec<EngineRange> {
+    let encoded = |key: &Bytes| if key.is_empty() { Bytes::new() } else { codec::encode(key) };
+    let mut ranges = Vec::with_capacity(Family::ALL.len() + 1);
+    for family in Family::ALL {
+        let keys = match family {
+            Family::Raw(_) => family.range(start_key, end_key),
+            _ => family.range(&encoded(start_key), &encoded(end_key)),
+        };
+        ranges.push(EngineRange { number: ranges.len() as u32, cf: family.cf(), keys });
+    }
+    if start_key.is_empty() && end_key.is_empty() {
+        let number = ranges.len() as u32;
+        ranges.push(EngineRange { number, cf: Cf::Raft, keys: KeyRange::all() });
+    }
+    ranges
+}
 
 /// Returns the ranges that are left to compact: at least one.
-fn remaining_ranges(request: &CompactRequest) -> Result<Vec<Numbered>, Status> {
+fn remaining_ranges(request: &CompactRequest) -> Result<Vec<EngineRange>, Status> {
     let CompactRequest { start_key, end_key, resume, .. } = request;
     if !end_key.is_empty() && start_key > end_key {
         return Err(Status::invalid_argument("end_key is before start_key"));
     }
-    let encoded = |key: &Bytes| if key.is_empty() { Bytes::new() } else { codec::encode(key) };
-    let data = Family::ALL.map(|family| match family {
-        Family::Raw(_) => (family.cf(), family.range(start_key, end_key)),
-        _ => (family.cf(), family.range(&encoded(start_key), &encoded(end_key))),
-    });
-    let logs = (start_key.is_empty() && end_key.is_empty()).then(|| (Cf::Raft, KeyRange::all()));
-    let CompactPosition { range: first, key } = resume.clone().unwrap_or_default();
-    let numbered = (0..).zip(data.into_iter().chain(logs)).skip(first as usize);
-    let mut ranges: Vec<Numbered> = numbered.map(|(at, (cf, range))| (at, cf, range)).collect();
-    let Some((_, _, range)) = ranges.first_mut() else {
+    let resume = resume.clone().unwrap_or_default();
+    let mut ranges = engine_ranges(start_key, end_key);
+    ranges.retain(|range| range.number >= resume.range);
+    let Some(first) = ranges.first_mut() else {
         return Err(Status::invalid_argument("resume is not from a response to this request"));
     };
-    range.lower = key.max(range.lower.clone());
+    first.keys.lower = resume.key.max(first.keys.lower.clone());
     Ok(ranges)
 }
 
 fn compact_part(
     engine: &dyn Engine,
-    mut ranges: Vec<Numbered>,
+    mut ranges: Vec<EngineRange>,
     is_first: bool,
 ) -> engine::Result<CompactResponse> {
     let disk_bytes_before = engine.disk_bytes()?;
@@ -75,21 +108,20 @@ fn compact_part(
         // This empties the write-ahead log, which holds deleted data too.
         engine.reclaim_space()?;
     }
-    match engine.compact(ranges[0].1, &ranges[0].2)? {
-        Some(rest) => ranges[0].2.lower = rest,
-        None => drop(ranges.remove(0)),
-    }
-    let size = |(_, cf, range): &Numbered| match range.is_empty() {
-        true => Ok(0),
-        false => {
-            engine.approximate_size_bytes(*cf, &range.lower, range.upper.as_deref().unwrap_or(&[]))
+    let first = &mut ranges[0];
+    match engine.compact(first.cf, &first.keys)? {
+        Some(rest) => first.keys.lower = rest,
+        None => {
+            ranges.remove(0);
         }
-    };
-    let position =
-        |(at, _, range): &Numbered| CompactPosition { range: *at, key: range.lower.clone() };
+    }
+    let mut remaining_bytes = 0;
+    for range in &ranges {
+        remaining_bytes += range.approximate_bytes(engine)?;
+    }
     Ok(CompactResponse {
-        resume: ranges.first().map(position),
-        remaining_bytes: ranges.iter().map(size).sum::<engine::Result<u64>>()?,
+        resume: ranges.first().map(EngineRange::start),
+        remaining_bytes,
         disk_bytes_before,
         disk_bytes_after: engine.disk_bytes()?,
     })
@@ -108,13 +140,13 @@ mod tests {
     #[test]
     fn a_range_covers_its_raw_and_transactional_keys() {
         let ranges = remaining_ranges(&request("b", "d")).expect("valid");
-        let covers = |cf, key: &[u8]| ranges.iter().any(|r| r.1 == cf && r.2.contains(key));
+        let covers = |cf, key: &[u8]| ranges.iter().any(|r| r.cf == cf && r.keys.contains(key));
         for (key, is_inside) in [("a", false), ("b", true), ("cz", true), ("d", false)] {
             let version = [&codec::encode(key.as_bytes())[..], &[0xff; 8]].concat();
             assert_eq!(covers(Cf::Raw, &raw(RawCf::Write, key.as_bytes())), is_inside, "{key}");
             assert_eq!([Cf::Write, Cf::Default].map(|cf| covers(cf, &version)), [is_inside; 2]);
         }
-        assert!(ranges.iter().all(|range| range.1 != Cf::Raft));
+        assert!(ranges.iter().all(|range| range.cf != Cf::Raft));
     }
 
     #[test]
@@ -123,7 +155,8 @@ mod tests {
             let resume = Some(CompactPosition { range, key: "k".into() });
             remaining_ranges(&CompactRequest { resume, ..request("", "") }).map_err(|e| e.code())
         };
-        assert_eq!(resumed(6), Ok(vec![(6, Cf::Raft, KeyRange::starting_at("k"))]));
+        let logs = EngineRange { number: 6, cf: Cf::Raft, keys: KeyRange::starting_at("k") };
+        assert_eq!(resumed(6), Ok(vec![logs]));
         assert_eq!(resumed(7), Err(tonic::Code::InvalidArgument));
         assert!(remaining_ranges(&request("b", "a")).is_err());
     }

@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use admission::Readiness;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
+use axum::routing::get;
 use metrics::{Exposition, Histogram, Metric};
 use parking_lot::Mutex;
 use proto::flotillapb::diagnostics_server::Diagnostics;
@@ -94,12 +96,16 @@ impl DiagnosticsService {
         add("engine_syncs", "Disk syncs of the engine.", engine.syncs);
         add("engine_ingests", "Ingestions into the engine.", engine.ingests);
 
-        all.extend(self.store.iter().flat_map(|router| router.counters().list()));
+        if let Some(router) = &self.store {
+            all.extend(router.counters().list());
+        }
         if let Some(scheduler) = &self.info.scheduler {
             let help = "Calls of this store that the scheduler did not answer.";
             all.push(Metric::counter("scheduler_unanswered", help, scheduler.failed_calls()));
         }
-        all.extend(store.into_iter().flat_map(store_loop_counters));
+        if let Some(store) = store {
+            all.extend(store_loop_counters(store));
+        }
         all.extend(self.info.acceptor.metrics());
         all.extend(self.info.disk_reserve.gauges());
         all
@@ -156,30 +162,24 @@ impl DiagnosticsService {
 
     /// Adds the HTTP/1.1 routes to `router`.
     pub(crate) fn http_routes(&self, router: axum::Router, ready: Readiness) -> axum::Router {
-        use axum::routing::get;
-        let metrics = self.clone();
+        let diagnostics = self.clone();
         router
             .route("/config", get(async || ([(CONTENT_TYPE, "application/json")], TIKV_CONFIG)))
             .route("/livez", get(async || "ok\n"))
-            .route(
-                "/readyz",
-                get(move || async move {
-                    match ready().await {
-                        Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
-                        Err(why) => {
-                            (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n"))
-                        }
-                    }
-                }),
-            )
-            .route(
-                "/metrics",
-                get(move || {
-                    let metrics = metrics.clone();
-                    async move { ([(CONTENT_TYPE, metrics::CONTENT_TYPE)], metrics.metrics().await) }
-                }),
-            )
+            .route("/readyz", get(move || readiness_page(ready)))
+            .route("/metrics", get(move || metrics_page(diagnostics)))
     }
+}
+
+async fn readiness_page(ready: Readiness) -> impl IntoResponse {
+    match ready().await {
+        Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
+        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")),
+    }
+}
+
+async fn metrics_page(diagnostics: DiagnosticsService) -> impl IntoResponse {
+    ([(CONTENT_TYPE, metrics::CONTENT_TYPE)], diagnostics.metrics().await)
 }
 
 /// The settings that TiKV's clients ask a store for, to choose how they encode keys.

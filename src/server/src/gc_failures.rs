@@ -43,7 +43,10 @@ impl GcFailures {
 
     /// Forgets the regions that are no longer due here.
     pub(crate) fn retain_regions(&self, is_due: impl Fn(RegionId) -> bool) {
-        self.0.lock().retain(|job, _| !matches!(job, GcJob::Collect(region) if !is_due(*region)));
+        self.0.lock().retain(|job, _| match job {
+            GcJob::ResolveLocks => true,
+            GcJob::Collect(region) => is_due(*region),
+        });
     }
 
     pub(crate) fn list(&self) -> Vec<StuckWork> {

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::diagnostics::DiagnosticsService;
 use crate::scheduler_client::SchedulerClient;
 
-/// Anybody may ask, so a negative answer is repeated for this long.
+/// A negative answer is cached for this long, so that frequent probes do not load the cluster.
 const PAUSE: Duration = Duration::from_millis(200);
 /// Time for the scheduler to answer.
 const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -56,6 +56,14 @@ async fn check(diagnostics: DiagnosticsService, last: Arc<LastAnswer>) -> Result
     }
 }
 
+async fn cluster_status(scheduler: &SchedulerClient) -> client::Result<client::ClusterStatus> {
+    let settings = Settings { budget: SCHEDULER_TIMEOUT, ..Settings::default() };
+    let addresses = scheduler.members.addresses();
+    let client = Client::connect_with(&addresses, settings, &scheduler.security).await?;
+    client.status().await
+}
+
+/// Fails with the reason if a region of this store has no leader, or its peer here is behind.
 async fn has_caught_up(
     own: StoreStatusResponse,
     scheduler: &SchedulerClient,
@@ -66,13 +74,10 @@ async fn has_caught_up(
     if own.regions.iter().any(|peer| peer.lost_index > 0 || peer.damage.is_some()) {
         return Err("peers with lost or damaged data wait for their replacement".to_owned());
     }
-    let settings = Settings { budget: SCHEDULER_TIMEOUT, ..Settings::default() };
-    let status = async {
-        let addresses = scheduler.members.addresses();
-        Client::connect_with(&addresses, settings, &scheduler.security).await?.status().await
-    };
-    let mut status =
-        status.await.map_err(|error| format!("the cluster cannot be asked: {error}"))?;
+    let mut status = cluster_status(scheduler)
+        .await
+        .map_err(|error| format!("the cluster cannot be asked: {error}"))?;
+
     let store = own.store_id;
     let led = own.regions.iter().filter(|peer| peer.role() == RaftRole::Leader);
     let led: BTreeSet<u64> = led.filter_map(|peer| Some(peer.region.as_ref()?.id)).collect();

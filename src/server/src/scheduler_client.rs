@@ -92,9 +92,13 @@ impl SchedulerClient {
             |endpoint| ConnectionKind::Server.mark(endpoint).keep_alive_while_idle(true);
         let members = Scheduler::new(addresses, security, configure)
             .map_err(|_| SchedulerError::Endpoint("at least one is needed".to_owned()))?;
-        let (store_id, failed_calls, split_id_max) = Default::default();
-        let security = security.clone();
-        Ok(SchedulerClient { members, security, store_id, failed_calls, split_id_max })
+        Ok(SchedulerClient {
+            members,
+            security: security.clone(),
+            store_id: StoreId::default(),
+            failed_calls: AtomicU64::new(0),
+            split_id_max: AtomicU64::new(0),
+        })
     }
 
     /// Sets the identity that every request carries.
@@ -183,12 +187,7 @@ impl SchedulerClient {
         report.id_max = report.id_max.max(self.split_id_max.load(Ordering::Relaxed));
         let request = ExchangeCheckpointRequest { header: self.header(), report: Some(report) };
         let rpc = |channel| async move {
-            match BootstrapClient::new(channel).exchange_checkpoint(request).await {
-                Err(status) if status.code() == Code::Unimplemented => {
-                    Ok(Response::new(Default::default()))
-                }
-                response => response,
-            }
+            empty_if_unimplemented(BootstrapClient::new(channel).exchange_checkpoint(request).await)
         };
         Ok(self.call(rpc).await?.checkpoint)
     }
@@ -327,12 +326,7 @@ impl SchedulerClient {
             .map(|one| KeyRange { start_key: one.start_key.clone(), end_key: one.end_key.clone() });
         let request = HistoryRequest { header: self.header(), ..request };
         let rpc = |channel| async move {
-            match OperationsClient::new(channel).history(request).await {
-                Err(status) if status.code() == Code::Unimplemented => {
-                    Ok(Response::new(Default::default()))
-                }
-                response => response,
-            }
+            empty_if_unimplemented(OperationsClient::new(channel).history(request).await)
         };
         if self.call(rpc).await?.breaks.is_none() {
             self.gc(range.map(gc_request::Change::HistoryBreak), false).await?;
@@ -362,16 +356,30 @@ impl SchedulerClient {
     }
 }
 
-/// Asks on the given runtime, so that the thread of the links never serves the connection.
-pub(crate) struct StoreResolver(pub(crate) Arc<SchedulerClient>, pub(crate) Handle);
+/// Asks the scheduler for the addresses of stores.
+pub(crate) struct StoreResolver {
+    pub(crate) scheduler: Arc<SchedulerClient>,
+    /// The calls run here, so that the thread of the Raft links never serves their connection.
+    pub(crate) runtime: Handle,
+}
 
 impl Resolve for StoreResolver {
     fn resolve(&self, store: StoreId) -> ResolveFuture<'_> {
         Box::pin(async move {
-            let scheduler = self.0.clone();
-            let asked = self.1.spawn(async move { scheduler.resolve(store).await }).await;
+            let scheduler = self.scheduler.clone();
+            let asked = self.runtime.spawn(async move { scheduler.resolve(store).await }).await;
             asked.map_err(|error| ResolveError::Unavailable { store, reason: error.to_string() })?
         })
+    }
+}
+
+/// Gives an empty response for a method that a scheduler of an earlier version does not have.
+fn empty_if_unimplemented<R: Default>(
+    outcome: Result<Response<R>, Status>,
+) -> Result<Response<R>, Status> {
+    match outcome {
+        Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(R::default())),
+        outcome => outcome,
     }
 }
 
@@ -384,10 +392,14 @@ fn foreign_cluster(ours: u64, theirs: u64) -> String {
 }
 
 fn compose_timestamp(timestamp: &Timestamp) -> Option<TimeStamp> {
+    const PHYSICAL_MS_MAX: u64 = u64::MAX >> LOGICAL_BITS;
+    const LOGICAL_MAX: u64 = (1 << LOGICAL_BITS) - 1;
     let physical_ms = u64::try_from(timestamp.physical).ok().filter(|ms| *ms > 0)?;
     let logical = u64::try_from(timestamp.logical).ok()?;
-    let fits = physical_ms >> (64 - LOGICAL_BITS) == 0 && logical >> LOGICAL_BITS == 0;
-    fits.then(|| TimeStamp::compose(physical_ms, logical))
+    if physical_ms > PHYSICAL_MS_MAX || logical > LOGICAL_MAX {
+        return None;
+    }
+    Some(TimeStamp::compose(physical_ms, logical))
 }
 
 /// Only a refusal by the store's own cluster is final.

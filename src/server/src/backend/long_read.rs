@@ -24,7 +24,8 @@ impl ReadThread {
     /// Waits for the first turn.
     pub(crate) fn new(
         run_queue: &Arc<RunQueue>,
-        (memory, batch_bytes_max): (Arc<ResultMemory>, usize),
+        memory: Arc<ResultMemory>,
+        batch_bytes_max: usize,
         is_abandoned: IsAbandoned,
     ) -> ReadThread {
         ReadThread {
@@ -91,35 +92,45 @@ pub(crate) const COUNTED_RESULT_BYTES_MIN: usize = 4 << 10;
 
 /// The memory of a result while a long read or a command builds it.
 pub(crate) struct ResultMemory {
-    /// The reservation, and the largest size for which it was asked.
-    state: Mutex<(Reservation, usize)>,
+    state: Mutex<MemoryState>,
     /// No larger result gets memory.
     bytes_max: usize,
 }
 
+struct MemoryState {
+    memory: Reservation,
+    /// The largest size that the result has asked for, whether or not it was granted.
+    wanted_bytes: usize,
+}
+
 impl ResultMemory {
     pub(crate) fn new(memory: Reservation, bytes_max: usize) -> ResultMemory {
-        ResultMemory { state: Mutex::new((memory, 0)), bytes_max }
+        ResultMemory { state: Mutex::new(MemoryState { memory, wanted_bytes: 0 }), bytes_max }
     }
 
     pub(crate) fn wanted_bytes(&self) -> usize {
-        self.state.lock().1
+        self.state.lock().wanted_bytes
     }
 
     /// Takes the reservation, unless it is empty. The next result begins anew.
     pub(crate) fn take(&self) -> Option<Reservation> {
-        let (memory, wanted_bytes) = &mut *self.state.lock();
+        let MemoryState { memory, wanted_bytes } = &mut *self.state.lock();
         *wanted_bytes = 0;
-        (!memory.is_empty()).then(|| std::mem::replace(memory, memory.another()))
+        if memory.is_empty() {
+            return None;
+        }
+        Some(std::mem::replace(memory, memory.another()))
     }
 }
 
 impl ReplyMemory for ResultMemory {
     fn grow_to(&self, bytes: usize) -> bool {
-        let (memory, wanted_bytes) = &mut *self.state.lock();
+        let MemoryState { memory, wanted_bytes } = &mut *self.state.lock();
         *wanted_bytes = bytes.max(*wanted_bytes);
+        if bytes > self.bytes_max {
+            return false;
+        }
         match bytes {
-            _ if bytes > self.bytes_max => false,
             ..COUNTED_RESULT_BYTES_MIN => true,
             COUNTED_RESULT_BYTES_MIN..LARGE_BYTES => memory.try_grow_result(bytes),
             // Rounding up keeps most rows from changing the counters of the pool.

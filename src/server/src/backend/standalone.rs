@@ -142,18 +142,26 @@ impl Drop for StandaloneBackend {
     }
 }
 
+/// Syncs the engine, or returns the reason of an earlier failure.
+fn sync_unless_failed(engine: &dyn Engine, failure: &Mutex<Option<String>>) -> Result<(), String> {
+    match &*failure.lock() {
+        Some(reason) => Err(reason.clone()),
+        None => engine.sync().map_err(|error| error.to_string()),
+    }
+}
+
+/// Syncs once for all writes that are queued, and then answers them.
 fn sync_loop(engine: &dyn Engine, queue: &WorkQueue<Unsynced>, failure: &Mutex<Option<String>>) {
     while let Some(first) = queue.recv() {
         let mut due = vec![first];
         due.extend(queue.try_iter());
-        let failed = failure.lock().clone().or_else(|| engine.sync().err().map(|e| e.to_string()));
-        match failed {
-            None => {
+        match sync_unless_failed(engine, failure) {
+            Ok(()) => {
                 for Unsynced { reply, result } in due {
                     reply.send(Ok(result));
                 }
             }
-            Some(reason) => {
+            Err(reason) => {
                 failure.lock().get_or_insert_with(|| reason.clone());
                 for Unsynced { reply, result: _ } in due {
                     reply.fail(RegionError::StoreStopped { reason: reason.clone() });

@@ -91,7 +91,12 @@ impl Budget {
     }
 
     /// Counts a write if it fits. Returns whether it does.
-    pub(super) fn charge(&mut self, write: ReserveWrite, at: &Shortage, now: Duration) -> bool {
+    pub(super) fn charge(
+        &mut self,
+        write: ReserveWrite,
+        shortage: &Shortage,
+        now: Duration,
+    ) -> bool {
         while let Some(&(time, cost)) = self.charges.front()
             && time + CHARGE_TIME <= now
         {
@@ -99,15 +104,15 @@ impl Budget {
             self.charged_bytes -= cost;
         }
         let cost = write.bytes * WRITE_AMPLIFICATION;
-        let needed_bytes = (self.charged_bytes + cost) * at.store_count;
+        let needed_bytes = (self.charged_bytes + cost) * shortage.store_count;
         let fits = |space: FreeSpace| needed_bytes <= space.usable_bytes(write.option);
         let fits_follower = |store| match self.others.get(store) {
             Some(&Report::Measured { space, at }) => now <= at + MEASUREMENT_AGE_MAX && fits(space),
             Some(Report::Down) => true,
             None => false,
         };
-        let fits_leader = !at.is_own_low || fits(self.own);
-        if !fits_leader || !at.low_followers.iter().all(fits_follower) {
+        let fits_leader = !shortage.is_own_low || fits(self.own);
+        if !fits_leader || !shortage.low_followers.iter().all(fits_follower) {
             return false;
         }
         self.charges.push_back((now, cost));

@@ -43,11 +43,11 @@ pub(super) fn check<Q: DataAccess>(caller: &Caller, request: &Q) -> Result<(), I
     Err(InvalidRequest::PermissionDenied { reason: caller.refuse(Q::NAME, &reason) })
 }
 
-fn keys(rights: &Rights, keys: &[Bytes]) -> bool {
+fn covers_keys(rights: &Rights, keys: &[Bytes]) -> bool {
     keys.iter().all(|key| rights.covers_key(key))
 }
 
-fn ranges(rights: &Rights, ranges: &[KeyRange]) -> bool {
+fn covers_ranges(rights: &Rights, ranges: &[KeyRange]) -> bool {
     ranges.iter().all(|range| rights.covers_range(&range.start_key, &range.end_key))
 }
 
@@ -62,11 +62,11 @@ fn is_v2(context: Option<&Context>) -> bool {
     context.is_some_and(|context| context.api_version() == ApiVersion::V2)
 }
 
-fn locks(rights: &Rights, primary: &[u8], mutations: &[Mutation]) -> bool {
+fn covers_locks(rights: &Rights, primary: &[u8], mutations: &[Mutation]) -> bool {
     rights.covers_key(primary) && mutations.iter().all(|mutation| rights.covers_key(&mutation.key))
 }
 
-fn operation(rights: &Rights, context: Option<&Context>, op: Option<&Op>) -> bool {
+fn covers_op(rights: &Rights, context: Option<&Context>, op: Option<&Op>) -> bool {
     match op {
         Some(Op::Put(put)) => rights.covers_key(&put.key),
         Some(Op::Delete(delete)) => rights.covers_key(&delete.key),
@@ -99,31 +99,32 @@ macro_rules! data_access {
 data_access! { reads: true, |r, rights|
     RawGetRequest | RawGetKeyTtlRequest => rights.covers_key(&r.key),
     GetRequest | MvccGetByKeyRequest => rights.covers_key(&r.key),
-    RawBatchGetRequest | BatchGetRequest => keys(rights, &r.keys),
+    RawBatchGetRequest | BatchGetRequest => covers_keys(rights, &r.keys),
     ScanLockRequest | ChangesRequest | WaitForWriteRequest =>
         rights.covers_range(&r.start_key, &r.end_key),
-    RawBatchScanRequest | RawChecksumRequest => ranges(rights, &r.ranges),
+    RawBatchScanRequest | RawChecksumRequest => covers_ranges(rights, &r.ranges),
     // Readers need the following requests to get past locks; `restricted_resolve` makes them safe.
     CheckTxnStatusRequest => rights.covers_key(&r.primary_key),
     CleanupRequest => rights.covers_key(&r.key),
-    CheckSecondaryLocksRequest | ResolveLockRequest => keys(rights, &r.keys),
+    CheckSecondaryLocksRequest | ResolveLockRequest => covers_keys(rights, &r.keys),
 }
 
 data_access! { reads: false, |r, rights|
     RawPutRequest | RawDeleteRequest | RawCasRequest => rights.covers_key(&r.key),
     AppendRequest | CompareAndSwapRequest => rights.covers_key(&r.key),
     RawBatchPutRequest => r.pairs.iter().all(|pair| rights.covers_key(&pair.key)),
-    RawBatchDeleteRequest | CommitRequest | BatchRollbackRequest => keys(rights, &r.keys),
+    RawBatchDeleteRequest | CommitRequest | BatchRollbackRequest => covers_keys(rights, &r.keys),
     DeleteRangeRequest => rights.covers_range(&r.start_key, &r.end_key),
     RawDeleteRangeRequest => fits_api_version(rights, r.context.as_ref())
         && rights.covers_range(&r.start_key, &r.end_key),
     WriteRequest =>
-        r.mutations.iter().all(|m| operation(rights, r.context.as_ref(), m.op.as_ref())),
+        r.mutations.iter().all(|m| covers_op(rights, r.context.as_ref(), m.op.as_ref())),
     OpenSessionRequest => true,
-    PrewriteRequest => locks(rights, &r.primary_lock, &r.mutations) && keys(rights, &r.secondaries),
-    PessimisticLockRequest => locks(rights, &r.primary_lock, &r.mutations),
+    PrewriteRequest => covers_locks(rights, &r.primary_lock, &r.mutations)
+        && covers_keys(rights, &r.secondaries),
+    PessimisticLockRequest => covers_locks(rights, &r.primary_lock, &r.mutations),
     // Without keys, the request means all keys within the prefix.
-    PessimisticRollbackRequest => keys(rights, &r.keys),
+    PessimisticRollbackRequest => covers_keys(rights, &r.keys),
     TxnHeartBeatRequest => rights.covers_key(&r.primary_lock),
 }
 

@@ -21,8 +21,11 @@ pub(super) fn parse_context(
     let encoding = KeyEncoding::for_api_version(context.api_version)?;
     let mut header =
         RequestHeader::new(context.region_id.into(), context.region_epoch.unwrap_or_default());
-    // The leader answers for a follower: TiKV's client for Java keeps naming that one.
-    if let Some(peer) = context.peer.filter(|_| !context.replica_read) {
+    // A replica read is served by the leader, so its peer is not checked: TiKV's client for Java
+    // keeps naming the follower.
+    if !context.replica_read
+        && let Some(peer) = context.peer
+    {
         header.peer = (peer.id != 0).then(|| peer.id.into());
         header.store = (peer.store_id != 0).then(|| peer.store_id.into());
     }

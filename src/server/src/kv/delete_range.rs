@@ -29,6 +29,7 @@ use super::context::parse_txn_context;
 use super::handlers::{ClusterOperations, KvHandlers};
 use super::origin::ClientKind;
 use super::sink::{KvResponse, ResponseSink, unary};
+use super::txn::Target;
 use crate::limits::{InvalidRequest, check_bounds};
 
 /// The break of a deletion whose end is unknown closes by itself after this time.
@@ -42,7 +43,7 @@ impl KvHandlers {
         request: DeleteRangeRequest,
         sink: impl ResponseSink<DeleteRangeResponse>,
     ) {
-        let destroyed = break_of(&request);
+        let history_break = break_of(&request);
         let parsed = self.check_cluster(request.context.as_ref()).and_then(|()| parse(request));
         let (header, range) = match parsed {
             Ok(parsed) => parsed,
@@ -50,14 +51,15 @@ impl KvHandlers {
         };
         let handlers = self.clone();
         let client = sink.client();
-        let Some((cluster, destroyed)) = self.cluster.clone().zip(destroyed) else {
+        let Some((cluster, history_break)) = self.cluster.clone().zip(history_break) else {
+            // A standalone store has no scheduler to tell, and an empty range causes no break.
             return self.submit_deletion(header, range, move |result| {
                 sink.send(handlers.deletion_response(result, client));
             });
         };
         // The task continues if the caller stops waiting.
         tokio::spawn(async move {
-            let deletion = handlers.delete_within_break(&*cluster, destroyed, header, range);
+            let deletion = handlers.delete_within_break(&*cluster, history_break, header, range);
             let no_scheduler = CommandResult::Unavailable(Unavailable::NoTimestamp);
             let result = deletion.await.unwrap_or(no_scheduler);
             sink.send(handlers.deletion_response(result, client));
@@ -68,18 +70,18 @@ impl KvHandlers {
     async fn delete_within_break(
         &self,
         cluster: &dyn ClusterOperations,
-        destroyed: OpenBreak,
+        history_break: OpenBreak,
         header: RequestHeader,
         range: KeyRange,
     ) -> Option<CommandResult<RegionError>> {
-        let open = HistoryRequest { open: Some(destroyed.clone()), ..Default::default() };
+        let open = HistoryRequest { open: Some(history_break.clone()), ..Default::default() };
         cluster.report_break(open).await.ok()?;
         let (sender, result) = oneshot::channel();
         self.submit_deletion(header, range, |result| drop(sender.send(result)));
         let result = result.await.ok()?;
         // The next leader may still apply a write that has failed here, so its break stays open.
         if !matches!(result, CommandResult::WriteFailed(_)) {
-            let close = HistoryRequest { close: Some(destroyed), ..Default::default() };
+            let close = HistoryRequest { close: Some(history_break), ..Default::default() };
             cluster.report_break(close).await.ok()?;
         }
         Some(result)
@@ -92,7 +94,7 @@ impl KvHandlers {
         on_result: impl FnOnce(CommandResult<RegionError>) + Send + 'static,
     ) {
         let command = Command::DeleteRange(DeleteRange { range });
-        self.txn_runner.submit((header, None), command, 0, Box::new(on_result));
+        self.txn_runner.submit(Target::internal(header), command, 0, Box::new(on_result));
     }
 
     fn deletion_response(
@@ -128,10 +130,10 @@ impl KvHandlers {
         }
         let Some(cluster) = &self.cluster else {
             // The only region of a standalone store holds all keys.
-            let all = DeleteRangeRequest { start_key, end_key, ..DeleteRangeRequest::default() };
-            let all = tonic::Request::new(all);
-            let response = unary(all, |all, sink| self.delete_range(all, sink)).await?.into_inner();
-            let DeleteRangeResponse { region_error, error } = response;
+            let deletion = DeleteRangeRequest { start_key, end_key, ..Default::default() };
+            let call = tonic::Request::new(deletion);
+            let response = unary(call, |request, sink| self.delete_range(request, sink)).await?;
+            let DeleteRangeResponse { region_error, error } = response.into_inner();
             return Ok(Response::new(UnsafeDestroyRangeResponse { region_error, error }));
         };
         match cluster.destroy(start_key, end_key).await {
@@ -145,7 +147,10 @@ impl KvHandlers {
 fn break_of(request: &DeleteRangeRequest) -> Option<OpenBreak> {
     let DeleteRangeRequest { start_key, end_key, .. } = request;
     let id = getrandom::u64().expect("the operating system provides randomness");
-    (end_key.is_empty() || start_key < end_key).then(|| OpenBreak {
+    if !end_key.is_empty() && start_key >= end_key {
+        return None;
+    }
+    Some(OpenBreak {
         name: format!("destroy/{id:016x}"),
         cause: Cause::DestroyedRange.into(),
         start_key: start_key.clone(),

@@ -12,10 +12,11 @@ use ::txn::executor::Unavailable;
 use admission::{Caller, Reservation};
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use proto::boundary::View;
 use proto::errorpb;
 use proto::flotillapb::HistoryRequest;
 use proto::kvrpcpb::{Context, DiskFullOpt, GetHealthFeedbackResponse, HealthFeedback};
-use raftstore::command::{Mutation, Request, WriteResult};
+use raftstore::command::{ClientId, Mutation, Request, WriteResult};
 use raftstore::keys::{Family, RawCf};
 use raftstore::raw_value::UnixMs;
 use raftstore::scan::expiry_work;
@@ -32,7 +33,6 @@ use super::sink::{KvResponse, ResponseSink};
 use super::txn::deadlock_detection::DeadlockDetection;
 use super::txn::scheduler_timestamps::TimestampOracle;
 use super::txn::{TxnRunner, WaitClock, wait_clock};
-use super::txn_requests::TxnRequest;
 use crate::backend::{Backend, COUNTED_RESULT_BYTES_MIN, ReadError, RegionReader};
 use crate::config::MemoryShares;
 use crate::counters::Counters;
@@ -59,7 +59,8 @@ pub(crate) trait RegionRead: Sized + Send + 'static {
     fn on_refusal(
         self,
         handlers: &KvHandlers,
-        (header, error): (&RequestHeader, RegionError),
+        header: &RequestHeader,
+        error: RegionError,
         sink: impl ResponseSink<Self::Response>,
     ) {
         sink.send(handlers.region_error(error.in_view(header.view)));
@@ -130,30 +131,59 @@ pub(crate) struct KvHandlers {
     pub(super) shutdown: Shutdown,
 }
 
+/// What is needed to answer a raw write once it has ended.
+struct PendingWrite {
+    view: View,
+    /// The session id as a restricted client has named it. The log may have another one.
+    named_id: Option<ClientId>,
+    range_deletion: Option<RangeDeletion>,
+}
+
+/// A request that deletes a range of raw keys. If the region refuses its epoch, it may still be
+/// served by [`KvHandlers::serve_in_rounded_view`].
+struct RangeDeletion {
+    cf: client::RawCf,
+    header: Box<RequestHeader>,
+}
+
+impl RangeDeletion {
+    /// Returns `None` for any other request.
+    fn of(header: &RequestHeader, request: &Request) -> Option<RangeDeletion> {
+        let Request::Mutate { mutations, .. } = request else { return None };
+        let [Mutation::DeleteRange { cf: Family::Raw(cf), .. }] = mutations[..] else {
+            return None;
+        };
+        Some(RangeDeletion { cf: client_cf(cf), header: Box::new(header.clone()) })
+    }
+}
+
 /// The time by which values expire; tests replace it.
 pub(super) type UnixClock = fn() -> UnixMs;
 
 impl KvHandlers {
-    /// `cluster` provides timestamps and deadlock detection.
+    /// Creates the handlers and starts the transaction worker.
     ///
     /// # Errors
     /// If the operating system provides no thread.
     pub(crate) fn start(
         backend: Arc<dyn Backend>,
-        cluster: (Arc<dyn TimestampOracle>, Arc<dyn DeadlockDetection>),
+        oracle: Arc<dyn TimestampOracle>,
+        detection: Arc<dyn DeadlockDetection>,
         counters: Arc<Counters>,
     ) -> io::Result<KvHandlers> {
-        KvHandlers::start_with(backend, cluster, counters, wait_clock())
+        KvHandlers::start_with(backend, oracle, detection, counters, wait_clock())
     }
 
     /// Like [`KvHandlers::start`]; lock waits end by `wait_clock`.
     pub(super) fn start_with(
         backend: Arc<dyn Backend>,
-        cluster: (Arc<dyn TimestampOracle>, Arc<dyn DeadlockDetection>),
+        oracle: Arc<dyn TimestampOracle>,
+        detection: Arc<dyn DeadlockDetection>,
         counters: Arc<Counters>,
         wait_clock: WaitClock,
     ) -> io::Result<KvHandlers> {
-        let txn_runner = TxnRunner::start(backend.clone(), cluster, counters.clone(), wait_clock)?;
+        let txn_runner =
+            TxnRunner::start(backend.clone(), oracle, detection, counters.clone(), wait_clock)?;
         let shares = MemoryShares::new(0);
         Ok(KvHandlers {
             backend,
@@ -194,7 +224,7 @@ impl KvHandlers {
         origin.caller.as_ref().map_or_else(|| self.own_memory.another(), Caller::reservation)
     }
 
-    /// The memory for a result of `bytes`, if there is any.
+    /// Reserves the memory for a result of `bytes`. Returns `None` if too little is free.
     pub(super) fn try_reserve(&self, origin: &Origin, bytes: usize) -> Option<Reservation> {
         let mut memory = self.memory_for(origin);
         memory.try_grow_result(bytes).then_some(memory)
@@ -234,12 +264,12 @@ impl KvHandlers {
         let now = (self.clock)();
         let option = request.disk_full_opt();
         let parsed = self.check_cluster(request.context()).and_then(|()| H::parse(request, now));
-        let owned = parsed.and_then(|(header, mut request)| {
-            let named_id = self.assign_session(sink.origin(), &header, &mut request)?;
-            Ok((header, request, named_id))
-        });
-        let (header, request, named_id) = match owned {
-            Ok(owned) => owned,
+        let (header, mut request) = match parsed {
+            Ok(parsed) => parsed,
+            Err(invalid) => return sink.send(self.reject(invalid)),
+        };
+        let named_id = match self.assign_session(sink.origin(), &header, &mut request) {
+            Ok(named_id) => named_id,
             Err(invalid) => return sink.send(self.reject(invalid)),
         };
         if let Some(space) = self.space_check(&header, option)
@@ -247,43 +277,65 @@ impl KvHandlers {
         {
             return sink.send(self.region_error(space.refusal()));
         }
+
         self.counters.writes.increment();
         let expiry_work = expiry_work(&request);
         if expiry_work > 0 {
             self.counters.future_expiries.add(expiry_work);
         }
+
         let handlers = self.clone();
-        let view = header.view;
-        let range_deletion = deleted_cf(&request).map(|cf| (cf, Box::new(header.clone())));
+        let range_deletion = RangeDeletion::of(&header, &request);
+        let pending = PendingWrite { view: header.view, named_id, range_deletion };
         let awaits_outcome = !H::IS_REPEATABLE && !sink.client().knows_undetermined();
         let written = self.txn_runner.watched_ranges().written_by(&request);
         let reply = Reply::new(move |outcome| {
             handlers.txn_runner.watched_ranges().wake(&written);
-            if let (Some((cf, header)), Err(error @ RegionError::EpochNotMatch { .. })) =
-                (range_deletion, &outcome)
-            {
-                let delete = move |client: client::Client, start: Bytes, end: Bytes| async move {
-                    client.delete_entries(cf, start, end).await.ok()?;
-                    Some(H::respond(WriteResult::Applied))
-                };
-                return handlers.serve_in_rounded_view((&header, error.clone()), sink, delete);
-            }
-            let response = match outcome {
-                Ok(WriteResult::SessionExpired { client }) => {
-                    H::respond(WriteResult::SessionExpired { client: named_id.unwrap_or(client) })
-                }
-                Ok(result) => return handlers.send_write_result::<H>(result, sink),
-                Err(error) if !H::IS_REPEATABLE && error.is_undetermined() => {
-                    return handlers.send_undetermined(error, sink);
-                }
-                Err(error) => handlers.store_error(error.in_view(view), sink.client()),
-            };
-            sink.send(response);
+            handlers.answer_write::<H>(pending, outcome, sink);
         });
         self.backend.write(header, request, reply.awaiting_outcome(awaits_outcome));
     }
 
-    /// A compare-and-swap that fails returns the stored value, however small its request is.
+    fn answer_write<H: WriteHandler>(
+        &self,
+        write: PendingWrite,
+        outcome: Result<WriteResult, RegionError>,
+        sink: impl ResponseSink<H::Response>,
+    ) {
+        match outcome {
+            Ok(WriteResult::SessionExpired { client }) => {
+                let client = write.named_id.unwrap_or(client);
+                sink.send(H::respond(WriteResult::SessionExpired { client }));
+            }
+            Ok(result) => self.send_write_result::<H>(result, sink),
+            Err(error) => self.answer_failed_write::<H>(write, error, sink),
+        }
+    }
+
+    fn answer_failed_write<H: WriteHandler>(
+        &self,
+        write: PendingWrite,
+        error: RegionError,
+        sink: impl ResponseSink<H::Response>,
+    ) {
+        if let Some(RangeDeletion { cf, header }) = write.range_deletion
+            && matches!(error, RegionError::EpochNotMatch { .. })
+        {
+            let delete = move |client: client::Client, start: Bytes, end: Bytes| async move {
+                client.delete_entries(cf, start, end).await.ok()?;
+                Some(H::respond(WriteResult::Applied))
+            };
+            return self.serve_in_rounded_view(&header, error, sink, delete);
+        }
+        if !H::IS_REPEATABLE && error.is_undetermined() {
+            return self.send_undetermined(error, sink);
+        }
+        let response = self.store_error(error.in_view(write.view), sink.client());
+        sink.send(response);
+    }
+
+    /// Sends the result of an applied write, and reserves memory for a large one: a failed
+    /// compare-and-swap returns the stored value, however small its request is.
     fn send_write_result<H: WriteHandler>(
         &self,
         result: WriteResult,
@@ -301,18 +353,6 @@ impl KvHandlers {
         match memory {
             Some(_) => sink.send_counted(H::respond(result), memory),
             None => sink.send(self.unavailable(Unavailable::Overloaded, client)),
-        }
-    }
-
-    /// Serves a transactional command, or a read of one key.
-    pub(crate) fn command<R>(&self, request: R, sink: impl ResponseSink<R::Response>)
-    where
-        R: TxnRequest,
-        R::Response: KvResponse,
-    {
-        match self.check_cluster(request.context()) {
-            Ok(()) => self.handle_txn(request, sink),
-            Err(invalid) => sink.send(self.reject(invalid)),
         }
     }
 
@@ -402,14 +442,5 @@ pub(super) fn client_cf(cf: RawCf) -> client::RawCf {
         RawCf::Default => client::RawCf::Default,
         RawCf::Lock => client::RawCf::Lock,
         RawCf::Write => client::RawCf::Write,
-    }
-}
-
-/// The column family of a request that deletes a range of raw keys.
-fn deleted_cf(request: &Request) -> Option<client::RawCf> {
-    let Request::Mutate { mutations, .. } = request else { return None };
-    match mutations[..] {
-        [Mutation::DeleteRange { cf: Family::Raw(cf), .. }] => Some(client_cf(cf)),
-        _ => None,
     }
 }

@@ -95,11 +95,12 @@ impl LongReads {
     }
 }
 
+/// One attempt of a long read. It returns `Continue` if it lacks memory and must be repeated.
 pub(super) trait Attempt: FnMut(&Arc<RunQueue>) -> ControlFlow<()> + Send + 'static {}
 
 impl<F: FnMut(&Arc<RunQueue>) -> ControlFlow<()> + Send + 'static> Attempt for F {}
 
-/// A read that waits for memory goes behind the others, so that it keeps no thread from them.
+/// Each attempt is queued anew, so that reads that wait for memory do not occupy all threads.
 #[expect(clippy::disallowed_methods, reason = "the thread has only this read")]
 fn spawn(threads: Handle, run_queue: Arc<RunQueue>, mut attempt: impl Attempt) {
     threads.clone().spawn_blocking(move || {

@@ -26,8 +26,8 @@ use crate::limits::REPLY_BYTES_MAX;
 
 /// A rollback record takes this much on disk, besides its key.
 const RECORD_BYTES: usize = 64;
-/// On a full disk the records of a reader count this many times. Reads go on there, and a few of
-/// them need one.
+/// On a full disk, the rollback records of a read-only client count this many times. They cannot be
+/// refused altogether, because some reads need one to get past a lock.
 const FULL_DISK_FACTOR: usize = 64;
 
 #[derive(Clone)]
@@ -46,13 +46,17 @@ impl Origin {
     pub(crate) fn restricted(&self) -> Option<&Caller> {
         self.caller.as_ref().filter(|caller| caller.rights().role == Role::Restricted)
     }
+
+    /// The caller, if it is read-only.
+    pub(crate) fn read_only(&self) -> Option<&Caller> {
+        self.restricted().filter(|caller| caller.rights().read_only)
+    }
 }
 
 /// What a transactional command may use on behalf of its caller.
 pub(crate) struct Allowance {
-    pub(super) reply: ResultMemory,
-    /// The caller if it is read-only.
-    pub(super) reader: Option<Caller>,
+    pub(super) result_memory: ResultMemory,
+    pub(super) read_only_caller: Option<Caller>,
     /// `None` if the region has space.
     pub(super) space: Option<SpaceCheck>,
     /// Whether the command waits for the outcome of its write after a loss of leadership.
@@ -72,35 +76,45 @@ impl Allowance {
         {
             return Ok(Some(space.refusal()));
         }
-        Ok(self.check(outcome).err())
+        let Outcome::Done(done) = outcome else {
+            // The command has no result yet, so it keeps no memory for one.
+            drop(self.result_memory.take());
+            return Ok(None);
+        };
+        // A read-only client must be able to remove the locks of others. But a rollback record
+        // where there was no lock is new data, at a key of its choice.
+        if let Some(caller) = &self.read_only_caller
+            && done.released.is_empty()
+        {
+            return Ok(self.charge_rollback_records(caller, done.modifies.as_slice()).err());
+        }
+        Ok(None)
     }
 
-    /// A reader must be able to remove the locks of others. But a rollback record where there was
-    /// no lock is new data, at a key of its choice.
-    fn check(&self, outcome: &Outcome) -> Result<(), RegionError> {
-        let Outcome::Done(done) = outcome else {
-            self.reply.take();
-            return Ok(());
-        };
-        let Some(reader) = self.reader.as_ref().filter(|_| done.released.is_empty()) else {
-            return Ok(());
-        };
-        let record_bytes = |op: &Op| match op {
-            Op::Put { cf: Cf::Write, key, .. } => key.len() + RECORD_BYTES,
-            _ => 0,
-        };
-        let factor = if self.space.is_some() { FULL_DISK_FACTOR } else { 1 };
-        let bytes: usize = done.modifies.as_slice().iter().map(record_bytes).sum();
-        if bytes == 0 || reader.may_write_as_reader(bytes * factor) {
+    /// Counts the records in `ops` against what a read-only client may write.
+    fn charge_rollback_records(&self, caller: &Caller, ops: &[Op]) -> Result<(), RegionError> {
+        let mut bytes = 0;
+        for op in ops {
+            if let Op::Put { cf: Cf::Write, key, .. } = op {
+                bytes += key.len() + RECORD_BYTES;
+            }
+        }
+        if self.space.is_some() {
+            bytes *= FULL_DISK_FACTOR;
+        }
+        if bytes == 0 || caller.may_write_as_reader(bytes) {
             return Ok(());
         }
-        Err(self.space.as_ref().map_or(RegionError::ServerIsBusy, SpaceCheck::refusal))
+        match &self.space {
+            Some(space) => Err(space.refusal()),
+            None => Err(RegionError::ServerIsBusy),
+        }
     }
 }
 
 impl ReplyMemory for Allowance {
     fn grow_to(&self, bytes: usize) -> bool {
-        self.reply.grow_to(bytes)
+        self.result_memory.grow_to(bytes)
     }
 }
 

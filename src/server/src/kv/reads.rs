@@ -71,23 +71,34 @@ impl KvHandlers {
     ) {
         self.counters.reads_by_quorum.increment();
         let handlers = self.clone();
-        let asked = header.clone();
+        let kept_header = header.clone();
         let reply = Reply::new(move |permit: Result<ReadPermit, RegionError>| match permit {
+            // The store loop grants the permit, and must not read.
             Ok(permit) => sink.defer(move |sink| {
-                let mut started = None;
-                let mut read = |reader: &RegionReader<'_>| {
-                    started = Some(handlers.start_read(&handler, reader, sink.origin()));
-                };
-                let outcome = handlers.backend.read_with_permit(&permit, &mut read);
-                handlers.counters.permitted_reads_run.increment();
-                match outcome {
-                    Ok(()) => handlers.end_read(started, handler, sink),
-                    Err(error) => handler.on_refusal(&handlers, (&asked, error), sink),
-                }
+                handlers.run_permitted_read(&kept_header, &permit, handler, sink);
             }),
-            Err(error) => handler.on_refusal(&handlers, (&asked, error), sink),
+            Err(error) => handler.on_refusal(&handlers, &kept_header, error, sink),
         });
         self.backend.request_permit(header, reply);
+    }
+
+    fn run_permitted_read<H: RegionRead>(
+        &self,
+        header: &RequestHeader,
+        permit: &ReadPermit,
+        handler: H,
+        sink: impl ResponseSink<H::Response>,
+    ) {
+        let mut started = None;
+        let mut read = |reader: &RegionReader<'_>| {
+            started = Some(self.start_read(&handler, reader, sink.origin()));
+        };
+        let outcome = self.backend.read_with_permit(permit, &mut read);
+        self.counters.permitted_reads_run.increment();
+        match outcome {
+            Ok(()) => self.end_read(started, handler, sink),
+            Err(error) => handler.on_refusal(self, header, error, sink),
+        }
     }
 
     /// Reads for a slice of the network thread.
@@ -122,18 +133,25 @@ impl KvHandlers {
         handler: H,
         sink: impl ResponseSink<H::Response>,
     ) {
-        let long_read = match started {
+        match started {
             Some(StartedRead::Done(outcome)) => {
                 let response = self.read_response(outcome, sink.client());
-                return sink.send(response);
+                sink.send(response);
             }
-            Some(StartedRead::Large(response, memory)) => {
-                return sink.send_counted(response, Some(memory));
-            }
-            Some(StartedRead::Long(long_read)) => long_read,
+            Some(StartedRead::Large(response, memory)) => sink.send_counted(response, Some(memory)),
+            Some(StartedRead::Long(long_read)) => self.queue_long_read(long_read, handler, sink),
             // The backend reported success without running the closure.
-            None => return sink.send(self.region_error(RegionError::StaleCommand)),
-        };
+            None => sink.send(self.region_error(RegionError::StaleCommand)),
+        }
+    }
+
+    /// Passes a read to a read thread, or refuses it if too many wait for one.
+    fn queue_long_read<H: RegionRead>(
+        &self,
+        long_read: Box<LongRead>,
+        handler: H,
+        sink: impl ResponseSink<H::Response>,
+    ) {
         if self.long_reads.is_full() && sink.client().retries_reads() {
             let response = self.unavailable(Unavailable::Overloaded, sink.client());
             return sink.send(response);
@@ -152,7 +170,7 @@ impl KvHandlers {
         });
     }
 
-    /// Runs on a read thread. The read is to be continued if it has found no memory.
+    /// Makes one attempt on a read thread. Returns `Continue` if the read must wait for memory.
     fn try_long_read<H: RegionRead>(
         &self,
         long_read: &LongRead,
@@ -160,40 +178,48 @@ impl KvHandlers {
         run_queue: &Arc<RunQueue>,
         pending: &mut PendingRead<impl ResponseSink<H::Response>>,
     ) -> ControlFlow<()> {
-        // Clients retry after a timeout. Reads that nobody waits for would delay the others until
-        // these time out too.
         let client = pending.origin.client;
         let sink = pending.sink.clone();
         let is_abandoned = move || sink.lock().as_ref().is_none_or(ResponseSink::is_abandoned);
-        let (response, memory) = match self.try_reserve(&pending.origin, pending.wanted_bytes) {
-            _ if is_abandoned() => return ControlFlow::Break(()),
-            None if client.retries_reads() && Instant::now() >= pending.deadline => {
-                (self.unavailable(Unavailable::Overloaded, client), None)
+        let reservation = self.try_reserve(&pending.origin, pending.wanted_bytes);
+        // Clients retry after a timeout. Reads that nobody waits for would delay the others until
+        // these time out too.
+        if is_abandoned() {
+            return ControlFlow::Break(());
+        }
+        let Some(reservation) = reservation else {
+            if client.retries_reads() && Instant::now() >= pending.deadline {
+                let response = self.unavailable(Unavailable::Overloaded, client);
+                pending.take_sink().send(response);
+                return ControlFlow::Break(());
             }
-            None => return ControlFlow::Continue(()),
-            Some(memory) => {
-                let memory = Arc::new(ResultMemory::new(memory, usize::MAX));
-                let limited = (memory.clone(), self.batch_bytes_max);
-                let thread = ReadThread::new(run_queue, limited, Box::new(is_abandoned.clone()));
-                if is_abandoned() {
-                    return ControlFlow::Break(());
-                }
-                let outcome = long_read.run(&thread, |reader| handler.run(reader));
-                if matches!(outcome, Err(ReadError::Overloaded)) {
-                    // It waits without its memory, and starts again.
-                    pending.wanted_bytes = 2 * memory.wanted_bytes();
-                    return ControlFlow::Continue(());
-                }
-                let response = self.read_response(outcome, client);
-                let bytes =
-                    response.encoded_len() + response.encoded_len().max(memory.wanted_bytes());
-                let mut memory = memory.take();
-                memory.iter_mut().for_each(|memory| memory.resize(bytes));
-                (response, memory)
-            }
+            return ControlFlow::Continue(());
         };
-        let sink = pending.sink.lock().take();
-        sink.expect("a read is answered once").send_counted(response, memory);
+
+        let memory = Arc::new(ResultMemory::new(reservation, usize::MAX));
+        let thread = ReadThread::new(
+            run_queue,
+            memory.clone(),
+            self.batch_bytes_max,
+            Box::new(is_abandoned.clone()),
+        );
+        // The client may have gone while the read waited for its first turn.
+        if is_abandoned() {
+            return ControlFlow::Break(());
+        }
+        let outcome = long_read.run(&thread, |reader| handler.run(reader));
+        if matches!(outcome, Err(ReadError::Overloaded)) {
+            // The read releases its memory while it waits for more, and then starts again.
+            pending.wanted_bytes = 2 * memory.wanted_bytes();
+            return ControlFlow::Continue(());
+        }
+
+        let response = self.read_response(outcome, client);
+        let reservation = memory_until_sent(&memory, response.encoded_len());
+        // The next read gets its turn before this one sends its response.
+        drop(thread);
+        drop(memory);
+        pending.take_sink().send_counted(response, reservation);
         ControlFlow::Break(())
     }
 
@@ -213,6 +239,14 @@ impl KvHandlers {
     }
 }
 
+/// Takes the reservation of a finished read, resized to hold both its result and the encoded copy.
+fn memory_until_sent(memory: &ResultMemory, encoded_bytes: usize) -> Option<Reservation> {
+    let result_bytes = memory.wanted_bytes().max(encoded_bytes);
+    let mut reservation = memory.take()?;
+    reservation.resize(result_bytes + encoded_bytes);
+    Some(reservation)
+}
+
 /// A long read between its attempts.
 struct PendingRead<S> {
     origin: Origin,
@@ -223,9 +257,16 @@ struct PendingRead<S> {
     deadline: Instant,
 }
 
+impl<S> PendingRead<S> {
+    fn take_sink(&self) -> S {
+        self.sink.lock().take().expect("a read is answered once")
+    }
+}
+
 /// What a network thread has achieved within its slice.
 enum StartedRead<R> {
     Done(Result<R, ReadError>),
+    /// The read is done, and the memory for its large result is reserved.
     Large(R, Reservation),
     /// The read takes longer, or has to wait for memory.
     Long(Box<LongRead>),

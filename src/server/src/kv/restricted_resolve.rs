@@ -51,8 +51,11 @@ impl KvHandlers {
         mut request: CheckTxnStatusRequest,
         sink: impl ResponseSink<CheckTxnStatusResponse>,
     ) {
-        request.verify_is_primary |= is_read_only(sink.origin());
-        if !(is_read_only(sink.origin()) && request.force_sync_commit) {
+        if sink.origin().read_only().is_none() {
+            return self.command(request, sink);
+        }
+        request.verify_is_primary = true;
+        if !request.force_sync_commit {
             return self.command(request, sink);
         }
         // The store finds out itself whether the transaction fell back to two phases.
@@ -83,7 +86,7 @@ impl KvHandlers {
         request: CleanupRequest,
         sink: impl ResponseSink<CleanupResponse>,
     ) {
-        if !is_read_only(sink.origin()) {
+        if sink.origin().read_only().is_none() {
             return self.command(request, sink);
         }
         let check = CheckTxnStatusRequest {
@@ -117,6 +120,7 @@ impl KvHandlers {
         }
     }
 
+    /// Scans for the first lock of one of `txns`, and resolves a page of locks from there on.
     async fn resolve_from_first_lock(
         &self,
         origin: &Origin,
@@ -148,10 +152,6 @@ impl KvHandlers {
             scan.start_key = successor(&last.key);
         }
     }
-}
-
-fn is_read_only(origin: &Origin) -> bool {
-    origin.restricted().is_some_and(|caller| caller.rights().read_only)
 }
 
 fn successor(key: &[u8]) -> Bytes {

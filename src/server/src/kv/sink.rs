@@ -127,17 +127,23 @@ pub(crate) fn unary<Q: DataAccess, R: KvResponse, F: FnOnce(Q, UnaryReply<R>)>(
     start: F,
 ) -> impl Future<Output = Result<Response<R>, Status>> + use<Q, R, F> {
     let (sink, response) = unary_reply(Origin::of(&call, ClientKind::of_call(call.metadata())));
-    let checked = sink.origin.restricted().map_or(Ok(()), |caller| {
-        if sink.client() == ClientKind::Tikv {
-            call.get_mut().bound_open_scan(caller.rights());
-        }
-        check(caller, call.get_ref())
-    });
-    match checked {
+    match check_unary_access(&sink.origin, call.get_mut()) {
         Ok(()) => start(call.into_inner(), sink),
         Err(refusal) => sink.send(R::from_invalid_request(refusal)),
     }
     response
+}
+
+/// Checks the request of a restricted client. A scan without an end may first get one.
+fn check_unary_access(
+    origin: &Origin,
+    request: &mut impl DataAccess,
+) -> Result<(), InvalidRequest> {
+    let Some(caller) = origin.restricted() else { return Ok(()) };
+    if origin.client == ClientKind::Tikv {
+        request.bound_open_scan(caller.rights());
+    }
+    check(caller, request)
 }
 
 /// A sink, and the future of its response.

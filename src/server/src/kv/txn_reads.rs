@@ -25,8 +25,7 @@ use txn::{KeyError, RegionSnapshot};
 
 use super::handlers::RegionRead;
 use super::sink::KvResponse;
-use crate::backend::ReadError;
-use crate::backend::RegionReader;
+use crate::backend::{ReadError, RegionReader};
 use crate::counters::Counters;
 use crate::limits::InvalidRequest;
 
@@ -68,24 +67,15 @@ where
         if let Some(recent) = &self.recent_commits {
             view = view.with_recent_commits(recent.clone(), reader.leadership());
         }
-        let mut reserved = Ok(());
-        let mut reserve = |bytes| {
-            reserved = match self.read {
-                Read::BatchGet(_) => reader.reserve_batch("KvBatchGet", bytes),
-                _ => reader.reserve(bytes),
-            };
-            reserved.is_ok()
-        };
-        let reply = read_pages(&self.read, &view, bytes_max, &mut reserve);
-        reserved?;
-        let mut reply = match reply {
+        let mut reply = match read_pages(&self.read, &view, reader) {
             Ok(reply) => reply,
-            Err(error @ txn::Error::Corrupt { .. }) => {
+            Err(PagesError::NotReserved(error)) => return Err(error),
+            Err(PagesError::Txn(error @ txn::Error::Corrupt { .. })) => {
                 let error = KeyError::Corrupt(error.to_string());
                 self.counters.report_corruption(&error);
                 return Ok(R::failed(error));
             }
-            Err(error) => {
+            Err(PagesError::Txn(error)) => {
                 return Err(ReadError::from_txn(error, |key| reader.not_in_region(key)));
             }
         };
@@ -106,7 +96,7 @@ where
     }
 }
 
-/// Whether a scan has ended for neither its limit nor the size of its result.
+/// Whether a scan has reached the end of its range, and all its rows fit into the response.
 fn is_complete_scan(read: &Read, reply: &Reply, bytes_max: usize) -> bool {
     let Read::Scan(scan) = read else { return false };
     let Reply::Scan(Ok(pairs)) = reply else { return false };
@@ -116,16 +106,22 @@ fn is_complete_scan(read: &Read, reply: &Reply, bytes_max: usize) -> bool {
 /// A row takes this much memory besides its key and value, until it is encoded.
 const ROW_BYTES: usize = size_of::<Pair>() + size_of::<KvPair>();
 
-/// Reads page after page until the result is complete or exceeds `bytes_max`. `reserve` is called
-/// with the memory that the result takes with its next page, and may end the read.
+enum PagesError {
+    Txn(txn::Error),
+    /// The result got no memory, or exceeds the limit for a batch.
+    NotReserved(ReadError),
+}
+
+/// Reads page after page until the result is complete or exceeds the size of a response. The memory
+/// for each further page is reserved before it is read.
 fn read_pages(
     read: &Read,
     snapshot: &RegionSnapshot,
-    bytes_max: usize,
-    reserve: &mut dyn FnMut(usize) -> bool,
-) -> Result<Reply, txn::Error> {
+    reader: &RegionReader<'_>,
+) -> Result<Reply, PagesError> {
+    let bytes_max = reader.reply_bytes_max();
     let mut read = Cow::Borrowed(read);
-    let mut reply = read.read(snapshot)?;
+    let mut reply = read.read(snapshot).map_err(PagesError::Txn)?;
     let (Reply::Scan(Ok(rows)) | Reply::BatchGet(Ok(rows))) = &mut reply else {
         return Ok(reply);
     };
@@ -136,11 +132,17 @@ fn read_pages(
         bytes += page.iter().map(row_bytes).sum::<usize>();
         let has_more = bytes <= bytes_max && is_full_page(page) && skip_page(read.to_mut(), page);
         let next_page_bytes = if has_more { ROWS_BYTES_MAX } else { 0 };
-        if !reserve(bytes + rows.len() * ROW_BYTES + next_page_bytes) || !has_more {
+        let memory_bytes = bytes + rows.len() * ROW_BYTES + next_page_bytes;
+        let reserved = match *read {
+            Read::BatchGet(_) => reader.reserve_batch("KvBatchGet", memory_bytes),
+            _ => reader.reserve(memory_bytes),
+        };
+        reserved.map_err(PagesError::NotReserved)?;
+        if !has_more {
             break;
         }
         page_start = rows.len();
-        match read.read(snapshot)? {
+        match read.read(snapshot).map_err(PagesError::Txn)? {
             Reply::Scan(Ok(page)) | Reply::BatchGet(Ok(page)) => rows.extend(page),
             other => return Ok(other),
         }

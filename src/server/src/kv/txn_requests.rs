@@ -8,7 +8,7 @@ use std::sync::Arc;
 use proto::boundary::View;
 use proto::kvrpcpb::DiskFullOpt;
 use raftstore::{RegionError, RequestHeader};
-use txn::command::Reply;
+use txn::command::{Command, Reply};
 use txn::executor::{CommandResult, Unavailable};
 use txn::wire::{
     InvalidRequest, ParsedRequest, Rpc, SchedulerTime, TimestampCheck, check_timestamp,
@@ -19,6 +19,7 @@ use super::context::{KvRequest, parse_txn_context};
 use super::handlers::KvHandlers;
 use super::origin::Allowance;
 use super::sink::{KvResponse, ResponseSink};
+use super::txn::Target;
 use super::txn_reads::TxnRead;
 use crate::backend::ResultMemory;
 use crate::limits;
@@ -28,14 +29,41 @@ pub(crate) trait TxnRequest: KvRequest + Rpc + prost::Message + 'static {}
 
 impl<R: KvRequest + Rpc + prost::Message + 'static> TxnRequest for R {}
 
+/// What is kept of a request besides its read or command.
+struct RequestInfo {
+    header: RequestHeader,
+    encoded_bytes: usize,
+    disk_full_opt: DiskFullOpt,
+}
+
+/// What is needed to answer a command once it has ended.
+struct PendingCommand {
+    name: &'static str,
+    may_commit: bool,
+    allowance: Arc<Allowance>,
+}
+
 impl KvHandlers {
+    /// Serves a transactional command or read.
+    pub(crate) fn command<R>(&self, request: R, sink: impl ResponseSink<R::Response>)
+    where
+        R: TxnRequest,
+        R::Response: KvResponse,
+    {
+        match self.check_cluster(request.context()) {
+            Ok(()) => self.handle_txn(request, sink),
+            Err(invalid) => sink.send(self.reject(invalid)),
+        }
+    }
+
+    /// Like [`KvHandlers::command`], for a request whose cluster id has been checked.
     pub(crate) fn handle_txn<R>(&self, request: R, sink: impl ResponseSink<R::Response>)
     where
         R: TxnRequest,
         R::Response: KvResponse,
     {
-        let bytes = request.encoded_len();
-        let option = request.disk_full_opt();
+        let encoded_bytes = request.encoded_len();
+        let disk_full_opt = request.disk_full_opt();
         let header = match parse_txn_context(request.context().cloned()) {
             Ok(header) => header,
             Err(invalid) => return sink.send(self.reject(invalid)),
@@ -44,14 +72,15 @@ impl KvHandlers {
             Ok(work) => work,
             Err(refusal) => return self.refuse::<R>(refusal, sink),
         };
+        let info = RequestInfo { header, encoded_bytes, disk_full_opt };
         let timestamp = work.latest_timestamp();
         self.check_timestamp::<R, _>(timestamp, sink, move |handlers, sink| {
-            handlers.run_txn::<R>(header, work, bytes, option, sink);
+            handlers.run_txn::<R>(info, work, sink);
         });
     }
 
-    /// Calls `then` if the scheduler can have allocated the timestamp of this field, and refuses
-    /// the request if not.
+    /// Calls `then` if the scheduler can have allocated the request's latest timestamp, and refuses
+    /// the request if not. `latest` is the name of that field and its value.
     fn check_timestamp<R, S>(
         &self,
         latest: (&'static str, TimeStamp),
@@ -62,8 +91,9 @@ impl KvHandlers {
         R::Response: KvResponse,
         S: ResponseSink<R::Response>,
     {
+        let (_, timestamp) = latest;
         let scheduler_clock = self.txn_runner.scheduler_clock();
-        match check_timestamp(latest, scheduler_clock.estimate_for(latest.1)) {
+        match check_timestamp(latest, scheduler_clock.estimate_for(timestamp)) {
             TimestampCheck::Serve => return then(self, sink),
             TimestampCheck::Refuse(refusal) => return self.refuse::<R>(refusal, sink),
             TimestampCheck::AskScheduler => {}
@@ -71,12 +101,13 @@ impl KvHandlers {
         let handlers = self.clone();
         let client = sink.client();
         scheduler_clock.fetch(Box::new(move |fetched| {
-            let checked =
-                fetched.map(|newest| check_timestamp(latest, SchedulerTime::Allocated(newest)));
-            match checked {
-                Some(TimestampCheck::Serve) => then(&handlers, sink),
-                Some(TimestampCheck::Refuse(refusal)) => handlers.refuse::<R>(refusal, sink),
-                Some(TimestampCheck::AskScheduler) | None => {
+            let Some(newest) = fetched else {
+                return sink.send(handlers.unavailable(Unavailable::NoTimestamp, client));
+            };
+            match check_timestamp(latest, SchedulerTime::Allocated(newest)) {
+                TimestampCheck::Serve => then(&handlers, sink),
+                TimestampCheck::Refuse(refusal) => handlers.refuse::<R>(refusal, sink),
+                TimestampCheck::AskScheduler => {
                     sink.send(handlers.unavailable(Unavailable::NoTimestamp, client));
                 }
             }
@@ -93,68 +124,95 @@ impl KvHandlers {
 
     fn run_txn<R>(
         &self,
-        header: RequestHeader,
+        info: RequestInfo,
         work: ParsedRequest,
-        bytes: usize,
-        option: DiskFullOpt,
         sink: impl ResponseSink<R::Response>,
     ) where
         R: TxnRequest,
         R::Response: KvResponse,
     {
-        let command = match work {
+        match work {
             ParsedRequest::Read(read) => {
                 let read = TxnRead::<R>::new(read, self.counters.clone());
-                return self.read_granted(header, read, sink);
+                self.read_granted(info.header, read, sink);
             }
-            ParsedRequest::Command(command) => command,
-        };
-        let space = self.space_check(&header, option);
-        if let Some(space) = space.as_ref().filter(|space| space.refuses_at_once(&command)) {
+            ParsedRequest::Command(command) => self.submit_command::<R>(info, command, sink),
+        }
+    }
+
+    /// Passes a command to the executor, with the memory and disk space that it may use.
+    fn submit_command<R>(
+        &self,
+        info: RequestInfo,
+        command: Command,
+        sink: impl ResponseSink<R::Response>,
+    ) where
+        R: TxnRequest,
+        R::Response: KvResponse,
+    {
+        let space = self.space_check(&info.header, info.disk_full_opt);
+        if let Some(space) = &space
+            && space.refuses_at_once(&command)
+        {
             return sink.send(self.region_error(space.refusal()));
         }
+
         let origin = sink.origin();
-        let name = command.name();
-        let reader = origin.restricted().filter(|caller| caller.rights().read_only).cloned();
-        let reply = ResultMemory::new(self.memory_for(origin), self.batch_bytes_max);
         let may_commit = command.may_commit();
-        let awaits_outcome = may_commit && !origin.client.knows_undetermined();
-        let allowance = Arc::new(Allowance { reply, reader, space, awaits_outcome });
+        let allowance = Arc::new(Allowance {
+            read_only_caller: origin.read_only().cloned(),
+            result_memory: ResultMemory::new(self.memory_for(origin), self.batch_bytes_max),
+            space,
+            awaits_outcome: may_commit && !origin.client.knows_undetermined(),
+        });
+        let target = Target { header: info.header, allowance: Some(allowance.clone()) };
+        let pending = PendingCommand { name: command.name(), may_commit, allowance };
+
         let handlers = self.clone();
-        let used = allowance.clone();
-        let on_result = move |answer: CommandResult<RegionError>| match answer {
+        let on_result = move |result| handlers.answer_command::<R>(&pending, result, sink);
+        self.txn_runner.submit(target, command, info.encoded_bytes, Box::new(on_result));
+    }
+
+    /// Sends the response to a command. Runs on the thread on which the command has ended.
+    fn answer_command<R>(
+        &self,
+        command: &PendingCommand,
+        result: CommandResult<RegionError>,
+        sink: impl ResponseSink<R::Response>,
+    ) where
+        R: TxnRequest,
+        R::Response: KvResponse,
+    {
+        let memory = &command.allowance.result_memory;
+        let client = sink.client();
+        match result {
             CommandResult::Reply(mut reply) => {
                 if let Some(caller) = sink.origin().restricted() {
                     hide_foreign_waits(&mut reply, |key| caller.rights().covers_key(key));
                 }
-                sink.send_counted(R::respond(reply), used.reply.take());
+                sink.send_counted(R::respond(reply), memory.take());
             }
-            CommandResult::StoreError(_)
-                if used.reply.wanted_bytes() > handlers.batch_bytes_max =>
-            {
+            // No retry would get the memory for this result, so the error is final.
+            CommandResult::StoreError(_) if memory.wanted_bytes() > self.batch_bytes_max => {
                 // The caller's next request may arrive at once, and needs this memory.
-                drop(used.reply.take());
+                drop(memory.take());
                 let refusal =
-                    limits::InvalidRequest::batch_too_large(name, handlers.batch_bytes_max);
-                sink.send(handlers.reject(refusal));
+                    limits::InvalidRequest::batch_too_large(command.name, self.batch_bytes_max);
+                sink.send(self.reject(refusal));
             }
             CommandResult::Corrupt(error) => {
-                handlers.counters.report_corruption(&error);
+                self.counters.report_corruption(&error);
                 sink.send(R::failed(error));
             }
-            CommandResult::WriteFailed(error) if may_commit && error.is_undetermined() => {
-                handlers.send_undetermined(error, sink);
+            // The next leader may still apply the write, and so commit the transaction.
+            CommandResult::WriteFailed(error) if command.may_commit && error.is_undetermined() => {
+                self.send_undetermined(error, sink);
             }
             CommandResult::StoreError(error) | CommandResult::WriteFailed(error) => {
-                let response = handlers.store_error(error.in_view(View::Rounded), sink.client());
-                sink.send(response);
+                sink.send(self.store_error(error.in_view(View::Rounded), client));
             }
-            CommandResult::Unavailable(why) => {
-                let response = handlers.unavailable(why, sink.client());
-                sink.send(response);
-            }
-        };
-        self.txn_runner.submit((header, Some(allowance)), command, bytes, Box::new(on_result));
+            CommandResult::Unavailable(why) => sink.send(self.unavailable(why, client)),
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use txn::executor::Unavailable;
 use super::context::KeyEncoding;
 use super::handlers::KvHandlers;
 use super::sink::ResponseSink;
-use super::watched_ranges::WAIT;
+use super::watched_ranges::{DataKind, WAIT};
 use crate::limits::check_bounds;
 
 impl KvHandlers {
@@ -21,10 +21,11 @@ impl KvHandlers {
         sink: impl ResponseSink<WaitForWriteResponse>,
     ) {
         let WaitForWriteRequest { context, start_key, end_key, raw, mark: known } = request;
+        let kind = if raw { DataKind::Raw } else { DataKind::Transactional };
         let checked = self.check_cluster(context.as_ref()).and(check_bounds(&start_key, &end_key));
-        let encoding = checked.and_then(|()| match raw {
-            true => KeyEncoding::for_api_version(context.unwrap_or_default().api_version),
-            false => Ok(KeyEncoding::Memcomparable),
+        let encoding = checked.and_then(|()| match kind {
+            DataKind::Raw => KeyEncoding::for_api_version(context.unwrap_or_default().api_version),
+            DataKind::Transactional => Ok(KeyEncoding::Memcomparable),
         });
         let encoding = match encoding {
             Ok(encoding) => encoding,
@@ -33,9 +34,9 @@ impl KvHandlers {
         // The bounds are copied, because they share the memory of a whole message.
         let bound = |key: &[u8]| encoding.encode_bound(Bytes::copy_from_slice(key));
         let upper = (!end_key.is_empty()).then(|| bound(&end_key));
-        let range = (KeyRange { lower: bound(&start_key), upper }, raw);
+        let range = KeyRange { lower: bound(&start_key), upper };
         let memory = self.memory_for(sink.origin());
-        let Some(mut mark) = self.txn_runner.watched_ranges().subscribe(range, memory) else {
+        let Some(mut mark) = self.txn_runner.watched_ranges().subscribe(range, kind, memory) else {
             let busy = self.unavailable(Unavailable::Overloaded, sink.client());
             return sink.send(busy);
         };

@@ -23,6 +23,16 @@ use crate::wall_clock::unix_now;
 pub(super) const WAIT: Duration = Duration::from_millis(WAIT_FOR_WRITE_MS);
 /// The memory of a range and of its task, besides its bounds.
 const RANGE_BYTES: usize = 1 << 10;
+/// The first mark of a range is the wall clock's milliseconds times this. So it exceeds the marks
+/// that the same range had at an earlier time, or before a restart.
+const MARKS_PER_MS: u64 = 1 << 20;
+
+/// The data that a watch follows.
+#[derive(Clone, Copy)]
+pub(super) enum DataKind {
+    Raw,
+    Transactional,
+}
 
 /// What a write changes.
 pub(super) enum Written {
@@ -47,7 +57,18 @@ impl Written {
             | Mutation::DeleteExpired { key, .. } => Some(key.clone()),
             Mutation::DeleteRange { .. } | Mutation::RaiseSafePoint { .. } => None,
         };
-        mutations.iter().map(key).collect::<Option<_>>().map_or(Written::RawRange, Written::RawKeys)
+        let keys: Option<Vec<Bytes>> = mutations.iter().map(key).collect();
+        match keys {
+            Some(keys) => Written::RawKeys(keys),
+            None => Written::RawRange,
+        }
+    }
+
+    fn kind(&self) -> DataKind {
+        match self {
+            Written::RawKeys(_) | Written::RawRange => DataKind::Raw,
+            Written::Records(_) => DataKind::Transactional,
+        }
     }
 }
 
@@ -60,13 +81,18 @@ struct WatchedRange {
     _memory: Reservation,
 }
 
-/// Ranges by the prefix that all their keys share, and first by its length. So a write looks at few
-/// of them.
+/// Groups ranges by the prefix that all keys of a range share, and those prefixes by their length.
+/// A write then looks up one prefix of its key for each length, instead of testing every range.
 #[derive(Default)]
 struct RangeIndex(BTreeMap<usize, BTreeMap<Bytes, Vec<Arc<WatchedRange>>>>);
 
 impl RangeIndex {
-    fn around<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a Arc<WatchedRange>> {
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The ranges that may contain `key`, because it begins with their prefix.
+    fn candidates<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a Arc<WatchedRange>> {
         let lengths = self.0.range(..=key.len());
         lengths.filter_map(|(length, prefixes)| prefixes.get(&key[..*length])).flatten()
     }
@@ -102,25 +128,34 @@ fn common_prefix(KeyRange { lower, upper }: &KeyRange) -> Bytes {
     lower.slice(..lower.iter().zip(upper).take_while(|(a, b)| a == b).count())
 }
 
-/// The ranges of transactional data, and those of raw data.
 #[derive(Default)]
-pub(crate) struct WatchedRanges([RwLock<RangeIndex>; 2]);
+pub(crate) struct WatchedRanges {
+    transactional: RwLock<RangeIndex>,
+    raw: RwLock<RangeIndex>,
+}
 
 impl WatchedRanges {
+    fn index(&self, kind: DataKind) -> &RwLock<RangeIndex> {
+        match kind {
+            DataKind::Raw => &self.raw,
+            DataKind::Transactional => &self.transactional,
+        }
+    }
+
     /// What a raw write changes. Its keys are not copied while nobody watches.
     pub(super) fn written_by(&self, request: &Request) -> Written {
-        if self.0[1].read().0.is_empty() { Written::RawRange } else { Written::raw(request) }
+        if self.raw.read().is_empty() { Written::RawRange } else { Written::raw(request) }
     }
 
     /// Must be called when a write has ended, whatever its outcome.
     pub(super) fn wake(&self, written: &Written) {
-        let index = self.0[usize::from(!matches!(written, Written::Records(_)))].read();
+        let index = self.index(written.kind()).read();
         let wake = |range: &Arc<WatchedRange>| range.mark.send_modify(|mark| *mark += 1);
         match written {
             Written::RawRange => index.all().for_each(wake),
             Written::RawKeys(keys) | Written::Records(keys) => {
                 for key in keys {
-                    index.around(key).filter(|range| range.keys.contains(key)).for_each(wake);
+                    index.candidates(key).filter(|range| range.keys.contains(key)).for_each(wake);
                 }
             }
         }
@@ -130,11 +165,12 @@ impl WatchedRanges {
     /// Must be called within a runtime.
     pub(super) fn subscribe(
         self: &Arc<Self>,
-        (keys, is_raw): (KeyRange, bool),
+        keys: KeyRange,
+        kind: DataKind,
         mut memory: Reservation,
     ) -> Option<watch::Receiver<u64>> {
-        let mut index = self.0[usize::from(is_raw)].write();
-        if let Some(known) = index.around(&keys.lower).find(|range| range.keys == keys) {
+        let mut index = self.index(kind).write();
+        if let Some(known) = index.candidates(&keys.lower).find(|range| range.keys == keys) {
             known.is_used.store(true, Ordering::Relaxed);
             return Some(known.mark.subscribe());
         }
@@ -142,13 +178,12 @@ impl WatchedRanges {
             return None;
         }
         memory.resize(RANGE_BYTES + keys.lower.len() + keys.upper.as_ref().map_or(0, Bytes::len));
-        // The marks of the same range at an earlier time, or before a restart, are lower.
-        let (mark, receiver) = watch::channel(unix_now().0 << 20);
+        let (mark, receiver) = watch::channel(unix_now().0.wrapping_mul(MARKS_PER_MS));
         let range = Arc::new(WatchedRange { keys, mark, is_used: true.into(), _memory: memory });
         index.insert(range.clone());
         let ranges = self.clone();
         tokio::spawn(async move {
-            while ranges.0[usize::from(is_raw)].write().keep_if_used(&range) {
+            while ranges.index(kind).write().keep_if_used(&range) {
                 tokio::time::sleep(2 * WAIT).await;
             }
         });
@@ -163,15 +198,15 @@ mod tests {
     #[tokio::test]
     async fn a_write_wakes_the_ranges_that_contain_it_until_they_are_no_longer_used() {
         let ranges = Arc::new(WatchedRanges::default());
-        let subscribe = |keys: KeyRange, is_raw| {
-            ranges.subscribe((keys, is_raw), Reservation::in_new_pool(0)).unwrap()
+        let subscribe = |keys: KeyRange, kind| {
+            ranges.subscribe(keys, kind, Reservation::in_new_pool(0)).unwrap()
         };
         let mut marks = [
-            subscribe(KeyRange::all(), true),
-            subscribe(KeyRange::prefix("ab"), true),
-            subscribe(KeyRange::new("abc", "abc\0"), true),
-            subscribe(KeyRange::starting_at("b"), true),
-            subscribe(KeyRange::all(), false),
+            subscribe(KeyRange::all(), DataKind::Raw),
+            subscribe(KeyRange::prefix("ab"), DataKind::Raw),
+            subscribe(KeyRange::new("abc", "abc\0"), DataKind::Raw),
+            subscribe(KeyRange::starting_at("b"), DataKind::Raw),
+            subscribe(KeyRange::all(), DataKind::Transactional),
         ];
         let mut woken_by = |written| {
             ranges.wake(&written);
@@ -185,13 +220,13 @@ mod tests {
         assert_eq!(woken_by(Written::RawRange), [1, 1, 1, 1, 0]);
         assert_eq!(woken_by(Written::Records(vec!["abc".into()])), [0, 0, 0, 0, 1]);
         for _ in 0..2 {
-            subscribe(KeyRange::prefix("ab"), true);
-            let mut index = ranges.0[1].write();
+            subscribe(KeyRange::prefix("ab"), DataKind::Raw);
+            let mut index = ranges.raw.write();
             for range in Vec::from_iter(index.all().cloned()) {
                 index.keep_if_used(&range);
             }
         }
-        let index = ranges.0[1].read();
+        let index = ranges.raw.read();
         assert_eq!(Vec::from_iter(index.all().map(|range| &range.keys)), [&KeyRange::prefix("ab")]);
     }
 }

@@ -39,10 +39,14 @@ pub(super) async fn resolve(config: &Config, listening: SocketAddr, log: &slog::
     if is_unspecified(&advertised) {
         let mut own = Vec::new();
         for scheduler in &config.schedulers {
-            own.extend(own_address(scheduler, listening).await);
+            if let Some(address) = own_address(scheduler, listening).await {
+                own.push(address);
+            }
         }
         let chosen = choose(&advertised, &own);
-        advertised = chosen.map_or(advertised, |address| address.to_string());
+        if let Some(address) = chosen {
+            advertised = address.to_string();
+        }
         if chosen.is_none_or(|address| address.ip().is_loopback()) {
             slog::warn!(log, "only this machine can reach the store: set advertise_addr to its \
                 address for others"; "address" => &advertised);

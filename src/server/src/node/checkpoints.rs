@@ -74,10 +74,10 @@ impl Checkpoints {
                 return Ok(());
             }
         };
-        let has_changed = report.checkpoint.replace(current.clone()).as_ref() != Some(&current);
-        if !has_changed {
+        if report.checkpoint.as_ref() == Some(&current) {
             return Ok(());
         }
+        report.checkpoint = Some(current.clone());
         *self.report.lock() = (report, Instant::now());
         if !self.disk_space.is_low() {
             let engine = self.engine.clone();
@@ -114,11 +114,13 @@ impl StoreInventory for Checkpoints {
     ) -> Result<Response<InventoryResponse>, Status> {
         let engine = self.engine.clone();
         let read = move || engine.upgrade().map(|engine| read_inventory(&*engine));
-        let read = tokio::task::spawn_blocking(read).await.ok().flatten();
-        let read = read.ok_or_else(|| Status::unavailable("the store is stopping"))?;
+        let Ok(Some(inventory)) = tokio::task::spawn_blocking(read).await else {
+            return Err(Status::unavailable("the store is stopping"));
+        };
         let InventoryResponse { report, regions } =
-            read.map_err(|error| Status::internal(error.to_string()))?;
-        let report = report.map(|read| CheckpointReport { id_max: read.id_max, ..self.report() });
+            inventory.map_err(|error| Status::internal(error.to_string()))?;
+        let report =
+            report.map(|stored| CheckpointReport { id_max: stored.id_max, ..self.report() });
         Ok(Response::new(InventoryResponse { report, regions }))
     }
 }

@@ -54,7 +54,10 @@ impl Connections {
             identity,
             role: admission::NodeRole::Store,
             security: config.security.clone(),
-            resolve: Arc::new(StoreResolver(scheduler.clone(), Handle::current())),
+            resolve: Arc::new(StoreResolver {
+                scheduler: scheduler.clone(),
+                runtime: Handle::current(),
+            }),
             on_unreachable,
             snapshot_bytes_per_second: config.snapshot_bytes_per_second,
             counters: counters.clone(),

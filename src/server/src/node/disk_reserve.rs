@@ -53,6 +53,13 @@ pub(super) struct DiskReserve {
     pub(super) low_water_bytes: u64,
 }
 
+/// The result of one check of the disk.
+struct DiskCheck {
+    available_bytes: u64,
+    /// Whether the file of the reserve exists, or its creation has been tried.
+    is_file_settled: bool,
+}
+
 impl DiskReserve {
     pub(super) fn new(config: &Config) -> DiskReserve {
         let data_dir = config.data_dir.clone();
@@ -98,14 +105,14 @@ impl DiskReserve {
     async fn measure(&self, disk_space: &DiskSpace, log: &slog::Logger) {
         let mut interval = tokio::time::interval(CHECK_INTERVAL);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut is_settled = false;
+        let mut is_file_settled = false;
         loop {
             interval.tick().await;
             let reserve = self.clone();
-            let check = tokio::task::spawn_blocking(move || reserve.check(is_settled));
-            let Ok(Some((available_bytes, now_settled))) = check.await else { continue };
-            is_settled = now_settled;
-            self.update(available_bytes, disk_space, log);
+            let checking = tokio::task::spawn_blocking(move || reserve.check(is_file_settled));
+            let Ok(Some(checked)) = checking.await else { continue };
+            is_file_settled = checked.is_file_settled;
+            self.update(checked.available_bytes, disk_space, log);
         }
     }
 
@@ -136,7 +143,8 @@ impl DiskReserve {
         }
     }
 
-    /// A level ends with more space than it began with: an eighth of the low-water mark.
+    /// Returns the level for this much space. To leave a level takes an eighth of the low-water
+    /// mark more than its limit, so that the level does not flap.
     fn usage(&self, available_bytes: u64, before: DiskUsage) -> DiskUsage {
         let low = self.low_water_bytes;
         let levels = [
@@ -144,25 +152,27 @@ impl DiskReserve {
             (DiskUsage::Full, low / 3 * 2),
             (DiskUsage::Low, low),
         ];
-        let reached = levels.into_iter().find(|(level, limit_bytes)| {
-            available_bytes < limit_bytes + if before >= *level { low / 8 } else { 0 }
-        });
-        reached.map_or(DiskUsage::Normal, |(level, _)| level)
+        for (level, limit_bytes) in levels {
+            let margin_bytes = if before >= level { low / 8 } else { 0 };
+            if available_bytes < limit_bytes + margin_bytes {
+                return level;
+            }
+        }
+        DiskUsage::Normal
     }
 
-    /// The available space, and whether the file needs no more attention. Creates it once there is
-    /// enough space. It is tried only once: under a quota, every attempt would take the last space
-    /// for a moment.
-    fn check(&self, is_settled: bool) -> Option<(u64, bool)> {
+    /// Measures the available space, and creates the file once there is room for it. That is tried
+    /// only once: under a quota, every attempt would take the last space for a moment.
+    fn check(&self, is_file_settled: bool) -> Option<DiskCheck> {
         let available_bytes = FileSystem::of(&self.data_dir)?.available_bytes;
         let has_room = available_bytes >= self.low_water_bytes + 2 * self.file_bytes;
-        if is_settled || self.has_file() {
-            return Some((available_bytes, true));
+        if is_file_settled || self.has_file() {
+            return Some(DiskCheck { available_bytes, is_file_settled: true });
         }
         if has_room {
             self.create_file();
         }
-        Some((available_bytes, has_room))
+        Some(DiskCheck { available_bytes, is_file_settled: has_room })
     }
 
     fn file(&self) -> PathBuf {
@@ -215,7 +225,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let small = reserve(directory.path(), 50_000);
         assert_eq!((small.file_bytes, small.low_water_bytes), (12_500, 37_500));
-        assert!(small.check(false).expect("a file system").1, "reserved");
+        assert!(small.check(false).expect("a file system").is_file_settled, "reserved");
         assert_eq!(fs::metadata(small.file()).expect("the file").len(), 12_500);
         small.release_if_needed(&log);
         assert!(small.has_file());
@@ -223,7 +233,10 @@ mod tests {
         let full = DiskReserve { file_bytes: u64::MAX / 4, ..small };
         full.release_if_needed(&log);
         assert!(!full.file().exists());
-        assert!(!full.check(false).expect("a file system").1, "there is no room for it");
+        assert!(
+            !full.check(false).expect("a file system").is_file_settled,
+            "there is no room for it"
+        );
     }
 
     #[test]
@@ -243,7 +256,7 @@ mod tests {
     fn without_a_reserve_there_is_no_file() {
         let directory = tempfile::tempdir().expect("a directory");
         let none = reserve(directory.path(), 0);
-        assert!(none.check(false).is_some_and(|(available, _)| available >= none.low_water_bytes));
+        assert!(none.check(false).is_some_and(|disk| disk.available_bytes >= none.low_water_bytes));
         assert!(!none.file().exists());
         let capped = reserve(directory.path(), u64::MAX);
         let capacity = FileSystem::of(directory.path()).expect("a file system").capacity_bytes;

@@ -57,23 +57,29 @@ impl Forwarder {
 
     async fn channel(&self, address: &str) -> Result<Channel, Status> {
         let cached = self.channels.lock().get(address).cloned();
-        if let Some((channel, _)) = cached.filter(|(_, expiry)| Instant::now() < *expiry) {
+        if let Some((channel, expiry)) = cached
+            && Instant::now() < expiry
+        {
             return Ok(channel);
         }
+
         let stores = self.scheduler.stores().await;
         let stores = stores.map_err(|error| Status::unavailable(error.to_string()))?;
         let is_store = stores.iter().any(|store| store.address == address);
-        let endpoint = Endpoint::from_shared(format!("http://{address}")).ok().filter(|_| is_store);
-        let endpoint = endpoint.ok_or_else(|| {
-            Status::invalid_argument(format!(
-                "{FORWARD_KEY}: {address:?} is no store of this cluster"
-            ))
-        })?;
+        let endpoint = match Endpoint::from_shared(format!("http://{address}")) {
+            Ok(endpoint) if is_store => endpoint,
+            _ => {
+                let reason = format!("{FORWARD_KEY}: {address:?} is no store of this cluster");
+                return Err(Status::invalid_argument(reason));
+            }
+        };
         let endpoint = endpoint.connect_timeout(TIMEOUT);
         let endpoint = endpoint.http2_keep_alive_interval(TIMEOUT).keep_alive_timeout(TIMEOUT);
         let endpoint = ConnectionKind::Forwarded.mark(endpoint);
         let channel = self.scheduler.security.connect_lazy(&endpoint);
-        let (mut channels, now) = (self.channels.lock(), Instant::now());
+
+        let mut channels = self.channels.lock();
+        let now = Instant::now();
         channels.retain(|_, (_, expiry)| now < *expiry);
         channels.insert(address.to_owned(), (channel.clone(), now + TARGET_TTL));
         Ok(channel)

@@ -140,48 +140,62 @@ impl NetworkListener {
         S: Clone + Send + 'static,
         S::Future: Send,
     {
-        let threads = config.network_thread_count();
         let streams_max = config.streams_per_connection_max;
         let (stop, stopped) = watch::channel(false);
         let server =
             HttpServer { routes, schema: self.schema, streams_max, stopped, log: log.clone() };
         let client_keepalive = self.client_keepalive_interval;
-        let threads = (1..threads).map(|number| NetworkThread::start(format!("network-{number}")));
-        let mut threads = threads.collect::<io::Result<Vec<_>>>()?;
-        let mut servers = Vec::new();
-        let mut serve_on = |thread: &NetworkThread, keepalive_interval| {
-            // Bounded by the limit of connections.
-            let (sender, received) = mpsc::unbounded_channel();
-            let moved =
-                UnboundedReceiverStream::new(received).map(Connection::move_to_current_runtime);
-            servers
-                .push(thread.runtime.spawn(server.clone().run(moved.boxed(), keepalive_interval)));
-            sender
-        };
-        let to_links = serve_on(&self.links, KEEPALIVE_INTERVAL);
-        let to_others: Vec<_> =
-            threads.iter().map(|thread| serve_on(thread, client_keepalive)).collect();
-        let mut turn = to_others.len();
-        let assign = move |connection: Connection| {
-            let other = if connection.is_link() {
-                Some(&to_links)
-            } else {
-                turn = (turn + 1) % (to_others.len() + 1);
-                to_others.get(turn)
-            };
-            let Some(other) = other else { return std::future::ready(Some(Ok(connection))) };
-            // Fails only while the server stops.
-            let _ = other.send(connection);
-            std::future::ready(None)
-        };
-        let own = self.listener.start(readiness).filter_map(assign);
-        servers.push(tokio::spawn(server.run(own.boxed(), client_keepalive)));
+        let mut threads = Vec::new();
+        for number in 1..config.network_thread_count() {
+            threads.push(NetworkThread::start(format!("network-{number}"))?);
+        }
+
+        let (to_links, link_server) = server.spawn_on(&self.links, KEEPALIVE_INTERVAL);
+        let mut servers = vec![link_server];
+        let mut to_others = Vec::new();
+        for thread in &threads {
+            let (to_thread, client_server) = server.spawn_on(thread, client_keepalive);
+            to_others.push(to_thread);
+            servers.push(client_server);
+        }
+
+        let mut assigner = ConnectionAssigner { to_links, to_others, next_thread: 0 };
+        let assign = move |connection| std::future::ready(assigner.assign(connection));
+        let own_connections = self.listener.start(readiness).filter_map(assign).map(Ok);
+        servers.push(tokio::spawn(server.run(own_connections.boxed(), client_keepalive)));
+
         let others = threads.iter().map(|thread| thread.runtime.clone());
         let clients = others.chain([Handle::current()]).collect();
         let runtimes = Runtimes { clients, links: self.links.runtime.clone() };
         threads.push(self.links);
         let shutdown = self.shutdown;
         Ok(NetworkServer { stop, shutdown, servers, threads, runtimes })
+    }
+}
+
+/// Distributes the accepted connections among the threads.
+struct ConnectionAssigner {
+    to_links: mpsc::UnboundedSender<Connection>,
+    to_others: Vec<mpsc::UnboundedSender<Connection>>,
+    /// The thread for the next client. The accepting thread follows those in `to_others`.
+    next_thread: usize,
+}
+
+impl ConnectionAssigner {
+    /// Sends a connection to its thread, or returns it if the accepting thread is to serve it.
+    fn assign(&mut self, connection: Connection) -> Option<Connection> {
+        let to_thread = if connection.is_link() {
+            &self.to_links
+        } else if let Some(to_other) = self.to_others.get(self.next_thread) {
+            self.next_thread += 1;
+            to_other
+        } else {
+            self.next_thread = 0;
+            return Some(connection);
+        };
+        // Fails only while the server stops.
+        let _ = to_thread.send(connection);
+        None
     }
 }
 
@@ -227,6 +241,20 @@ where
     S: Clone + Send + 'static,
     S::Future: Send,
 {
+    /// Starts a copy of this server on `thread`. Returns the queue of its connections and its task.
+    fn spawn_on(
+        &self,
+        thread: &NetworkThread,
+        keepalive_interval: Duration,
+    ) -> (mpsc::UnboundedSender<Connection>, tokio::task::JoinHandle<()>) {
+        // The limit of connections bounds this queue.
+        let (sender, receiver) = mpsc::unbounded_channel();
+        let connections =
+            UnboundedReceiverStream::new(receiver).map(Connection::move_to_current_runtime);
+        let task = thread.runtime.spawn(self.clone().run(connections.boxed(), keepalive_interval));
+        (sender, task)
+    }
+
     async fn run(
         self,
         connections: BoxStream<'static, io::Result<Connection>>,

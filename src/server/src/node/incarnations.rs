@@ -54,8 +54,12 @@ impl IncarnationCheck for StoreIncarnations {
 
     fn refusal(&self, store: StoreId, theirs: &Incarnations) -> Option<String> {
         // A closed or failed engine stops this store, and says nothing about the other one.
-        let is_admitted = raftstore::store::admit_store(&*self.engine.upgrade()?, store, theirs);
-        (!is_admitted.ok()?).then(|| format!("store {store} runs on an older copy of its data"))
+        let engine = self.engine.upgrade()?;
+        let is_admitted = raftstore::store::admit_store(&*engine, store, theirs).ok()?;
+        if is_admitted {
+            return None;
+        }
+        Some(format!("store {store} runs on an older copy of its data"))
     }
 }
 
@@ -84,6 +88,7 @@ pub(super) async fn refuse_second_process(
     }
 }
 
+/// Asks the process at `address` for its identity. `None` if it is this process or does not answer.
 async fn other_store_at(address: &str, own: &OwnAddress, security: &Security) -> Option<Identity> {
     if address == own.advertised {
         return None;

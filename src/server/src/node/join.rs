@@ -88,33 +88,52 @@ pub(crate) async fn identify(
     log: &slog::Logger,
 ) -> Result<Identified, RunError> {
     let engine = &**shared;
-    let mut scheduler = SchedulerClient::new(&config.schedulers, &config.security)?;
-    if let Some(identity) = read_identity(engine)? {
-        scheduler = scheduler.identified(identity.cluster_id, identity.store_id);
-        // Ask once only: the store must start while the scheduler is down.
-        let checkpoints = Checkpoints::open(shared, &own.advertised, Arc::default(), log)?;
-        let mut answer = scheduler.cluster_id().await;
-        let saved = scheduler_addresses::load(&config.data_dir, identity.cluster_id);
-        if answer.is_err() && scheduler.members.set_members(&saved) {
-            answer = scheduler.cluster_id().await;
-        }
-        let contact = async {
-            answer?;
-            checkpoints.exchange(&scheduler).await
-        };
-        let contact = contact.await;
-        if let Err(error) = &contact {
+    let scheduler = SchedulerClient::new(&config.schedulers, &config.security)?;
+    let Some(identity) = read_identity(engine)? else {
+        return create_store(engine, scheduler, config, log).await;
+    };
+    let scheduler = scheduler.identified(identity.cluster_id, identity.store_id);
+    let checkpoints = Checkpoints::open(shared, &own.advertised, Arc::default(), log)?;
+    match contact_scheduler(&scheduler, &checkpoints, config, identity).await {
+        Ok(()) => match check_directory(engine, &scheduler, log).await? {
+            Directory::Usable => refuse_second_process(&scheduler, identity, own).await?,
+            Directory::OlderCopy => {
+                raftstore::store::erase(engine).map_err(unusable)?;
+                return create_store(engine, scheduler, config, log).await;
+            }
+        },
+        Err(error) => {
             slog::warn!(log, "no scheduler of this cluster answers: the store starts without one";
                 "reason" => %error);
         }
-        if contact.is_err() || may_start(engine, &scheduler, log).await? {
-            if contact.is_ok() {
-                refuse_second_process(&scheduler, identity, own).await?;
-            }
-            return Ok(Identified { identity, scheduler, incarnations: record_start(engine)? });
-        }
-        raftstore::store::erase(engine).map_err(unusable)?;
     }
+    Ok(Identified { identity, scheduler, incarnations: record_start(engine)? })
+}
+
+/// Reaches a scheduler at the configured addresses or else at the saved ones, and exchanges
+/// checkpoints with it. Does not retry: the store must start while the scheduler is down.
+async fn contact_scheduler(
+    scheduler: &SchedulerClient,
+    checkpoints: &Checkpoints,
+    config: &Config,
+    identity: Identity,
+) -> Result<(), SchedulerError> {
+    let mut answer = scheduler.cluster_id().await;
+    let saved = scheduler_addresses::load(&config.data_dir, identity.cluster_id);
+    if answer.is_err() && scheduler.members.set_members(&saved) {
+        answer = scheduler.cluster_id().await;
+    }
+    answer?;
+    checkpoints.exchange(scheduler).await
+}
+
+/// Gets a new identity from the scheduler, and persists it in the empty engine.
+async fn create_store(
+    engine: &dyn Engine,
+    scheduler: SchedulerClient,
+    config: &Config,
+    log: &slog::Logger,
+) -> Result<Identified, RunError> {
     let cluster_id = retry(log, || scheduler.cluster_id()).await?;
     let scheduler = scheduler.identified(cluster_id, StoreId::default());
     let store_id = retry(log, || new_id(&scheduler, config)).await?;
@@ -165,40 +184,50 @@ pub(super) async fn register_stop(
     }
 }
 
-/// Asks the scheduler whether the store may start from its data. Returns false if they are an older
-/// copy that has to be erased; waits while that is not decided.
-async fn may_start(
+/// What the scheduler has decided about a used data directory.
+enum Directory {
+    Usable,
+    /// The data must be erased, and the process joins as a new store.
+    OlderCopy,
+}
+
+/// Asks the scheduler whether the store may start from its data; waits while that is not decided.
+async fn check_directory(
     engine: &dyn Engine,
     scheduler: &SchedulerClient,
     log: &slog::Logger,
-) -> Result<bool, RunError> {
-    let known = raftstore::store::read_ident(engine).map_err(unusable)?;
-    let id = StoreId::new(known.as_ref().map_or(0, |ident| ident.store_id));
-    let known = known.map(|ident| ident.incarnations).unwrap_or_default();
+) -> Result<Directory, RunError> {
+    let ident = raftstore::store::read_ident(engine).map_err(unusable)?;
+    let id = StoreId::new(ident.as_ref().map_or(0, |ident| ident.store_id));
+    let known = ident.map(|ident| ident.incarnations).unwrap_or_default();
     let mut attempts = 0_u32;
-    let mut logged = String::new();
+    let mut wait_reason = String::new();
     loop {
         let reason = match scheduler.check_directory(known.clone()).await {
             Ok(checked) => match checked.verdict() {
                 Verdict::Start => {
-                    return accept_restored_peers(engine, scheduler, id).await.map(|()| true);
+                    accept_restored_peers(engine, scheduler, id).await?;
+                    return Ok(Directory::Usable);
                 }
                 Verdict::End => return Err(RunError::Refused(checked.reason)),
                 Verdict::Erase => {
                     slog::warn!(log, "erasing an older copy of this store's data";
                         "reason" => checked.reason);
-                    return Ok(false);
+                    return Ok(Directory::OlderCopy);
                 }
                 Verdict::Wait => checked.reason,
             },
-            // The scheduler is down, or of a version that does not check.
-            Err(error) if error.is_transient() && logged.is_empty() => return Ok(true),
+            // The scheduler is down, or of a version that does not check. But a store that was
+            // once told to wait keeps waiting.
+            Err(error) if error.is_transient() && wait_reason.is_empty() => {
+                return Ok(Directory::Usable);
+            }
             Err(error) if error.is_transient() => error.to_string(),
             Err(refusal) => return Err(refusal.into()),
         };
-        if attempts.is_multiple_of(ATTEMPTS_PER_LOG_LINE) || reason != logged {
+        if attempts.is_multiple_of(ATTEMPTS_PER_LOG_LINE) || reason != wait_reason {
             slog::warn!(log, "the store does not start yet"; "reason" => &reason);
-            logged = reason;
+            wait_reason = reason;
         }
         attempts = attempts.wrapping_add(1);
         tokio::time::sleep(RETRY_PAUSE).await;
@@ -214,7 +243,8 @@ async fn accept_restored_peers(
     id: StoreId,
 ) -> Result<(), RunError> {
     if scheduler.store(id).await.is_ok_and(|store| store.incarnation == 0) {
-        let [first, end] = [0, u64::MAX].map(|region| Key::LostEntries(region.into()).encode());
+        let first = Key::LostEntries(0.into()).encode();
+        let end = Key::LostEntries(u64::MAX.into()).encode();
         let mut batch = WriteBatch::new();
         batch.delete_range(Cf::Raft, first, end);
         engine.write(&batch)?;
@@ -233,22 +263,7 @@ pub(super) async fn join(
     retry(log, || checkpoints.exchange(scheduler)).await?;
     register(scheduler, &store, log).await?;
     slog::info!(log, "registered at the scheduler"; "address" => &store.address);
-    let mut attempts = 0_u32;
-    let mut logged = None;
-    let regions = loop {
-        let response = retry(log, || scheduler.initial_regions()).await?;
-        if response.planned {
-            break response.regions;
-        }
-        let registered = response.stores_registered;
-        let wanted = response.stores_wanted;
-        if logged.replace((registered, wanted)) != Some((registered, wanted)) {
-            slog::info!(log, "waiting for more stores: see the scheduler's --initial-stores";
-                "registered" => registered, "wanted" => wanted);
-        }
-        attempts = attempts.wrapping_add(1);
-        tokio::time::sleep(pause(attempts, PLAN_PAUSE)).await;
-    };
+    let regions = wait_for_initial_regions(scheduler, log).await?;
     // This checkpoint has the registration, and all stores of the first regions.
     retry(log, || checkpoints.exchange(scheduler)).await?;
     for region in &regions {
@@ -264,6 +279,30 @@ pub(super) async fn join(
         }
     }
     Ok(regions)
+}
+
+/// Waits until the scheduler has planned the initial regions, and returns those of this store.
+async fn wait_for_initial_regions(
+    scheduler: &SchedulerClient,
+    log: &slog::Logger,
+) -> Result<Vec<metapb::Region>, RunError> {
+    let mut attempts = 0_u32;
+    let mut logged = None;
+    loop {
+        let response = retry(log, || scheduler.initial_regions()).await?;
+        if response.planned {
+            return Ok(response.regions);
+        }
+        let registered = response.stores_registered;
+        let wanted = response.stores_wanted;
+        if logged != Some((registered, wanted)) {
+            logged = Some((registered, wanted));
+            slog::info!(log, "waiting for more stores: see the scheduler's --initial-stores";
+                "registered" => registered, "wanted" => wanted);
+        }
+        attempts = attempts.wrapping_add(1);
+        tokio::time::sleep(pause(attempts, PLAN_PAUSE)).await;
+    }
 }
 
 /// Registers the store. While another store is registered under its address, it waits: an operator

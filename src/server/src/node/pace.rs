@@ -78,22 +78,26 @@ pub(super) struct Pace<'a> {
     deletions: Vec<Deletion>,
     /// The sum of the pauses that were too short to be made.
     pause: Duration,
-    /// Rows read and keys found in the round.
-    totals: (usize, usize),
+    rows_read: usize,
+    keys_found: usize,
 }
 
 impl<'a> Pace<'a> {
     pub(super) fn new(written: &'a Counter) -> Pace<'a> {
-        let deletions = Vec::new();
-        let pause = Duration::ZERO;
-        let written_before = written.get();
-        Pace { written, written_before, window: WINDOW_MIN, deletions, pause, totals: (0, 0) }
+        Pace {
+            written,
+            written_before: written.get(),
+            window: WINDOW_MIN,
+            deletions: Vec::new(),
+            pause: Duration::ZERO,
+            rows_read: 0,
+            keys_found: 0,
+        }
     }
 
     /// Whether the round has found a full batch or more, and was not mostly in vain.
     pub(super) fn has_found_much(&self) -> bool {
-        let (rows, found) = self.totals;
-        found as u64 >= BATCH_KEYS && found * ROWS_PER_KEY >= rows
+        self.keys_found as u64 >= BATCH_KEYS && self.keys_found * ROWS_PER_KEY >= self.rows_read
     }
 
     /// Waits until the next batch may begin. Fails if a deletion has failed.
@@ -102,8 +106,11 @@ impl<'a> Pace<'a> {
         search: Search,
         deletion: Option<Deletion>,
     ) -> Result<(), String> {
-        self.deletions.extend(deletion);
-        self.totals = (self.totals.0 + search.rows, self.totals.1 + search.found);
+        if let Some(deletion) = deletion {
+            self.deletions.push(deletion);
+        }
+        self.rows_read += search.rows;
+        self.keys_found += search.found;
         self.pause += search.pause();
         if self.pause >= PAUSE_MIN {
             tokio::time::sleep(std::mem::take(&mut self.pause)).await;
@@ -122,8 +129,9 @@ impl<'a> Pace<'a> {
         for deletion in self.deletions.drain(..) {
             outcome = outcome.and(deletion.await.map_err(stopping).flatten());
         }
-        let before = std::mem::replace(&mut self.written_before, self.written.get());
-        let batches = (self.written_before - before).div_ceil(BATCH_KEYS);
+        let written_now = self.written.get();
+        let batches = (written_now - self.written_before).div_ceil(BATCH_KEYS);
+        self.written_before = written_now;
         self.window = (WINDOW_MIN + batches).min(WINDOW_MAX);
         outcome
     }
@@ -172,7 +180,9 @@ mod tests {
     #[test]
     fn a_round_has_found_much_unless_it_has_read_mostly_in_vain() {
         let written = Counter::default();
-        let found_much = |totals| Pace { totals, ..Pace::new(&written) }.has_found_much();
+        let found_much = |(rows_read, keys_found)| {
+            Pace { rows_read, keys_found, ..Pace::new(&written) }.has_found_much()
+        };
         assert_eq!([(256, 256), (4096, 256)].map(found_much), [true; 2]);
         assert_eq!([(0, 0), (10, 10), (4097, 256)].map(found_much), [false; 3]);
     }

@@ -173,7 +173,7 @@ impl RegionHeartbeats {
         loop {
             match responses.message().await {
                 Ok(Some(RegionHeartbeatResponse { header: Some(header), .. }))
-                    if ![0, cluster_id].contains(&header.cluster_id) =>
+                    if header.cluster_id != 0 && header.cluster_id != cluster_id =>
                 {
                     tokio::time::sleep(FOREIGN_PAUSE).await;
                     return "the scheduler serves another cluster".to_owned();
@@ -194,7 +194,9 @@ impl RegionHeartbeats {
         let Some(error) = response.header.as_ref().and_then(|header| header.error.as_ref()) else {
             return handle_instruction(response, router, log);
         };
-        self.was_unknown.fetch_or(error.r#type() == ErrorType::EntryNotFound, Ordering::Relaxed);
+        if error.r#type() == ErrorType::EntryNotFound {
+            self.was_unknown.store(true, Ordering::Relaxed);
+        }
         let region_id = response.region_id;
         slog::debug!(log, "region heartbeat rejected";
             "region_id" => region_id, "reason" => &error.message);

@@ -68,31 +68,29 @@ impl SchedulerRequests {
         log: &slog::Logger,
     ) {
         let Some(waiting) = self.waiting.lock().take() else { return };
-        let running =
-            ReceiverStream::new(waiting).for_each_concurrent(CONCURRENT_REQUESTS, |request| {
-                let scheduler = scheduler.clone();
-                let router = router.clone();
-                let log = log.clone();
-                async move {
-                    let response = match request {
-                        SchedulerRequest::AskSplit(request) => {
-                            Some(ask_split(&scheduler, request, &log).await)
-                        }
-                        SchedulerRequest::ReportSplit(parts) => {
-                            report_split(&scheduler, parts, &log).await;
-                            None
-                        }
-                        SchedulerRequest::GetRegion(request) => {
-                            get_region(&scheduler, request, &log).await
-                        }
-                    };
-                    if let Some(response) = response {
-                        // Fails only if the store has stopped.
-                        let _ = router.send(response);
-                    }
-                }
-            });
-        running.await;
+        let send = |request| send_request(scheduler, request, router, log);
+        ReceiverStream::new(waiting).for_each_concurrent(CONCURRENT_REQUESTS, send).await;
+    }
+}
+
+/// Sends one request, and passes its response to the store loop if it has one.
+async fn send_request(
+    scheduler: &SchedulerClient,
+    request: SchedulerRequest,
+    router: &Router,
+    log: &slog::Logger,
+) {
+    let response = match request {
+        SchedulerRequest::AskSplit(request) => Some(ask_split(scheduler, request, log).await),
+        SchedulerRequest::ReportSplit(parts) => {
+            report_split(scheduler, parts, log).await;
+            None
+        }
+        SchedulerRequest::GetRegion(request) => get_region(scheduler, request, log).await,
+    };
+    if let Some(response) = response {
+        // Fails only if the store has stopped.
+        let _ = router.send(response);
     }
 }
 

@@ -59,6 +59,7 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
     let backend = StandaloneBackend::new(engine.clone()).map_err(no_thread)?;
     let counters = Arc::new(Counters::default());
     let disk_space = Arc::new(DiskSpace::default());
+
     let info = ProcessInfo {
         identity: None,
         address: address.to_string(),
@@ -75,26 +76,31 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
     };
     let diagnostics = DiagnosticsService { info: Arc::new(info), store: None };
     let health = Health::new();
-    let cluster = (Arc::new(WallClockOracle) as _, Arc::new(LocalDeadlockDetection::new()) as _);
-    let handlers = KvHandlers::start(Arc::new(backend), cluster, counters)
+
+    let oracle = Arc::new(WallClockOracle);
+    let detection = Arc::new(LocalDeadlockDetection::new());
+    let handlers = KvHandlers::start(Arc::new(backend), oracle, detection, counters)
         .map_err(no_thread)?
         .with_memory(config.memory())
         .with_shutdown(listener.shutdown.clone());
     let disk_reserve = DiskReserve::new(config);
     disk_reserve.measure_now(&disk_space, &log);
     let handlers = handlers.with_disk_space(disk_space.clone());
+
     let routes = routes(handlers, &diagnostics, &health);
     let (routes, readiness) = with_http_routes(routes, &diagnostics);
     let server = listener.serve(routes.prepare(), readiness, config, &log).map_err(no_thread)?;
     health.set(true).await;
     slog::info!(log, "ready, standalone"; "address" => %address);
     on_ready(&Ready { address, cluster_id: 0, store_id: 0 });
+
     let info = &diagnostics.info;
     tokio::select! {
         () = shutdown => {}
         () = cache_loan::run(&*info.engine, &info.acceptor, config.memory()) => {}
         () = disk_reserve.watch(&disk_space, &info.engine, &log) => {}
     }
+
     slog::info!(log, "stopping");
     health.set(false).await;
     server.stop().await;

@@ -151,18 +151,21 @@ async fn run(
     let listening = port.address;
     let own = OwnAddress { listening, advertised: config.advertised(listening) };
     advertised_address::check(config, &own.advertised)?;
+
     let identifying = port.while_starting(Box::pin(join::identify(&engine, config, &own, &log)));
     let identified = tokio::select! {
         identified = identifying => identified?,
         () = &mut shutdown => return Ok(None),
     };
+
     let config = &Config { schedulers: identified.scheduler.members.addresses(), ..config.clone() };
     let config = &advertised_address::resolve(config, listening, &log).await;
     let log = log.new(slog::o!("store_id" => identified.identity.store_id.get()));
     let acceptor = port.acceptor.clone();
-    let (mut node, routes) = Node::start(config, port, engine, files, identified, log.clone())?;
+    let StartedNode { node, routes, failed } =
+        Node::start(config, port, engine, files, identified, log.clone())?;
     on_routes(routes, &acceptor);
-    let failed = node.failed.take();
+
     let outcome = {
         let running = node.run(config, on_ready);
         tokio::select! {
@@ -172,6 +175,7 @@ async fn run(
             reason = failure_reason(failed) => Err(RunError::Stopped(reason)),
         }
     };
+
     match &outcome {
         Ok(None) => slog::info!(log, "stopping"),
         Ok(Some(_)) => slog::warn!(log, "restarting for a recovery"),
@@ -182,11 +186,15 @@ async fn run(
 }
 
 /// Waits for a failure of the store's threads; returns the reason.
-async fn failure_reason(failed: Option<oneshot::Receiver<String>>) -> String {
-    match failed {
-        Some(failed) => failed.await.unwrap_or_else(|_| "its threads have ended".to_owned()),
-        None => std::future::pending().await,
-    }
+async fn failure_reason(failed: oneshot::Receiver<String>) -> String {
+    failed.await.unwrap_or_else(|_| "its threads have ended".to_owned())
+}
+
+struct StartedNode {
+    node: Node,
+    routes: Routes,
+    /// Receives the reason if a thread of the store fails.
+    failed: oneshot::Receiver<String>,
 }
 
 struct Node {
@@ -210,7 +218,6 @@ struct Node {
     address: std::net::SocketAddr,
     has_regions: bool,
     plans: AcceptedPlans,
-    failed: Option<oneshot::Receiver<String>>,
     log: slog::Logger,
 }
 
@@ -248,6 +255,19 @@ fn snapshot_receive_options(
     SnapshotReceiveOptions { files, limits: ReceiveLimits::default(), slots, rate_limiter }
 }
 
+/// The service that receives the Raft messages and snapshots of other stores.
+fn raft_receiver(
+    identity: Identity,
+    connections: &Connections,
+    router: Router,
+    snapshots: SnapshotReceiveOptions,
+    log: &slog::Logger,
+) -> Receiver {
+    let deliver = connections.with_disk_reports(router);
+    Receiver::new(identity, deliver, snapshots, connections.counters.clone(), log.clone())
+        .with_incarnation_check(connections.incarnations.clone())
+}
+
 impl Node {
     /// Opens the store and starts its threads and the listener. It is not reported ready yet.
     fn start(
@@ -257,13 +277,15 @@ impl Node {
         files: Arc<dyn SnapshotFiles>,
         Identified { identity, scheduler, incarnations }: Identified,
         log: slog::Logger,
-    ) -> Result<(Node, Routes), RunError> {
+    ) -> Result<StartedNode, RunError> {
         let scheduler = Arc::new(scheduler);
         let settings = config.raftstore_config(identity.cluster_id, identity.store_id);
         let tick = settings.tick();
         let clock = Clock::start();
         let store = Store::open(settings, engine.clone(), &*files)?;
         let has_regions = !store.status().regions.is_empty();
+
+        // Start the store's threads, and connect them to the other stores.
         let incarnations = StoreIncarnations::new(incarnations, &engine);
         let connections = Connections::new(config, identity, incarnations, &scheduler, &port, &log);
         let (on_fatal, failed) = fatal_error_channel();
@@ -273,6 +295,8 @@ impl Node {
             Worker::start(parts, environment, worker_options(config)).map_err(no_thread)?;
         connections.store_addresses.transport.spawn_store_loop(store_loop);
         connections.connect(worker.router(), worker.reader());
+
+        // Create the parts that read the engine and report the state of the store.
         let address = port.address;
         let advertised = config.advertised(address);
         let kv = Arc::new(Counters::default());
@@ -286,11 +310,10 @@ impl Node {
         let slots = Slots::new(config.snapshot_receives_max);
         let stats = stats_source(config, identity, &diagnostics, &connections, &slots);
         DiskReserve::new(config).measure_now(&disk_space, &log);
+
+        // Create the services: first that for Raft messages, then those for clients.
         let snapshots = snapshot_receive_options(config, files, slots, disk_space.clone());
-        let deliver = connections.with_disk_reports(worker.router());
-        let receiver =
-            Receiver::new(identity, deliver, snapshots, connections.counters.clone(), log.clone())
-                .with_incarnation_check(connections.incarnations.clone());
+        let receiver = raft_receiver(identity, &connections, worker.router(), snapshots, &log);
         let (handlers, deadlocks) = handlers(backend, &scheduler, identity, kv.clone())?;
         let handlers = handlers.with_memory(config.memory()).with_disk_space(disk_space.clone());
         let handlers = handlers.with_shutdown(port.shutdown.clone());
@@ -300,12 +323,15 @@ impl Node {
             .add_service(StoreInventoryServer::from_arc(checkpoints.clone()))
             .add_service(recovery)
             .add_service(deadlocks);
+
+        // Serve them, and watch the threads that do so.
         let (routes, readiness) = with_http_routes(routes, &diagnostics);
         let relayed = behind_relay(routes.clone(), identity, &advertised, &scheduler, &port);
         let server = port.serve(relayed, readiness, config, &log).map_err(no_thread)?;
         let interval = tick * config.raftstore.election_timeout_ticks;
         let watchdog =
             watchdog::start(server.runtimes(), scheduler.clone(), kv, worker.router(), interval);
+
         let node = Node {
             identity,
             incarnations: connections.incarnations,
@@ -326,10 +352,9 @@ impl Node {
             address,
             has_regions,
             plans,
-            failed: Some(failed),
             log,
         };
-        Ok((node, routes))
+        Ok(StartedNode { node, routes, failed })
     }
 
     /// Joins the cluster and runs the background workers. Returns only if one of them fails, or if
@@ -349,28 +374,13 @@ impl Node {
         };
         let period = Duration::from_millis(config.store_heartbeat_ms);
         let on_exchange = || self.region_heartbeats.repeat_if_unknown(&router);
-        let joining = async {
-            loop {
-                if let Err(error) = self.join(config, &router).await {
-                    return error;
-                }
-                self.report_ready(&mut on_ready).await;
-                match heartbeats(&self.stats, &self.scheduler, period, &self.log).await {
-                    SchedulerError::AddressTaken(reason)
-                    | SchedulerError::NotRegistered(reason) => {
-                        slog::warn!(self.log, "registering again"; "reason" => reason);
-                    }
-                    refusal => return refusal.into(),
-                }
-            }
-        };
         let disk_reserve = DiskReserve::new(config);
         let data_dir = &config.data_dir;
         let cluster_id = self.identity.cluster_id;
         let cluster = self.gc.cluster_client();
         let info = &self.diagnostics.info;
         tokio::select! {
-            error = joining => error,
+            error = self.stay_registered(config, &router, &mut on_ready) => error,
             () = cache_loan::run(&*info.engine, &info.acceptor, config.memory()) => {
                 RunError::Stopped("the watch on the memory has ended".to_owned())
             }
@@ -395,6 +405,29 @@ impl Node {
             }
             () = self.gc.run(&self.scheduler) => {
                 RunError::Stopped("its threads have ended".to_owned())
+            }
+        }
+    }
+
+    /// Joins the cluster and sends store heartbeats. Joins again whenever the scheduler has lost
+    /// the registration, and returns any other rejection.
+    async fn stay_registered(
+        &self,
+        config: &Config,
+        router: &Router,
+        on_ready: &mut Option<OnReady>,
+    ) -> RunError {
+        let period = Duration::from_millis(config.store_heartbeat_ms);
+        loop {
+            if let Err(error) = self.join(config, router).await {
+                return error;
+            }
+            self.report_ready(on_ready).await;
+            match heartbeats(&self.stats, &self.scheduler, period, &self.log).await {
+                SchedulerError::AddressTaken(reason) | SchedulerError::NotRegistered(reason) => {
+                    slog::warn!(self.log, "registering again"; "reason" => reason);
+                }
+                refusal => return refusal.into(),
             }
         }
     }
@@ -450,10 +483,10 @@ impl Node {
         health.set(false).await;
         let timeout = config.drain();
         let worker = if is_healthy {
-            let drained = tokio::task::spawn_blocking(move || (worker.drain(timeout), worker));
-            match drained.await {
-                Ok((drained, worker)) => {
-                    slog::info!(log, "transferred leadership"; "complete" => drained);
+            let draining = tokio::task::spawn_blocking(move || (worker.drain(timeout), worker));
+            match draining.await {
+                Ok((is_complete, worker)) => {
+                    slog::info!(log, "transferred leadership"; "complete" => is_complete);
                     worker
                 }
                 // A panic in `drain`: the threads end with the process.
@@ -527,10 +560,10 @@ fn handlers(
     let oracle = SchedulerOracle::new(scheduler.clone());
     let detection =
         ClusterDeadlockDetection::new(scheduler.clone(), store_id, cluster_id, detector.clone());
-    let cluster = (Arc::new(oracle) as _, Arc::new(detection) as _);
-    let handlers = KvHandlers::start(Arc::new(backend), cluster, counters)
-        .map_err(no_thread)?
-        .with_identity(identity);
+    let handlers =
+        KvHandlers::start(Arc::new(backend), Arc::new(oracle), Arc::new(detection), counters)
+            .map_err(no_thread)?
+            .with_identity(identity);
     Ok((handlers, DeadlockServer::new(DeadlockService { detector, cluster_id })))
 }
 

@@ -4,6 +4,7 @@
 //! space is the sum of the store's files. These and the number of regions are refreshed less often
 //! than heartbeats are sent, because reading them is more expensive.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,10 +58,9 @@ pub(super) async fn heartbeats(
     let mut status_read: Option<Instant> = None;
     let is_old = |read: Option<Instant>, age| read.is_none_or(|at| at.elapsed() >= age);
     let mut last_sent = unix_seconds();
-    let mut unreachable_since: Option<Instant> = None;
+    let mut outage = OutageLog::default();
     let mut disk = DiskHistory::default();
     let started = Instant::now();
-    let mut reported = std::collections::BTreeSet::new();
     let mut reading = Reading::take(&source.diagnostics);
     let mut interval = tokio::time::interval(period);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -80,6 +80,7 @@ pub(super) async fn heartbeats(
         let earlier = std::mem::replace(&mut reading, Reading::take(&source.diagnostics));
         stats.activity = Some(Box::new(reading.since(&earlier, period)));
         stats.disk_conditions = Some(disk.observe(&stats, started.elapsed().as_millis() as u64));
+
         match scheduler.heartbeat(stats.clone()).await {
             Ok(response) if response.state() == NodeState::Removed => {
                 let reason = "this store was removed from the cluster permanently; to join again, \
@@ -88,21 +89,36 @@ pub(super) async fn heartbeats(
             }
             Ok(_) => {
                 last_sent = now;
-                reported.clear();
-                if let Some(since) = unreachable_since.take() {
-                    slog::info!(log, "the scheduler is reachable again";
-                        "after_seconds" => since.elapsed().as_secs());
-                }
+                outage.on_success(log);
             }
-            Err(error) if error.is_transient() => {
-                unreachable_since.get_or_insert_with(Instant::now);
-                if reported.insert(error.to_string()) {
-                    slog::warn!(log, "the scheduler is unreachable: the store keeps serving, \
-                        but regions are not moved, split or merged";
-                        "reason" => %error);
-                }
-            }
+            Err(error) if error.is_transient() => outage.on_failure(&error, log),
             Err(refusal) => return refusal,
+        }
+    }
+}
+
+/// Logs an outage of the scheduler: each distinct reason once, and then its end.
+#[derive(Default)]
+struct OutageLog {
+    since: Option<Instant>,
+    logged_reasons: BTreeSet<String>,
+}
+
+impl OutageLog {
+    fn on_failure(&mut self, error: &SchedulerError, log: &slog::Logger) {
+        self.since.get_or_insert_with(Instant::now);
+        if self.logged_reasons.insert(error.to_string()) {
+            slog::warn!(log, "the scheduler is unreachable: the store keeps serving, \
+                but regions are not moved, split or merged";
+                "reason" => %error);
+        }
+    }
+
+    fn on_success(&mut self, log: &slog::Logger) {
+        self.logged_reasons.clear();
+        if let Some(since) = self.since.take() {
+            slog::info!(log, "the scheduler is reachable again";
+                "after_seconds" => since.elapsed().as_secs());
         }
     }
 }
@@ -227,15 +243,15 @@ const SLOW_SYNC_US: u64 = 100_000;
 const SLOW_HEARTBEATS_MIN: u64 = 5;
 /// Without syncs for this long, the speed of the disk is unknown again.
 const SLOW_VALID_MS: u64 = 60_000;
-/// Space is low below this, but at most below a tenth of the disk and at least below a twentieth.
+/// With less available space than this, space is low. It is clamped to 5 to 10% of the disk.
 const LOW_SPACE_BYTES: u64 = 10 << 30;
 
 /// Decides from successive heartbeats whether the disk hangs, is slow or nearly full, and since
 /// when. Its times are monotonic.
 #[derive(Debug, Default)]
 struct DiskHistory {
-    stalled_since_ms: Option<u64>,
-    low_since_ms: Option<u64>,
+    stalled: Condition,
+    low_space: Condition,
     slow: Option<SlowSyncs>,
 }
 
@@ -247,31 +263,55 @@ struct SlowSyncs {
     median_us: u64,
 }
 
+/// Remembers since when a condition has held without interruption.
+#[derive(Debug, Default)]
+struct Condition {
+    since_ms: Option<u64>,
+}
+
+impl Condition {
+    /// Returns for how many milliseconds the condition has held, or `None` if it does not hold.
+    fn observe(&mut self, holds: bool, now_ms: u64) -> Option<u64> {
+        if !holds {
+            self.since_ms = None;
+            return None;
+        }
+        let since_ms = *self.since_ms.get_or_insert(now_ms);
+        Some(now_ms - since_ms)
+    }
+}
+
 impl DiskHistory {
+    /// Extends or ends the series of slow heartbeats.
+    fn observe_syncs(&mut self, syncs: Timings, now_ms: u64) {
+        if syncs.p50_us < SLOW_SYNC_US {
+            self.slow = None;
+            return;
+        }
+        let slow = self.slow.get_or_insert(SlowSyncs { first_ms: now_ms, ..Default::default() });
+        slow.last_ms = now_ms;
+        slow.heartbeats += 1;
+        slow.median_us = syncs.p50_us;
+    }
+
     fn observe(&mut self, stats: &StoreStats, now_ms: u64) -> DiskConditions {
-        self.slow.take_if(|slow| now_ms - slow.last_ms > SLOW_VALID_MS);
-        let syncs = stats.activity.as_ref().and_then(|activity| activity.syncs);
-        if let Some(syncs) = syncs.filter(|syncs| syncs.count > 0) {
-            let before = self.slow.unwrap_or(SlowSyncs { first_ms: now_ms, ..Default::default() });
-            self.slow = (syncs.p50_us >= SLOW_SYNC_US).then_some(SlowSyncs {
-                last_ms: now_ms,
-                heartbeats: before.heartbeats + 1,
-                median_us: syncs.p50_us,
-                ..before
-            });
+        if self.slow.is_some_and(|slow| now_ms - slow.last_ms > SLOW_VALID_MS) {
+            self.slow = None;
+        }
+        if let Some(activity) = &stats.activity
+            && let Some(syncs) = activity.syncs
+            && syncs.count > 0
+        {
+            self.observe_syncs(syncs, now_ms);
         }
         let slow = self.slow.filter(|slow| slow.heartbeats >= SLOW_HEARTBEATS_MIN);
-        let age = |since_ms: &mut Option<u64>, holds: bool| {
-            *since_ms = holds.then(|| since_ms.unwrap_or(now_ms));
-            since_ms.map(|since_ms| now_ms - since_ms)
-        };
         let is_low =
             stats.available < LOW_SPACE_BYTES.clamp(stats.capacity / 20, stats.capacity / 10);
         DiskConditions {
-            stalled_ms: age(&mut self.stalled_since_ms, stats.is_busy),
+            stalled_ms: self.stalled.observe(stats.is_busy, now_ms),
             slow_ms: slow.map(|slow| now_ms - slow.first_ms),
             sync_us: slow.map_or(0, |slow| slow.median_us),
-            low_space_ms: age(&mut self.low_since_ms, is_low),
+            low_space_ms: self.low_space.observe(is_low, now_ms),
         }
     }
 }

@@ -93,8 +93,9 @@ impl TtlChecker {
                 if last.is_none_or(|last| last.is_due(ExpiryVersion::of(&status), unix_now())) {
                     // Drop the old result, so that an aborted scan is repeated.
                     scanned.remove(&id);
-                    let done = self.scan_region(&status, &mut pace).await;
-                    scanned.extend(done.map(|done| (id, done)));
+                    if let Ok(result) = self.scan_region(&status, &mut pace).await {
+                        scanned.insert(id, result);
+                    }
                 }
             }
             pause = if pace.has_found_much() { shortest } else { self.round.min(2 * pause) };
@@ -114,8 +115,11 @@ impl TtlChecker {
             let (batch, took) = self.find_expired_batch(status.region.clone(), from, now).await?;
             next_expiry = [next_expiry, batch.earliest].into_iter().flatten().min();
             let search = Search { took, rows: batch.rows, found: batch.expired.len() };
-            let deletion = (search.found > 0).then(|| self.delete(status, batch.expired, now));
-            pace.after_batch(search, deletion.transpose()?).await?;
+            let mut deletion = None;
+            if search.found > 0 {
+                deletion = Some(self.delete(status, batch.expired, now)?);
+            }
+            pace.after_batch(search, deletion).await?;
             from = batch.rest;
             if from.is_none() {
                 pace.end_window().await?;

@@ -9,18 +9,58 @@ use std::time::Duration;
 
 use raftstore::StoreMsg;
 use raftstore::worker::Router;
+use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use super::grpc_server::Runtimes;
 use crate::counters::Counters;
 use crate::scheduler_client::SchedulerClient;
 
-/// Intervals in which a thread must start a new task. They are counted, so that a pause of the
-/// process is only one.
+/// A thread is blocked if its probe has waited for this many intervals in which no read ran.
+/// Intervals are counted instead of time, so that a pause of the whole process counts only once.
 const INTERVALS_MAX: u32 = 3;
-/// Intervals in which a thread that completes reads must start a new task, which waits behind
-/// dozens of slow ones.
+/// The limit while reads do run. It is higher, because a probe may wait behind dozens of slow ones.
 const BUSY_INTERVALS_MAX: u32 = 30;
+
+/// Finds blocked network threads: it gives each an empty task, and counts how long these wait.
+#[derive(Default)]
+struct Probes {
+    tasks: Vec<JoinHandle<()>>,
+    intervals: u32,
+    intervals_without_reads: u32,
+}
+
+impl Probes {
+    fn start_unless_waiting(&mut self, runtimes: &[Handle]) {
+        if self.tasks.is_empty() {
+            self.tasks = runtimes.iter().map(|runtime| runtime.spawn(async {})).collect();
+        }
+    }
+
+    /// Counts an interval in which so many `reads` have run.
+    fn end_interval(&mut self, reads: u64) {
+        if self.tasks.iter().all(JoinHandle::is_finished) {
+            *self = Probes::default();
+            return;
+        }
+        self.intervals += 1;
+        if reads == 0 {
+            self.intervals_without_reads += 1;
+        } else {
+            self.intervals_without_reads = 0;
+        }
+    }
+
+    fn is_blocked(&self) -> bool {
+        self.intervals_without_reads >= INTERVALS_MAX || self.intervals >= BUSY_INTERVALS_MAX
+    }
+}
+
+/// Counts every step of a read: a slow one may outlast its lease, ask for a permit, and run again.
+fn read_steps(counters: &Counters) -> u64 {
+    let Counters { reads_by_lease, reads_by_quorum, permitted_reads_run, .. } = counters;
+    reads_by_lease.get() + reads_by_quorum.get() + permitted_reads_run.get()
+}
 
 /// `interval` is an election timeout. The watchdog runs until it is aborted.
 pub(super) fn start(
@@ -30,40 +70,26 @@ pub(super) fn start(
     router: Router,
     interval: Duration,
 ) -> JoinHandle<()> {
-    // A slow read may outlast its lease, ask for a permit, and run again.
-    let reads = move || {
-        let Counters { reads_by_lease, reads_by_quorum, permitted_reads_run, .. } = &*counters;
-        reads_by_lease.get() + reads_by_quorum.get() + permitted_reads_run.get()
-    };
     let runtimes = threads.clients.clone();
     threads.links.spawn(async move {
-        let mut tasks = Vec::new();
-        let mut intervals = 0;
-        let mut intervals_without_reads = 0;
+        let mut probes = Probes::default();
         let mut was_blocked = false;
         let mut was_reachable = true;
         loop {
-            if tasks.is_empty() {
-                tasks = runtimes.iter().map(|one| one.spawn(async {})).collect();
-            }
-            let reads_before = reads();
+            probes.start_unless_waiting(&runtimes);
+            let reads_before = read_steps(&counters);
             tokio::time::sleep(interval).await;
-            intervals += 1;
-            intervals_without_reads =
-                if reads() == reads_before { intervals_without_reads + 1 } else { 0 };
-            if tasks.iter().all(|task| task.is_finished()) {
-                tasks = Vec::new();
-                intervals = 0;
-                intervals_without_reads = 0;
-            }
-            let is_blocked =
-                intervals_without_reads >= INTERVALS_MAX || intervals >= BUSY_INTERVALS_MAX;
+            probes.end_interval(read_steps(&counters) - reads_before);
+
+            let is_blocked = probes.is_blocked();
             let is_reachable = scheduler.is_reachable();
             // Sending fails only if the store has stopped.
-            if std::mem::replace(&mut was_blocked, is_blocked) != is_blocked {
+            if is_blocked != was_blocked {
+                was_blocked = is_blocked;
                 let _ = router.send(StoreMsg::ThreadBlocked(is_blocked));
             }
-            if std::mem::replace(&mut was_reachable, is_reachable) != is_reachable {
+            if is_reachable != was_reachable {
+                was_reachable = is_reachable;
                 let _ = router.send(StoreMsg::SchedulerReachable(is_reachable));
             }
         }

@@ -53,18 +53,19 @@ impl RegionRead for Checksum {
             let mut valid = iter.seek_to_first()?;
             while valid {
                 let stored = raw_user_key(iter.key());
-                let decoded = match self.encoding {
-                    KeyEncoding::Plain => None,
-                    // `None`: a key of the other API version, which is invisible to this client.
-                    KeyEncoding::Memcomparable => Some(self.encoding.decode(stored)),
+                let decoded;
+                let key = match self.encoding {
+                    KeyEncoding::Plain => Some(stored),
+                    KeyEncoding::Memcomparable => {
+                        // A key of the other API version does not decode, and is skipped.
+                        decoded = self.encoding.decode(stored);
+                        decoded.as_deref()
+                    }
                 };
-                let key = match &decoded {
-                    None => Some(stored),
-                    Some(key) => key.as_deref(),
-                };
-                let value = snapshot.alive(iter.value())?.map(|found| found.value);
-                if let (Some(key), Some(value)) = (key, value) {
-                    relay::add_to_checksum(&mut response, key, value);
+                if let Some(found) = snapshot.alive(iter.value())?
+                    && let Some(key) = key
+                {
+                    relay::add_to_checksum(&mut response, key, found.value);
                 }
                 valid = iter.next()?;
             }

@@ -86,7 +86,9 @@ impl WriteHandler for CompareAndSwap {
         let (header, encoding) = parse_context(context)?;
         let session = check_session(session.ok_or(InvalidRequest::Missing { field: "session" })?)?;
         check_value("value", &value)?;
-        expected.iter().try_for_each(|expected| check_value("expected", expected))?;
+        if let Some(expected) = &expected {
+            check_value("expected", expected)?;
+        }
         let swap = Mutation::CompareAndSwap {
             cf: check_family(cf)?,
             key: encoding.encode_key("key", key)?,

@@ -14,8 +14,7 @@ use raftstore::command::{Mutation, Request, WriteResult};
 use raftstore::keys::RawCf;
 use raftstore::raw_value::UnixMs;
 
-use crate::backend::ReadError;
-use crate::backend::RegionReader;
+use crate::backend::{ReadError, RegionReader};
 use crate::kv::context::parse_context;
 use crate::kv::handlers::{ReadHandler, RegionRead, WriteHandler};
 use crate::limits::{InvalidRequest, check_cf, check_value};

@@ -30,7 +30,7 @@ fn expected_range(header: &RequestHeader, error: &RegionError) -> Option<(Bytes,
     Some((lower.max(&shown.start_key).clone(), lesser_end(upper, &shown.end_key)))
 }
 
-/// An empty end is unbounded.
+/// Returns the lesser of two range ends. An empty end is unbounded.
 pub(super) fn lesser_end(one: &Bytes, other: &Bytes) -> Bytes {
     [one, other].into_iter().filter(|end| !end.is_empty()).min().cloned().unwrap_or_default()
 }
@@ -40,7 +40,8 @@ impl KvHandlers {
     /// that the caller expects, or with the error.
     pub(crate) fn serve_in_rounded_view<R, F>(
         &self,
-        (header, error): (&RequestHeader, RegionError),
+        header: &RequestHeader,
+        error: RegionError,
         sink: impl ResponseSink<R>,
         work: impl FnOnce(Client, Bytes, Bytes) -> F + Send + 'static,
     ) where
@@ -49,7 +50,10 @@ impl KvHandlers {
     {
         let range = expected_range(header, &error);
         let error = error.in_view(header.view);
-        let (Some((lower, upper)), Some(cluster)) = (range, self.cluster.clone()) else {
+        let Some((lower, upper)) = range else {
+            return sink.send(self.region_error(error));
+        };
+        let Some(cluster) = self.cluster.clone() else {
             return sink.send(self.region_error(error));
         };
         let handlers = self.clone();

@@ -45,8 +45,11 @@ impl ScanOptions {
     fn bounds(&self, start: Bytes, end: Bytes) -> KeyBounds {
         let start = self.encoding.encode_bound(start);
         let end = self.encoding.encode_bound(end);
-        let (lower, upper) = if self.reverse { (end, start) } else { (start, end) };
-        KeyBounds { lower, upper }
+        if self.reverse {
+            KeyBounds { lower: end, upper: start }
+        } else {
+            KeyBounds { lower: start, upper: end }
+        }
     }
 
     /// Converts the options for a scan by the store's own client.
@@ -57,6 +60,7 @@ impl ScanOptions {
         client::ScanOptions { start, end, limit, reverse, keys_only }
     }
 
+    /// Adds the rows of one range to `rows`, until the limit is reached or the response is full.
     fn scan(
         &self,
         snapshot: &RawSnapshot<'_>,
@@ -224,11 +228,12 @@ impl RegionRead for Scan {
     fn on_refusal(
         self,
         handlers: &KvHandlers,
-        refused: (&RequestHeader, RegionError),
+        header: &RequestHeader,
+        error: RegionError,
         sink: impl ResponseSink<WireRows>,
     ) {
         let page_bytes = sink.client().reply_bytes_max();
-        handlers.serve_in_rounded_view(refused, sink, move |client, start, end| async move {
+        handlers.serve_in_rounded_view(header, error, sink, move |client, start, end| async move {
             let scans = [self.options.for_client(start, end)];
             let found = rounded_view::scan(client, self.options.cf, scans, page_bytes).await?;
             let mut rows = WireRows::new(self.options.limit);
@@ -257,16 +262,23 @@ impl ReadHandler for BatchScan {
         let (header, encoding) = parse_context(context)?;
         let options =
             ScanOptions { cf: check_cf(&cf)?, encoding, limit: each_limit, key_only, reverse };
-        for next in 1..ranges.len() {
-            let is_in_order = (ranges[next - 1].start_key < ranges[next].start_key) != reverse;
-            if ranges[next - 1].end_key.is_empty() && is_in_order {
-                ranges[next - 1].end_key = ranges[next].start_key.clone();
-            }
-        }
+        end_open_ranges(&mut ranges, reverse);
         let bounds = |KeyRange { start_key, end_key }| options.bounds(start_key, end_key);
         let ranges: Vec<_> = ranges.into_iter().map(bounds).collect();
         let header = header.with_raw_ranges(ranges.iter().map(|one| (&one.lower, &one.upper)));
         Ok((header, BatchScan { options, ranges }))
+    }
+}
+
+/// Ends each range that has no end at the start of the next one, if they are in the scan's order.
+fn end_open_ranges(ranges: &mut [KeyRange], reverse: bool) {
+    for next in 1..ranges.len() {
+        let current = next - 1;
+        let ascends = ranges[current].start_key < ranges[next].start_key;
+        let is_in_order = if reverse { !ascends } else { ascends };
+        if ranges[current].end_key.is_empty() && is_in_order {
+            ranges[current].end_key = ranges[next].start_key.clone();
+        }
     }
 }
 
@@ -286,11 +298,12 @@ impl RegionRead for BatchScan {
     fn on_refusal(
         self,
         handlers: &KvHandlers,
-        refused: (&RequestHeader, RegionError),
+        header: &RequestHeader,
+        error: RegionError,
         sink: impl ResponseSink<RawBatchScanResponse>,
     ) {
         let BatchScan { options, ranges } = self;
-        handlers.serve_in_rounded_view(refused, sink, move |client, start, end| async move {
+        handlers.serve_in_rounded_view(header, error, sink, move |client, start, end| async move {
             let clip = |KeyBounds { lower, upper }| {
                 options.for_client(lower.max(start.clone()), lesser_end(&upper, &end))
             };

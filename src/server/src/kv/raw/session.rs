@@ -69,17 +69,13 @@ impl WriteHandler for Write {
                 return Err(unsupported("compare_and_swap among mutations or without a session"));
             }
             let expires_at = now.after_seconds(ttls.get(at).copied().unwrap_or(0));
-            let mutation = match (check_mutation(encoding, op, now)?, expires_at) {
-                (mutation, None) => mutation,
-                (Mutation::Put { cf: Family::Raw(cf), key, value }, expires_at) => {
-                    put(cf, key, value, expires_at)
-                }
-                _ => {
-                    return Err(InvalidRequest::Unsupported {
-                        what: "a ttl of anything but a put",
-                    });
-                }
-            };
+            let mut mutation = check_mutation(encoding, op, now)?;
+            if expires_at.is_some() {
+                let Mutation::Put { cf: Family::Raw(cf), key, value } = mutation else {
+                    return Err(unsupported("a ttl of anything but a put"));
+                };
+                mutation = put(cf, key, value, expires_at);
+            }
             bytes += mutation.payload_bytes();
             parsed.push(mutation);
         }
@@ -184,7 +180,9 @@ fn check_mutation(
         // With a later time than this store's, the client requires that the value lives until then.
         Op::CompareAndSwap(CompareAndSwap { cf, key, expected, value, expires_at_ms, now_ms }) => {
             check_value("value", &value)?;
-            expected.iter().try_for_each(|expected| check_value("expected", expected))?;
+            if let Some(expected) = &expected {
+                check_value("expected", expected)?;
+            }
             Mutation::CompareAndSwap {
                 cf: check_family(cf)?,
                 key: encoding.encode_key("key", key)?,
@@ -194,13 +192,13 @@ fn check_mutation(
                 now: now.max(UnixMs(now_ms)),
             }
         }
+        // Only stores may write these mutations into the log.
         Op::PutExpiring(_) => return Err(unsupported("put_expiring")),
         Op::DeleteExpired(_) => return Err(unsupported("delete_expired")),
         Op::RaiseSafePoint(_) => return Err(unsupported("raise_safe_point")),
     })
 }
 
-/// The error for mutations that only stores may write into the log.
 fn unsupported(what: &'static str) -> InvalidRequest {
     InvalidRequest::Unsupported { what }
 }
@@ -232,10 +230,13 @@ impl KvHandlers {
                 client
             }
         };
-        Ok(Some(std::mem::replace(id, own_id(&caller.client_id().to_string(), *id))))
+        let named_id = *id;
+        *id = own_id(&caller.client_id().to_string(), named_id);
+        Ok(Some(named_id))
     }
 
-    /// A new session may evict others. A request with an outdated epoch is left to the region.
+    /// Refuses a session in a region outside the caller's prefix, where it could evict the sessions
+    /// of others. A request with an outdated epoch passes, because the region refuses it.
     fn check_region(&self, caller: &Caller, header: &RequestHeader) -> Result<(), InvalidRequest> {
         let prefix = caller.rights().prefix.as_bytes();
         let end = caller.rights().prefix_end();

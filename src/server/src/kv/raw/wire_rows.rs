@@ -11,7 +11,7 @@ use admission::replace_body;
 use bytes::Bytes;
 use http_body::Frame;
 use prost::Message;
-use prost::encoding::{encode_varint, encoded_len_varint};
+use prost::encoding::{WireType, encode_varint, encoded_len_varint};
 use proto::errorpb;
 use proto::kvrpcpb::{KvPair, RawScanResponse};
 use tonic::body::Body;
@@ -27,10 +27,14 @@ const PREFIX_BYTES: usize = 5;
 /// Maximum memory that is allocated in advance for rows that may not exist.
 const EXPECTED_BYTES_MAX: usize = 32 << 10;
 
-// Field numbers, each with the wire type "length-delimited".
-const KVS_TAG: u8 = 2 << 3 | 2;
-const KEY_TAG: u8 = 2 << 3 | 2;
-const VALUE_TAG: u8 = 3 << 3 | 2;
+const KVS_TAG: u8 = length_delimited_tag(2);
+const KEY_TAG: u8 = length_delimited_tag(2);
+const VALUE_TAG: u8 = length_delimited_tag(3);
+
+/// A protobuf tag has the wire type in its three lowest bits, and the field number above them.
+const fn length_delimited_tag(field_number: u8) -> u8 {
+    (field_number << 3) | WireType::LengthDelimited as u8
+}
 
 pub(crate) struct WireRows {
     /// Room for the prefix, then the field `kvs`.
@@ -139,7 +143,8 @@ impl KvResponse for WireRows {
     }
 }
 
-/// The body of a unary response whose message is encoded already. The variant is sent next.
+/// The body of a unary response whose message is encoded already. Each variant names the part that
+/// is sent next.
 enum EncodedBody {
     Message(Bytes),
     Trailers,

@@ -59,11 +59,14 @@ impl BatchRequests {
 }
 
 /// Requests that start together, and their memory.
-pub(crate) struct Received(pub(super) BatchCommandsRequest, pub(super) Option<Reservation>);
+pub(crate) struct Received {
+    pub(super) batch: BatchCommandsRequest,
+    pub(super) memory: Option<Reservation>,
+}
 
 impl From<BatchCommandsRequest> for Received {
     fn from(batch: BatchCommandsRequest) -> Received {
-        Received(batch, None)
+        Received { batch, memory: None }
     }
 }
 
@@ -76,26 +79,38 @@ impl Stream for BatchRequests {
         if !split.is_within_message() && shutdown.poll_unpin(cx).is_ready() {
             return Poll::Ready(None);
         }
-        Poll::Ready(ready!(body.messages.poll_next_unpin(cx)?).map(|message| {
-            let mut batch = message.decode()?;
-            let is_last = message.extent == Extent::LastField;
-            if message.extent != Extent::Whole {
-                batch = split.add(batch, is_last)?;
-            }
-            if message.extent == Extent::Whole || !(is_last || batch.requests.is_empty()) {
-                return Ok(Received(batch, Some(message.memory)));
-            }
+        let Some(message) = ready!(body.messages.poll_next_unpin(cx)?) else {
+            return Poll::Ready(None);
+        };
+        let decoded = message.decode()?;
+        if message.extent == Extent::Whole {
+            let whole = Received { batch: decoded, memory: Some(message.memory) };
+            return Poll::Ready(Some(Ok(whole)));
+        }
+
+        let is_last = message.extent == Extent::LastField;
+        let starting = split.add(decoded, is_last)?;
+        let memory = if is_last {
+            // The postponed requests start now, with the memory of all their fields.
             body.postpone(message);
-            Ok(Received(batch, is_last.then(|| body.take_postponed())))
-        }))
+            Some(body.take_postponed())
+        } else if starting.requests.is_empty() {
+            body.postpone(message);
+            None
+        } else {
+            Some(message.memory)
+        };
+        Poll::Ready(Some(Ok(Received { batch: starting, memory })))
     }
 }
 
 /// Provisional ids are far from the ids of clients, which count up from 0 or 1.
 const FIRST_PROVISIONAL_ID: u64 = 0xd3a9_5c17 << 32;
 
+/// Tracks the requests of the messages that arrive field by field.
 #[derive(Default)]
 pub(super) struct SplitBatches {
+    /// The number of provisional ids assigned so far.
     provisional_ids: u64,
     /// For each request of the current message its provisional id, if it has started.
     order: Vec<Option<u64>>,
@@ -176,13 +191,16 @@ impl SplitBatches {
         }
         let new = take(&mut message.request_ids).into_iter().zip(take(&mut message.responses));
         for (id, response) in earlier.into_iter().chain(new) {
-            if self.started.get(&id) == Some(&None) {
+            let awaits_real_id = self.started.get(&id).is_some_and(Option::is_none);
+            if awaits_real_id {
                 self.held_bytes += memory_bytes(&response);
                 self.held.push((id, response));
-            } else {
-                message.request_ids.push(self.started.remove(&id).flatten().unwrap_or(id));
-                message.responses.push(response);
+                continue;
             }
+            // A request that is not in `started` has run under its real id.
+            let real_id = self.started.remove(&id).flatten().unwrap_or(id);
+            message.request_ids.push(real_id);
+            message.responses.push(response);
         }
     }
 }

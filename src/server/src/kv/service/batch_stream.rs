@@ -121,17 +121,19 @@ impl<I> BatchStream<I> {
         }
     }
 
-    /// The memory of the last message, if it is large with these encoded `bytes`.
+    /// Takes the memory of the last message, resized to its encoded `bytes`; `None` if it is small.
     pub(super) fn take_memory(&mut self, bytes: usize) -> Option<Reservation> {
         let sending = self.sending.take();
-        (bytes >= LARGE_BYTES).then(|| {
-            let mut memory = sending.unwrap_or_else(|| self.queued.another());
-            memory.resize(bytes);
-            memory
-        })
+        if bytes < LARGE_BYTES {
+            return None;
+        }
+        let mut memory = sending.unwrap_or_else(|| self.queued.another());
+        memory.resize(bytes);
+        Some(memory)
     }
 
-    fn receive(&mut self, Received(message, memory): Received) -> Result<(), Status> {
+    fn receive(&mut self, received: Received) -> Result<(), Status> {
+        let Received { batch: message, memory } = received;
         let ids = message.request_ids;
         let requests = message.requests;
         if requests.len() != ids.len() {
@@ -186,9 +188,11 @@ impl BatchStream<BatchRequests> {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<BatchCommandsResponse, Status>>> {
         loop {
-            let (mut message, otherwise) = match Pin::new(&mut *self).poll_next(cx)? {
-                Poll::Ready(Some(message)) => (message, None),
-                nothing => (BatchCommandsResponse::default(), Some(nothing.map(|_| None))),
+            let mut polled = Pin::new(&mut *self).poll_next(cx)?;
+            // Even without a new message, the real ids of earlier responses may have arrived.
+            let mut message = match &mut polled {
+                Poll::Ready(Some(message)) => std::mem::take(message),
+                Poll::Ready(None) | Poll::Pending => BatchCommandsResponse::default(),
             };
             self.requests.split.restore_ids(&mut message);
             // The large responses beyond this limit have their own memory.
@@ -198,8 +202,11 @@ impl BatchStream<BatchRequests> {
             if !message.request_ids.is_empty() {
                 return Poll::Ready(Some(Ok(message)));
             }
-            if let Some(nothing) = otherwise {
-                return nothing;
+            match polled {
+                // All responses of this message wait for their real ids, so the next one is polled.
+                Poll::Ready(Some(_)) => {}
+                Poll::Ready(None) => return Poll::Ready(None),
+                Poll::Pending => return Poll::Pending,
             }
         }
     }
@@ -287,6 +294,7 @@ where
             }
             Stopped::Blocked => {}
         }
+
         let stopped = this.start_requests(cx);
         if let Some(Err(status)) = &this.ended {
             return this.fail(status.clone());
@@ -294,6 +302,7 @@ where
         if this.ended.is_some() && this.in_flight == 0 && this.waiting.is_none() {
             return Poll::Ready(None);
         }
+
         let next = this.queue.poll_next(cx, &mut this.slice);
         if let Some(status) = this.queue.take_failure() {
             return this.fail(status);

@@ -56,11 +56,13 @@ impl Store {
         let engine = Arc::new(MemEngine::new());
         let backend = Arc::new(StandaloneBackend::new(engine.clone()).unwrap());
         let counters = Arc::new(Counters::default());
-        let cluster = (Arc::new(oracle) as _, Arc::new(LocalDeadlockDetection::new()) as _);
+        let oracle = Arc::new(oracle);
+        let detection = Arc::new(LocalDeadlockDetection::new());
         let wait_clock_ms = Arc::new(AtomicU64::new(1_000));
         let clock = wait_clock_ms.clone();
         let clock = Box::new(move || Duration::from_millis(clock.load(Ordering::Relaxed)));
-        let handlers = KvHandlers::start_with(backend, cluster, counters.clone(), clock).unwrap();
+        let handlers =
+            KvHandlers::start_with(backend, oracle, detection, counters.clone(), clock).unwrap();
         let handlers = handlers.with_clock(|| NOW.get());
         let service = Service::new(handlers.clone());
         Store { service, handlers, engine, counters, wait_clock_ms }

@@ -58,7 +58,7 @@ async fn batches_put_get_and_delete() {
 }
 
 #[tokio::test]
-async fn scans_respect_bounds_in_both_directions() {
+async fn raw_scans_respect_bounds_in_both_directions() {
     let store = Store::new();
     for key in ["a", "b", "c", "d"] {
         store.put(key, key).await;

@@ -7,11 +7,11 @@ use tokio::sync::oneshot;
 use txn::command::{Command, Gc, Reply};
 use txn::executor::CommandResult;
 
-use super::{RunOn, TxnRunner};
+use super::{RunOn, Target, TxnRunner};
 
 impl TxnRunner {
     /// Processes and proposes the removal of old versions that were found in a region. The receiver
-    /// tells when it is applied, or why it has to be done later. No request runs this command.
+    /// tells when it is applied, or why it has to be done later.
     pub(crate) async fn start_collection(
         &self,
         header: RequestHeader,
@@ -33,9 +33,9 @@ impl TxnRunner {
         let runner = self.clone();
         // A command reads on the thread that submits it, and the caller runs on a network thread.
         let run_on = RunOn::CurrentThread(Duration::MAX);
-        let submit = move || {
-            runner.submit_on(run_on, (header, None), Command::Gc(gc), 0, Box::new(on_result))
-        };
+        let target = Target::internal(header);
+        let submit =
+            move || runner.submit_on(run_on, target, Command::Gc(gc), 0, Box::new(on_result));
         // A failure drops the sender.
         let _ = tokio::task::spawn_blocking(submit).await;
         receiver

@@ -30,6 +30,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use engine::{Cf, Op};
 use parking_lot::Mutex;
 use raftstore::command::{Request, WriteResult};
@@ -63,7 +64,21 @@ pub(super) type CommandCallback = Box<dyn FnOnce(CommandResult<RegionError>) + S
 type Effects = Vec<Effect<CommandCallback, RegionError, Target>>;
 
 /// The region of a command, and what it may use if it runs for a client.
-type Target = (RequestHeader, Option<Arc<Allowance>>);
+pub(super) struct Target {
+    pub(super) header: RequestHeader,
+    pub(super) allowance: Option<Arc<Allowance>>,
+}
+
+impl Target {
+    /// The target of a command that is not charged to any client.
+    pub(super) fn internal(header: RequestHeader) -> Target {
+        Target { header, allowance: None }
+    }
+
+    fn awaits_outcome(&self) -> bool {
+        self.allowance.as_ref().is_some_and(|allowance| allowance.awaits_outcome)
+    }
+}
 
 /// Runs the commands of one store; clones share it.
 #[derive(Clone)]
@@ -105,7 +120,8 @@ impl TxnRunner {
     /// Starts the worker thread, which ends with the last clone.
     pub(crate) fn start(
         backend: Arc<dyn Backend>,
-        (oracle, detection): (Arc<dyn TimestampOracle>, Arc<dyn DeadlockDetection>),
+        oracle: Arc<dyn TimestampOracle>,
+        detection: Arc<dyn DeadlockDetection>,
         counters: Arc<Counters>,
         wait_clock: WaitClock,
     ) -> io::Result<TxnRunner> {
@@ -178,6 +194,14 @@ impl TxnRunner {
     }
 }
 
+/// The keys that `modifies` puts into one column family.
+fn put_keys(modifies: &Modifies, wanted: Cf) -> impl Iterator<Item = Bytes> {
+    modifies.as_slice().iter().filter_map(move |op| match op {
+        Op::Put { cf, key, .. } if *cf == wanted => Some(key.clone()),
+        _ => None,
+    })
+}
+
 impl Inner {
     fn now(&self) -> Duration {
         (self.wait_clock)()
@@ -192,7 +216,7 @@ impl Inner {
                     RunOn::WorkerLast => self.run_on_worker(Job::RunLarge { id, target, command }),
                 },
                 Effect::Write { id, target, leadership, modifies, safe_point } => {
-                    self.write((id, &target), leadership, modifies, safe_point);
+                    self.write(id, &target, leadership, modifies, safe_point);
                 }
                 Effect::Reply { callback, result } => callback(result),
                 Effect::WaitStarted(wait) => {
@@ -218,7 +242,7 @@ impl Inner {
         let mut read = |reader: &RegionReader<'_>| {
             snapshot = Some((reader.leadership(), reader.with_slice(slice).txn_view()));
         };
-        match (self.backend.read_now(&target.0, &mut read), snapshot) {
+        match (self.backend.read_now(&target.header, &mut read), snapshot) {
             (Ok(()), Some((leadership, view))) => {
                 self.process(id, target, command, leadership, view);
             }
@@ -227,7 +251,7 @@ impl Inner {
             (Ok(()), None) => self.failed(id, RegionError::StaleCommand),
             (Err(ReadMiss::NoLease), _) => {
                 let inner = self.clone();
-                let header = target.0.clone();
+                let header = target.header.clone();
                 let reply = Reply::new(move |permit| match permit {
                     Ok(permit) => {
                         inner.run_on_worker(Job::Permitted { id, target, permit, command })
@@ -240,6 +264,7 @@ impl Inner {
         }
     }
 
+    /// Processes a command on its snapshot, and reports the outcome to the executor.
     fn process(
         self: &Arc<Self>,
         id: CommandId,
@@ -248,7 +273,7 @@ impl Inner {
         leadership: Leadership,
         mut view: RegionSnapshot,
     ) {
-        if let Some(allowance) = &target.1 {
+        if let Some(allowance) = &target.allowance {
             view = view.with_reply_memory(allowance.clone());
         }
         let effects = if command.needs_synced_max_ts()
@@ -257,7 +282,7 @@ impl Inner {
             self.executor.lock().on_max_ts_unsynced(id, leadership)
         } else {
             let checked = command.process(&view, &*self.concurrency).and_then(|outcome| {
-                let refusal = match &target.1 {
+                let refusal = match &target.allowance {
                     Some(allowance) => allowance.refusal(&command, &outcome, &view)?,
                     None => None,
                 };
@@ -291,27 +316,25 @@ impl Inner {
         self.run_effects(effects, RunOn::Worker);
     }
 
+    /// Proposes the changes of a command, for the term and region version of its snapshot.
     fn write(
         self: &Arc<Self>,
-        (id, target): (CommandId, &Target),
+        id: CommandId,
+        target: &Target,
         leadership: Leadership,
         modifies: Modifies,
         safe_point: TimeStamp,
     ) {
         let Leadership { region, term, version } = leadership;
         let header = RequestHeader::in_term(region, version, raft::Term(term));
-        let puts = |wanted: Cf| {
-            modifies.as_slice().iter().filter_map(move |op| match op {
-                Op::Put { cf, key, .. } if *cf == wanted => Some(key.clone()),
-                _ => None,
-            })
-        };
-        let mut records: Vec<_> = puts(Cf::Write).collect();
-        if !records.is_empty() {
-            self.counters.future_garbage.add(records.len() as u64);
+        let mut written_keys: Vec<_> = put_keys(&modifies, Cf::Write).collect();
+        if !written_keys.is_empty() {
+            self.counters.future_garbage.add(written_keys.len() as u64);
         }
-        // A transaction may be committed although its client never replaces these locks.
-        records.extend(puts(Cf::Lock));
+        // Locks wake watches too: a transaction may be committed although its client never
+        // replaces them by commit records.
+        written_keys.extend(put_keys(&modifies, Cf::Lock));
+
         let deleted = modifies.deleted_range().cloned();
         let request = Request::transactional(deleted, modifies.into_vec(), safe_point.get());
         let inner = self.clone();
@@ -320,10 +343,10 @@ impl Inner {
                 .executor
                 .lock()
                 .on_written(id, result.and_then(WriteResult::into_transactional));
-            inner.watched_ranges.wake(&Written::Records(records));
+            inner.watched_ranges.wake(&Written::Records(written_keys));
             inner.run_effects(effects, RunOn::Worker);
         });
-        let reply = reply.awaiting_outcome(target.1.as_ref().is_some_and(|own| own.awaits_outcome));
+        let reply = reply.awaiting_outcome(target.awaits_outcome());
         self.backend.write(header, request, reply);
     }
 
@@ -341,12 +364,13 @@ impl Inner {
         leadership: Leadership,
         view: &RegionSnapshot,
     ) -> RegionError {
-        match ReadError::from_txn(error, |key| RegionError::KeyNotInRegion {
+        let not_in_region = |key| RegionError::KeyNotInRegion {
             key,
             region: leadership.region,
             start_key: view.range().lower.clone(),
             end_key: view.range().upper.clone().unwrap_or_default(),
-        }) {
+        };
+        match ReadError::from_txn(error, not_in_region) {
             ReadError::Region(error) => error,
             ReadError::Invalid(refusal) => RegionError::Refused { reason: refusal.to_string() },
             ReadError::Engine(error) => {

@@ -145,7 +145,8 @@ impl SchedulerClock {
 /// lets timestamps from the future pass, so a slow response counts from shortly before its arrival.
 fn offset_ms(fetched: TimeStamp, sent_ms: u64, received_ms: u64) -> u64 {
     const AHEAD_MS_MAX: u64 = 5;
-    fetched.physical_ms().saturating_sub(sent_ms.max(received_ms.saturating_sub(AHEAD_MS_MAX)))
+    let allocated_ms = sent_ms.max(received_ms.saturating_sub(AHEAD_MS_MAX));
+    fetched.physical_ms().saturating_sub(allocated_ms)
 }
 
 fn ms(clock: &Clock) -> u64 {

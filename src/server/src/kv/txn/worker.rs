@@ -93,7 +93,9 @@ fn next_jobs(arrived: impl Iterator<Item = Job>, large: &mut VecDeque<Job>) -> V
     let (delayed, mut next): (Vec<_>, Vec<_>) =
         arrived.partition(|job| matches!(job, Job::RunLarge { .. }));
     large.extend(delayed);
-    next.extend(large.pop_front());
+    if let Some(command) = large.pop_front() {
+        next.push(command);
+    }
     next
 }
 
@@ -160,7 +162,7 @@ mod tests {
         let command = TxnHeartBeat { primary, start_ts: 1.into(), advise_ttl_ms: 1 };
         let header = RequestHeader::new(1.into(), Default::default());
         let id = CommandId(id);
-        let target = Arc::new((header, None));
+        let target = Arc::new(Target::internal(header));
         let command = Arc::new(Command::TxnHeartBeat(command));
         match is_large {
             true => Job::RunLarge { id, target, command },

@@ -23,6 +23,15 @@ use crate::scheduler_client::SchedulerClient;
 /// Pause between two batches of locks, to limit the load.
 const PAGE_PAUSE: Duration = Duration::from_millis(1);
 
+/// The progress of one pass over the locks of the cluster.
+#[derive(Default)]
+struct Round {
+    /// The first key of the latest page. A failure is reported with it.
+    page_start: Bytes,
+    /// The start timestamp of the oldest transaction whose locks cannot be resolved.
+    oldest_stuck: Option<u64>,
+}
+
 impl GcWorker {
     /// Resolves old locks in all keys of the cluster, until something fails, and reports the
     /// progress.
@@ -32,50 +41,62 @@ impl GcWorker {
         advancer: &mut SafePointAdvancer,
         status: &GcStatus,
     ) {
-        let mut step = advancer.start_round(status);
-        // Start of the oldest transaction whose locks cannot be resolved.
-        let mut stuck = None;
-        let mut from = Bytes::new();
-        while let Some(next) = step.take() {
-            if let AdvanceStep::Resolve(page) = &next {
-                from = page.from.clone();
-            }
-            let outcome = match next {
-                AdvanceStep::Resolve(page) => match self.cluster_client.resolve(page).await {
-                    Ok((page, stuck_lock)) => {
-                        self.collector.counters().gc_locks.add(page.locks as u64);
-                        if let Some(lock) = stuck_lock {
-                            slog::warn!(self.log, "a lock cannot be resolved and is left alone";
-                                "key" => lock.key.escape_ascii().to_string(),
-                                "transaction" => lock.start_ts, "reason" => lock.error.to_string());
-                            stuck = [stuck, Some(lock.start_ts)].into_iter().flatten().min();
-                        }
-                        tokio::time::sleep(PAGE_PAUSE).await;
-                        step = advancer.on_page_resolved(page.rest, page.alive.map(TimeStamp::new));
-                        Ok(())
-                    }
-                    Err(error) => Err(error.to_string()),
-                },
+        let mut next_step = advancer.start_round(status);
+        let mut round = Round::default();
+        while let Some(step) = next_step.take() {
+            let outcome = match step {
+                AdvanceStep::Resolve(page) => self.resolve_page(page, advancer, &mut round).await,
                 AdvanceStep::Report { resolved, held_by } => {
-                    self.report(scheduler, resolved, (held_by, stuck)).await
+                    // The report is the last step of a round.
+                    self.report(scheduler, resolved, held_by, round.oldest_stuck)
+                        .await
+                        .map(|()| None)
                 }
             };
-            if let Err(reason) = outcome {
-                slog::info!(self.log, "cannot advance the safe point, a later round retries";
-                    "reason" => &reason);
-                let reason =
-                    format!("old locks cannot be resolved, so the safe point stays: {reason}");
-                return self.collector.failures().on_failure(GcJob::ResolveLocks, from, reason);
+            match outcome {
+                Ok(following) => next_step = following,
+                Err(reason) => return self.on_round_failed(round, &reason),
             }
         }
         self.collector.failures().forget(GcJob::ResolveLocks);
+    }
+
+    /// Resolves one page of locks, and returns the step that follows.
+    async fn resolve_page(
+        &self,
+        page: LockPage,
+        advancer: &mut SafePointAdvancer,
+        round: &mut Round,
+    ) -> Result<Option<AdvanceStep>, String> {
+        round.page_start = page.from.clone();
+        let (report, stuck_lock) =
+            self.cluster_client.resolve(page).await.map_err(|error| error.to_string())?;
+        self.collector.counters().gc_locks.add(report.locks as u64);
+        if let Some(lock) = stuck_lock {
+            slog::warn!(self.log, "a lock cannot be resolved and is left alone";
+                "key" => lock.key.escape_ascii().to_string(),
+                "transaction" => lock.start_ts, "reason" => lock.error.to_string());
+            if round.oldest_stuck.is_none_or(|oldest| lock.start_ts < oldest) {
+                round.oldest_stuck = Some(lock.start_ts);
+            }
+        }
+        tokio::time::sleep(PAGE_PAUSE).await;
+        Ok(advancer.on_page_resolved(report.rest, report.alive.map(TimeStamp::new)))
+    }
+
+    fn on_round_failed(&self, round: Round, reason: &str) {
+        slog::info!(self.log, "cannot advance the safe point, a later round retries";
+            "reason" => reason);
+        let reason = format!("old locks cannot be resolved, so the safe point stays: {reason}");
+        self.collector.failures().on_failure(GcJob::ResolveLocks, round.page_start, reason);
     }
 
     async fn report(
         &self,
         scheduler: &SchedulerClient,
         resolved: TimeStamp,
-        (held_by, stuck): (Option<TimeStamp>, Option<u64>),
+        held_by: Option<TimeStamp>,
+        stuck: Option<u64>,
     ) -> Result<(), String> {
         let held_by = held_by.map_or(0, TimeStamp::get);
         let resolved = resolved.get();

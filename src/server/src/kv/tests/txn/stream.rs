@@ -22,18 +22,15 @@ async fn every_transactional_command_is_served() {
     let store = Store::new();
     let start_version = at(5);
     let version = at(9);
-    let max_version = at(9);
     let key = bytes("a");
     let history = MvccGetByKeyRequest { key: key.clone(), ..Default::default() };
     let batch_get = BatchGetRequest { keys: keys(&["a"]), version, ..Default::default() };
+    let scan_lock = ScanLockRequest { max_version: version, limit: 1, ..Default::default() };
     let cases = [
         (Cmd::Get(GetRequest { key: key.clone(), version, ..Default::default() }), "Get("),
         (Cmd::BatchGet(batch_get), "BatchGet("),
         (Cmd::Scan(ScanRequest { version, limit: 1, ..Default::default() }), "Scan("),
-        (
-            Cmd::ScanLock(ScanLockRequest { max_version, limit: 1, ..Default::default() }),
-            "ScanLock(",
-        ),
+        (Cmd::ScanLock(scan_lock), "ScanLock("),
         (Cmd::PessimisticLock(lock_request(start_version, "a", 0)), "PessimisticLock("),
         (
             Cmd::PessimisticRollback(PessimisticRollbackRequest {

@@ -44,16 +44,19 @@ impl DeadlockApi for DeadlockService {
 
 fn parse_event(news: WaitNews) -> Result<WaitEvent, Status> {
     let wait = news.wait.ok_or_else(|| Status::invalid_argument("news[].wait is missing"))?;
-    let key = ("key", wait.key.len(), KEY_BYTES_MAX, "KEY_BYTES_MAX");
-    let tag = ("tag", wait.tag.len(), TAG_BYTES_MAX, "TAG_BYTES_MAX");
-    if let Some((field, got, max, name)) = [key, tag].into_iter().find(|(_, got, max, _)| got > max)
-    {
-        return Err(Status::invalid_argument(format!(
-            "news[].wait.{field} is {got} bytes, the limit is {max} ({name})"
-        )));
-    }
+    check_length("key", wait.key.len(), KEY_BYTES_MAX, "KEY_BYTES_MAX")?;
+    check_length("tag", wait.tag.len(), TAG_BYTES_MAX, "TAG_BYTES_MAX")?;
     let wait = wait_from_wire(wait);
     Ok(if news.is_over { WaitEvent::Ended(wait) } else { WaitEvent::Started(wait) })
+}
+
+fn check_length(field: &str, got: usize, max: usize, limit_name: &str) -> Result<(), Status> {
+    if got > max {
+        return Err(Status::invalid_argument(format!(
+            "news[].wait.{field} is {got} bytes, the limit is {max} ({limit_name})"
+        )));
+    }
+    Ok(())
 }
 
 pub(super) fn event_to_wire(event: WaitEvent) -> WaitNews {
