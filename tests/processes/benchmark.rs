@@ -154,3 +154,16 @@ fn two_builds_are_compared_on_a_new_cluster_for_every_run() {
     let (code, _, error) = against("echo etcd 3.5.1");
     assert!(code == Some(2) && error.contains("does not print a version of flotilla"), "{error}");
 }
+
+#[test]
+fn values_of_a_chosen_size_are_written_read_and_listed() {
+    let dir = tempfile::tempdir().unwrap();
+    let flags = "--cases=values,etcd-values --values-mb=1 --value-bytes=1500 --compressible=50";
+    let output =
+        command(dir.path()).args(BENCH.split(' ')).args(flags.split(' ')).output().unwrap();
+
+    assert!(output.status.success(), "{output:?}");
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(report.matches(" /s ").count(), 8, "{report}");
+    assert_eq!(report.matches("write-ahead log").count(), 3, "{report}");
+}

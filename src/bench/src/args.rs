@@ -22,7 +22,7 @@ const UNPAIRED_FLAGS: [&str; 9] = [
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
     /// Run only these cases, such as put-stream,failover; their numbers, such as g1,g14, work too
-    /// [default: all but large, load, aged and etcd-api-large]
+    /// [default: all but large, load, aged, values, etcd-values and etcd-api-large]
     #[arg(long, value_delimiter = ',', value_name = "CASE")]
     pub(crate) cases: Vec<String>,
     /// Number of rounds; the results are medians over the rounds
@@ -56,6 +56,18 @@ pub struct Args {
     /// Gigabytes of values; each replica needs about as much disk (case etcd-api-large)
     #[arg(long, default_value = "12", value_parser = factor, value_name = "GB")]
     pub(crate) etcd_gb: f64,
+    /// Size of a value (cases values and etcd-values)
+    #[arg(long, default_value_t = 4096, value_name = "BYTES")]
+    #[arg(value_parser = value_parser!(u32).range(16..=1 << 20))]
+    pub(crate) value_bytes: u32,
+    /// Share of a value that is not random (cases values and etcd-values)
+    #[arg(long, default_value_t = 0, value_name = "PERCENT")]
+    #[arg(value_parser = value_parser!(u8).range(..=100))]
+    pub(crate) compressible: u8,
+    /// Megabytes of values (cases values and etcd-values)
+    #[arg(long, default_value_t = 200, value_name = "MB")]
+    #[arg(value_parser = value_parser!(u32).range(1..=20_000))]
+    pub(crate) values_mb: u32,
     /// Factor for the data that are written, such as 0.01 for a quick trial (case aged)
     #[arg(long, default_value = "1", value_parser = factor, value_name = "FACTOR")]
     pub(crate) aged_scale: f64,

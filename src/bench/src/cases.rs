@@ -2,8 +2,9 @@
 
 use crate::aged_workload::Workload;
 use crate::args::Args;
+use crate::driver::Listing;
 use crate::error::{Error, Result, note};
-use crate::scenario::{Metric, Metric::*, Procedure::*, Scenario, System, System::*};
+use crate::scenario::{Metric, Metric::*, Procedure::*, Scenario, System, System::*, ValueTask};
 use crate::workload::Op::*;
 
 /// One row of the report. A case has one or more.
@@ -62,6 +63,12 @@ const BACKLOG: Scenario = OnePhase.under(Put, 1).with(CatchUp);
 const LARGE: Scenario = Flotilla.under(Get, 16).with(LongRun);
 const GATEWAY_KILL: Scenario = ETCD_KILL.on(Gateways(2));
 const LOAD: Scenario = Flotilla.under(Put, 8).with(Loading);
+const INSERT: Scenario = Etcd.under(Put, 64).with(Values(ValueTask::Insert));
+const UPDATE: Scenario = Etcd.under(Overwrite, 64).with(Values(ValueTask::Update));
+const READ: Scenario = Etcd.under(Get, 64).with(Values(ValueTask::Get));
+const PAGES: Scenario = Etcd.under(Scan, 64).with(Values(ValueTask::List(Listing::Pages)));
+const KEYS_ONLY: Scenario = PAGES.with(Values(ValueTask::List(Listing::KeysOnly)));
+const COUNT_ONLY: Scenario = PAGES.with(Values(ValueTask::List(Listing::CountOnly)));
 
 /// The alias of a case, which scripts pass to `--cases` and find in the report.
 #[rustfmt::skip]
@@ -75,7 +82,7 @@ const NUMBERS: [(&str, &str); 22] = [
 ];
 
 /// Cases that run only if they are named.
-const LONG_CASES: [&str; 4] = ["large", "load", "aged", "etcd-api-large"];
+const LONG_CASES: [&str; 6] = ["large", "load", "aged", "values", "etcd-values", "etcd-api-large"];
 
 /// All goals but those of [`AGED`], in groups that share their servers and rounds.
 #[rustfmt::skip]
@@ -226,6 +233,30 @@ pub(crate) const GROUPS: &[&[Goal]] = &[
            Rate, GET.on(GatewayLarge), Some(GET.on(GatewaySmall)), [0.4, 0.7, 0.9]),
       goal("etcd-api-large", "etcd's API, put of 4 KiB, 256 clients, --etcd-gb / 100 MB",
            Rate, PUT.on(GatewayLarge), Some(PUT.on(GatewaySmall)), [0.4, 0.7, 0.9])],
+
+    &[goal("values", "raw insert / etcd",
+           Rate, INSERT.on(Defaults), Some(INSERT), [1.0, 1.8, 2.5]),
+      goal("values", "its bytes to a device for each byte / etcd",
+           Written, INSERT.on(Defaults), Some(INSERT), [1.5, 1.0, 0.7]),
+      goal("values", "transactional insert / etcd",
+           Rate, INSERT.on(DefaultsTxn), Some(INSERT), [1.0, 1.5, 2.0]),
+      goal("values", "its bytes to a device for each byte / etcd",
+           Written, INSERT.on(DefaultsTxn), Some(INSERT), [1.5, 1.0, 0.7])],
+
+    &[goal("etcd-values", "etcd's API, create by comparison / etcd",
+           Rate, INSERT.on(Gateways(1)), Some(INSERT), [0.5, 1.2, 2.0]),
+      goal("etcd-values", "etcd's API, get and update by comparison / etcd",
+           Rate, UPDATE.on(Gateways(1)), Some(UPDATE), [0.5, 1.2, 2.0]),
+      goal("etcd-values", "its bytes to a device for each byte / etcd",
+           Written, UPDATE.on(Gateways(1)), Some(UPDATE), [4.0, 2.0, 1.0]),
+      goal("etcd-values", "etcd's API, get / etcd",
+           Rate, READ.on(Gateways(1)), Some(READ), [1.0, 1.5, 2.0]),
+      goal("etcd-values", "etcd's API, keys listed in pages of 500 / etcd",
+           Rate, PAGES.on(Gateways(1)), Some(PAGES), [0.5, 1.0, 2.0]),
+      goal("etcd-values", "etcd's API, keys listed without values / etcd",
+           Rate, KEYS_ONLY.on(Gateways(1)), Some(KEYS_ONLY), [0.2, 0.5, 1.0]),
+      goal("etcd-values", "etcd's API, keys counted / etcd",
+           Rate, COUNT_ONLY.on(Gateways(1)), Some(COUNT_ONLY), [0.2, 0.5, 1.0])],
 
     &[goal("large", "ten times the memory budget, seconds without progress (beside RocksDB)",
            Stalls, LARGE, Some(LARGE.on(RocksDb)), [0.0, 0.0, 0.0])],

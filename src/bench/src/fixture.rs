@@ -282,7 +282,7 @@ impl<'a> Fixture<'a> {
 fn versions_to_load(scenario: Scenario) -> u32 {
     match (scenario.procedure, scenario.system.host(), scenario.op) {
         _ if scenario.kills() => 0,
-        (Procedure::Loading | Procedure::Aging(_), ..)
+        (Procedure::Loading | Procedure::Aging(_) | Procedure::Values(_), ..)
         | (_, System::EchoStream | System::SyncedPuts | System::Replicated, _)
         | (.., Op::Increment | Op::PutInRegions) => 0,
         (.., Op::ScanVersions(versions)) => versions,

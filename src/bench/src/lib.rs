@@ -6,7 +6,8 @@
 //! that send a [`workload`] through a [`driver`]. The [`report`] has the median of the ratios of
 //! the rounds, because absolute figures are valid only for one machine at one time.
 //!
-//! The case [`aged`] has a procedure and workloads of its own: its clients know every row.
+//! The case [`aged`] has a procedure and workloads of its own: its clients know every row. The
+//! cases of [`values`] do a fixed amount of work, and count the bytes that reach the disks.
 //!
 //! With `--against`, [`paired`] runs the same scenarios on two [`builds`] instead, and reports each
 //! ratio with its [`interval`].
@@ -33,8 +34,10 @@ mod scenario;
 mod server;
 #[cfg(test)]
 mod tests;
+mod values;
 mod watches;
 mod workload;
+mod written;
 
 use std::time::Duration;
 

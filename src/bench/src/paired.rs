@@ -99,6 +99,9 @@ fn comparisons(goals: &[Goal], args: &Args) -> Vec<Comparison> {
 impl Comparison {
     fn load(&self) -> String {
         let Scenario { system, op, clients, .. } = self.scenario;
+        if let Procedure::Values(task) = self.scenario.procedure {
+            return format!("{system:?} {task:?}");
+        }
         match clients {
             0 => format!("{system:?} idle"),
             _ => format!("{system:?} {op:?} × {clients}"),
@@ -164,6 +167,7 @@ fn title(metric: Metric) -> &'static str {
         Metric::Linearity => "rate, last step / first",
         Metric::Bystander => "p99 of a bystander, later / first",
         Metric::DiskUse => "disk / allowed",
+        Metric::Written => "bytes to a device for each byte",
     }
 }
 

@@ -20,6 +20,7 @@ use crate::load::{INTERRUPTION, Load, RETRY_DELAY, Totals};
 use crate::report::{cell, maximum, median, short, table};
 use crate::scenario::{Figures, Measurement, Metric, Procedure, Scenario, System};
 use crate::server::{Server, TaskSwitches, cpu_seconds, machine_cpu_seconds};
+use crate::values;
 use crate::workload::{BATCH_PAIRS, Keys, Op, count, value};
 
 /// Longest wait for regions to move or to hibernate.
@@ -67,6 +68,11 @@ impl Run<'_> {
             Procedure::Watched(count) => self.watched(count).await,
             Procedure::CatchUp => self.catch_up().await,
             Procedure::FullScan => self.full_scan().await,
+            Procedure::Values(task) => {
+                let clients = self.scenario.clients;
+                Box::pin(values::measure(task, clients, &self.drivers, self.server, self.args))
+                    .await
+            }
             Procedure::Aging(workload) => {
                 Box::pin(aged::measure(self.scenario, workload, self.server, self.args)).await
             }

@@ -262,6 +262,9 @@ fn detail(goal: &Goal, rounds: &[Round]) -> Option<String> {
                 "all gaps, Flotilla first: {gaps}; interruptions in one round: at most {count:.0}"
             ))
         }
+        (Procedure::Values(_), _) if goal.metric == Metric::Written => {
+            rounds.first()?.get(&goal.flotilla)?.write_causes.clone()
+        }
         (Procedure::Transfers, _) => {
             Some(format!("median {}", median_text(rounds, sides[0], Metric::MedianGap)))
         }
@@ -307,7 +310,9 @@ pub(crate) fn with_unit(metric: Metric, figure: f64) -> String {
         Metric::Cores | Metric::OtherCores => (figure, " cores"),
         Metric::Resident => (figure, " KiB"),
         Metric::Switches | Metric::Syncs | Metric::BudgetUse | Metric::Linearity => (figure, ""),
-        Metric::Bystander | Metric::DiskUse | Metric::Interruptions => (figure, ""),
+        Metric::Bystander | Metric::DiskUse | Metric::Interruptions | Metric::Written => {
+            (figure, "")
+        }
     };
     short(figure) + unit
 }

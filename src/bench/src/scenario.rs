@@ -7,6 +7,7 @@ use client::TxnOptions;
 
 use crate::aged_workload::Workload;
 use crate::args::Args;
+use crate::driver::Listing;
 use crate::workload::Op;
 
 /// How long both systems keep overwritten versions under [`Procedure::Aging`].
@@ -44,6 +45,9 @@ pub(crate) enum System {
     Pessimistic,
     /// Raw data in the cluster of the transactions.
     Raw,
+    /// All settings have their defaults, and regions split by themselves.
+    Defaults,
+    DefaultsTxn,
     /// Stores with the budget of `--memory-mib`; regions split by themselves.
     Flotilla,
     /// RocksDB alone with the budget of `--memory-mib`.
@@ -86,7 +90,9 @@ impl System {
 
     pub(crate) fn txn_options(self) -> Option<TxnOptions> {
         match self {
-            Self::OnePhase | Self::OneStoreTxn => Some(TxnOptions::optimistic()),
+            Self::OnePhase | Self::OneStoreTxn | Self::DefaultsTxn => {
+                Some(TxnOptions::optimistic())
+            }
             Self::AsyncCommit => Some(TxnOptions { one_pc: false, ..TxnOptions::optimistic() }),
             Self::TwoPhase => Some(TxnOptions::optimistic().two_phase()),
             Self::Pessimistic => Some(TxnOptions::pessimistic()),
@@ -140,6 +146,17 @@ pub(crate) enum Procedure {
     Watched(usize),
     CatchUp,
     FullScan,
+    Values(ValueTask),
+}
+
+/// What is done once for each key; see [`crate::values`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ValueTask {
+    Insert,
+    /// A get, and a write on the condition that the key has not changed since.
+    Update,
+    Get,
+    List(Listing),
 }
 
 /// One system under one load.
@@ -174,7 +191,11 @@ impl Scenario {
     /// Whether its servers run for one measurement only: they lose a process, or their compactions
     /// would slow the next system down.
     pub(crate) fn needs_own_servers(self) -> bool {
-        self.kills() || self.ages() || self.system.is_rocksdb() || self.system == System::Flotilla
+        self.kills()
+            || self.ages()
+            || matches!(self.procedure, Procedure::Values(_))
+            || self.system.is_rocksdb()
+            || self.system == System::Flotilla
     }
 
     pub(crate) fn rounds(self, args: &Args) -> u32 {
@@ -185,7 +206,9 @@ impl Scenario {
             | (Procedure::Moves, _) => args.rounds.min(3),
             (Procedure::Steady | Procedure::VersionLife(_), _)
             | (Procedure::Delivery | Procedure::Watched(_), _) => args.rounds,
-            (Procedure::CatchUp | Procedure::FullScan, _) => args.rounds.min(3),
+            (Procedure::CatchUp | Procedure::FullScan | Procedure::Values(_), _) => {
+                args.rounds.min(3)
+            }
             _ => 1,
         }
     }
@@ -227,6 +250,8 @@ pub(crate) enum Metric {
     Bystander,
     /// Disk space in use, divided by what the live data justify.
     DiskUse,
+    /// Bytes that one replica writes to its device, for each byte of a value.
+    Written,
 }
 
 impl Metric {
@@ -246,6 +271,8 @@ pub(crate) struct Measurement {
     pub(crate) series: String,
     /// The row of this measurement in the table of the case `aged`, or nothing.
     pub(crate) aged_cells: Vec<String>,
+    /// The parts of [`Metric::Written`], as text.
+    pub(crate) write_causes: Option<String>,
 }
 
 impl Measurement {

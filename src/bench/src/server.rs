@@ -119,19 +119,23 @@ impl Server {
         children.map(|id| Pid::from_raw(id.cast_signed())).chain(members).collect()
     }
 
-    /// A field of [`memory_kib`] for each store.
-    pub(crate) fn store_memory_kib(&self, field: &str) -> Vec<f64> {
+    /// The processes that store the data: the stores, or the members of etcd.
+    pub(crate) fn replica_pids(&self) -> Vec<Pid> {
+        if matches!(self.access, Access::Etcd(_)) {
+            return self.pids();
+        }
         let stores = self.members.iter().filter(|member| member.name.starts_with("store"));
-        stores.filter_map(Member::pid).map(|pid| memory_kib(pid, field)).collect()
+        stores.filter_map(Member::pid).collect()
+    }
+
+    /// A field of [`memory_kib`] for each store or member.
+    pub(crate) fn store_memory_kib(&self, field: &str) -> Vec<f64> {
+        self.replica_pids().into_iter().map(|pid| memory_kib(pid, field)).collect()
     }
 
     /// The peak resident memory of the largest store or member.
     pub(crate) fn peak_memory_bytes(&self) -> f64 {
-        let peaks = match self.access {
-            Access::Etcd(_) => self.pids().iter().map(|pid| memory_kib(*pid, "VmHWM")).collect(),
-            _ => self.store_memory_kib("VmHWM"),
-        };
-        peaks.into_iter().fold(f64::NAN, f64::max) * 1024.0
+        self.store_memory_kib("VmHWM").into_iter().fold(f64::NAN, f64::max) * 1024.0
     }
 
     /// The space that is allocated to the directory of the first store or member.

@@ -89,7 +89,9 @@ impl Run<'_> {
     /// Changes per second of a watch from the beginning of the cluster.
     pub(crate) async fn catch_up(&self) -> Result<Measurement> {
         let client = &self.server.cluster()?.client;
-        let (now, started, mut count) = (client.timestamp().await?, Instant::now(), 0);
+        let now = client.timestamp().await?;
+        let started = Instant::now();
+        let mut count = 0;
         let mut watch = client.watch(WatchRange::default(), 0);
         while watch.cursor() < now {
             count += watch.next().await?.len();

@@ -45,7 +45,7 @@ pub(crate) struct Keys {
     /// Without a prefix, the first bytes of the keys are evenly distributed.
     pub(crate) prefix: Option<String>,
     pub(crate) count: u64,
-    /// [`VALUE_BYTES`] or [`LARGE_VALUE_BYTES`].
+    /// An [`Op`] needs [`VALUE_BYTES`] or [`LARGE_VALUE_BYTES`].
     pub(crate) value_bytes: usize,
 }
 
@@ -67,6 +67,13 @@ impl Keys {
         })
     }
 
+    /// The numbers below `count` give each key once, and spread keys in scattered order.
+    pub(crate) fn scattered_key(&self, number: u64) -> Bytes {
+        // A prime above the number of spread keys, so that multiplying by it permutes them.
+        let stride = if self.prefix.is_some() { 1 } else { 2_654_435_761 };
+        self.key(number * stride % self.count)
+    }
+
     /// The key in the middle of each of `parts` equal ranges.
     pub(crate) fn one_per_part(&self, parts: u64) -> Vec<Bytes> {
         (0..parts).map(|part| self.key((2 * part + 1) * self.count / (2 * parts))).collect()
@@ -81,13 +88,11 @@ impl Keys {
     ) -> Result {
         const PAIRS: u64 = 512;
         const RETRIES: u32 = 5;
-        // A prime above the number of spread keys, so that multiplying by it permutes them.
-        let stride = if self.prefix.is_some() { 1 } else { 2_654_435_761 };
         let write = async |first: u64| {
             // RocksDB alone never yields, and a signal must still be seen.
             tokio::task::yield_now().await;
             let numbers = first..part.end.min(first + PAIRS);
-            let pair = |number| (self.key(number * stride % self.count), self.value(number));
+            let pair = |number| (self.scattered_key(number), self.value(number));
             let attempt = || driver.write(numbers.clone().map(pair).collect());
             // The client does not repeat a write without a session if its outcome is unknown.
             for _ in 0..RETRIES {

@@ -65,6 +65,21 @@ pub trait Engine: Send + Sync + Debug {
 
     /// Counters of the operations since the engine was opened.
     fn counters(&self) -> Counters;
+
+    /// What was written to the data files of a column family since the engine was opened.
+    fn file_writes(&self, _cf: Cf) -> FileWrites {
+        FileWrites::default()
+    }
+}
+
+/// The bytes that were written to data files, after compression.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FileWrites {
+    /// What flushes have written, in steps of about 1 MB.
+    pub flushed_bytes: u64,
+    /// What flushes and compactions have written together, in steps of about 10 MB.
+    pub total_bytes: u64,
 }
 
 /// Counters of the operations since the engine was opened.

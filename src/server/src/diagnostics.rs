@@ -95,6 +95,15 @@ impl DiagnosticsService {
         add("engine_written_bytes", "Bytes in the engine's write batches.", engine.written_bytes);
         add("engine_syncs", "Disk syncs of the engine.", engine.syncs);
         add("engine_ingests", "Ingestions into the engine.", engine.ingests);
+        for cf in engine::Cf::ALL {
+            let writes = self.info.engine.file_writes(cf);
+            let name = format!("engine_{}_flushed_bytes", cf.name());
+            let help = "Bytes that flushes of this column family have written.";
+            all.push(Metric::counter(&name, help, writes.flushed_bytes));
+            let name = format!("engine_{}_file_bytes", cf.name());
+            let help = "Bytes that flushes and compactions of this column family have written.";
+            all.push(Metric::counter(&name, help, writes.total_bytes));
+        }
 
         if let Some(router) = &self.store {
             all.extend(router.counters().list());

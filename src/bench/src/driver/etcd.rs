@@ -14,14 +14,17 @@ use proto::etcdserverpb::{self as pb, request_op::Request, response_op::Response
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 
-use super::{Change, Changes, Driver};
+use super::{Change, Changes, Driver, Listing};
 use crate::cluster::endpoint;
 use crate::error::{Result, failed};
 
 /// Most operations in one transaction, by default.
 const TXN_OPS_MAX: usize = 128;
 
-/// Deletions, leases and watches, with etcd's field numbers. The messages of `proto` lack them.
+/// The size of a page of Kubernetes' lists.
+const PAGE_KEYS: i64 = 500;
+
+/// Lists, deletions, leases and watches, with etcd's field numbers. `proto` lacks them.
 mod wire {
     use bytes::Bytes;
 
@@ -29,6 +32,22 @@ mod wire {
     pub(super) struct Txn {
         #[prost(message, repeated, tag = 2)]
         pub(super) success: Vec<Op>,
+    }
+
+    #[derive(Clone, prost::Message)]
+    pub(super) struct List {
+        #[prost(bytes = "bytes", tag = 1)]
+        pub(super) key: Bytes,
+        #[prost(bytes = "bytes", tag = 2)]
+        pub(super) range_end: Bytes,
+        #[prost(int64, tag = 3)]
+        pub(super) limit: i64,
+        #[prost(int64, tag = 4)]
+        pub(super) revision: i64,
+        #[prost(bool, tag = 8)]
+        pub(super) keys_only: bool,
+        #[prost(bool, tag = 9)]
+        pub(super) count_only: bool,
     }
 
     /// Exactly one field is set.
@@ -122,7 +141,8 @@ impl Etcd {
         path: &'static str,
         request: impl prost::Message + 'static,
     ) -> Result<R> {
-        let mut grpc = tonic::client::Grpc::new(self.channel());
+        let mut grpc =
+            tonic::client::Grpc::new(self.channel()).max_decoding_message_size(usize::MAX);
         let path = PathAndQuery::from_static(path);
         grpc.ready().await?;
         let codec = tonic_prost::ProstCodec::default();
@@ -246,6 +266,38 @@ impl Driver for Etcd {
         let exists = revision_is(&key, Relation::Greater, 0);
         let response = self.txn(vec![exists], vec![put((key, value))]).await?;
         if response.succeeded { Ok(()) } else { Err(failed("a key is missing")) }
+    }
+
+    async fn create(&self, key: Bytes, value: Bytes) -> Result {
+        let is_absent = revision_is(&key, Relation::Equal, 0);
+        let response = self.txn(vec![is_absent], vec![put((key, value))]).await?;
+        if response.succeeded { Ok(()) } else { Err(failed("a new key exists already")) }
+    }
+
+    async fn list_all(&self, listing: Listing) -> Result<u64> {
+        let unbounded = Bytes::from_static(&[0]);
+        let mut request = wire::List {
+            key: unbounded.clone(),
+            range_end: unbounded,
+            limit: if listing == Listing::Pages { PAGE_KEYS } else { 0 },
+            revision: 0,
+            keys_only: listing == Listing::KeysOnly,
+            count_only: listing == Listing::CountOnly,
+        };
+        let mut found = 0;
+        loop {
+            let page: pb::RangeResponse =
+                self.call("/etcdserverpb.KV/Range", request.clone()).await?;
+            if request.count_only {
+                return Ok(page.count.cast_unsigned());
+            }
+            found += page.kvs.len() as u64;
+            let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(found) };
+            request.key = [&last.key[..], &[0]].concat().into();
+            if request.revision == 0 {
+                request.revision = page.header.unwrap_or_default().revision;
+            }
+        }
     }
 
     async fn read(&self, keys: Vec<Bytes>) -> Result<Vec<Pair>> {

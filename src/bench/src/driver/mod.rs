@@ -23,6 +23,15 @@ pub(crate) type Change = fn(Option<&Bytes>) -> Result<Bytes>;
 /// The number of changes in each delivery of a watch, which is never zero.
 pub(crate) type Changes = BoxStream<'static, Result<usize>>;
 
+/// How all keys are listed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Listing {
+    /// With their values, in pages at one revision, as Kubernetes reads them.
+    Pages,
+    KeysOnly,
+    CountOnly,
+}
+
 /// Reads are linearizable; writes are durable when they return.
 #[tonic::async_trait]
 pub(crate) trait Driver: Send + Sync {
@@ -40,6 +49,16 @@ pub(crate) trait Driver: Send + Sync {
     /// Writes an existing key in the cheapest transaction that the system has.
     async fn overwrite(&self, key: Bytes, value: Bytes) -> Result {
         self.put(key, value).await
+    }
+
+    /// Writes a new key, as the programs of this system do.
+    async fn create(&self, key: Bytes, value: Bytes) -> Result {
+        self.put(key, value).await
+    }
+
+    /// Lists all keys, and returns their number.
+    async fn list_all(&self, _listing: Listing) -> Result<u64> {
+        Err(failed("the driver does not list keys"))
     }
 
     /// Reads keys from one snapshot.

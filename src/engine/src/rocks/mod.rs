@@ -36,6 +36,7 @@
 mod cleaner;
 mod compact;
 mod errors;
+mod file_writes;
 mod files;
 mod ingest;
 mod native_batch;
@@ -54,7 +55,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rocksdb::{ColumnFamilyDescriptor, DB, Range, ReadOptions, WriteOptions};
 
-use crate::{Cf, Counters, Engine, Error, KeyRange, Result, Snapshot, WriteBatch};
+use crate::{Cf, Counters, Engine, Error, FileWrites, KeyRange, Result, Snapshot, WriteBatch};
 pub use open_databases::wait_until_closed;
 
 use cleaner::CleanerThread;
@@ -299,6 +300,10 @@ impl Engine for RocksEngine {
 
     fn lend_memory(&self, bytes: usize) {
         self.options.lend_memory(bytes);
+    }
+
+    fn file_writes(&self, cf: Cf) -> FileWrites {
+        file_writes::read(&self.db, cf).unwrap_or_default()
     }
 
     fn counters(&self) -> Counters {

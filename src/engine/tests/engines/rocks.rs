@@ -423,3 +423,20 @@ fn a_snapshot_before_the_first_write_keeps_what_was_loaded() {
     assert_eq!(engine.compact(Cf::Raw, &KeyRange::all()).unwrap(), None);
     assert_eq!(snapshot.get(Cf::Raw, b"key").unwrap(), Some("value".into()));
 }
+
+#[test]
+fn flushed_bytes_are_counted_for_their_column_family() {
+    let directory = TempDir::new().unwrap();
+    let engine = open(directory.path()).unwrap();
+    let words = (0..1_u64 << 20).map(|number| number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let incompressible: Vec<u8> = words.flat_map(u64::to_le_bytes).collect();
+    let mut batch = WriteBatch::new();
+    batch.put(Cf::Raw, "key", incompressible);
+    engine.write(&batch).unwrap();
+    engine.flush().unwrap();
+
+    let raw = engine.file_writes(Cf::Raw);
+    assert!((7 << 20..9 << 20).contains(&raw.flushed_bytes), "{raw:?}");
+    assert!((raw.flushed_bytes..14 << 20).contains(&raw.total_bytes), "{raw:?}");
+    assert_eq!(engine.file_writes(Cf::Default).total_bytes, 0);
+}
