@@ -36,6 +36,10 @@ pub(super) fn put(world: &World, key: Bytes, lease: i64) -> Op {
     Op::Put(PutRequest { key, value, lease, prev_kv: true, ..Default::default() })
 }
 
+fn count((key, range_end): (Bytes, Bytes)) -> Op {
+    Op::Range(RangeRequest { key, range_end, count_only: true, ..Default::default() })
+}
+
 pub(super) fn range((key, range_end): (Bytes, Bytes), limit: u64, revision: i64) -> Op {
     Op::Range(RangeRequest {
         key,
@@ -56,6 +60,7 @@ fn random_op(world: &World) -> Op {
     match world.between(0, 9) {
         0..=2 => put(world, bounds.0, 0),
         3 => delete(bounds),
+        4 if world.chance(500) => count(ALL_KEYS),
         4..=5 => range(bounds, world.between(0, 3), 0),
         6 => range(if world.chance(500) { ALL_KEYS } else { bounds }, 0, old),
         _ => {
@@ -110,6 +115,9 @@ impl Model<'_> {
                 let count = kvs.len() as i64;
                 let more = range.limit > 0 && count > range.limit;
                 kvs.truncate(if more { range.limit } else { count } as usize);
+                if range.count_only {
+                    kvs.clear();
+                }
                 Answer::Range(RangeResponse { header: self.header(), kvs, more, count })
             }
             Op::Put(PutRequest { key, value, lease, .. }) => {

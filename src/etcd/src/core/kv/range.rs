@@ -12,6 +12,7 @@ use crate::api::{Event, Header, KeyValue, RangeRequest, RangeResponse, SortOrder
 use crate::core::error::{Error, Result, require};
 use crate::core::keys::{self, KeyRange};
 use crate::core::state::cache::Cache;
+use crate::core::state::count::RangeCount;
 use crate::core::state::cursor::Cursor;
 use crate::core::state::meter::Meter;
 use crate::core::state::record::{Head, value_row};
@@ -182,6 +183,12 @@ impl RangeRequest {
         }
     }
 
+    /// Whether the response may count keys of the newest revision that the request does not read.
+    fn counts_newest_keys(&self) -> bool {
+        let stops_early = self.count_only || (self.limit > 0 && self.reads_in_order());
+        stops_early && self.revision <= 0 && !self.range_end.is_empty()
+    }
+
     /// Whether the request neither returns values nor sorts by them.
     fn ignores_values(&self) -> bool {
         self.keys_only && self.sort_target() != SortTarget::Value
@@ -228,6 +235,22 @@ struct Paging {
     keys: Option<(Bytes, Bytes)>,
 }
 
+impl Paging {
+    /// The number of keys from the first one of this page on, if the page before has left it.
+    fn known_count(&self, range_end: &Bytes) -> Option<i64> {
+        let (first, _) = self.keys.as_ref()?;
+        let rows = KeyRange::new(first, range_end).rows();
+        self.cache.lock().counts.get(&(self.revision, rows)).copied()
+    }
+
+    /// A page reads one key beyond its limit, with which the next page begins.
+    fn leave_count(&self, range_end: &Bytes, unread: i64) {
+        let Some((_, last)) = &self.keys else { return };
+        let rows = KeyRange::new(last, range_end).rows();
+        self.cache.lock().counts.put((self.revision, rows), 1 + unread);
+    }
+}
+
 /// A running range request.
 pub struct RangeReader {
     request: RangeRequest,
@@ -236,6 +259,7 @@ pub struct RangeReader {
     /// The keys that were read so far.
     count: usize,
     paging: Option<Paging>,
+    total: Option<RangeCount>,
     meter: Meter,
 }
 
@@ -265,9 +289,18 @@ impl RangeReader {
             let revision = if request.revision > 0 { request.revision } else { head.revision };
             Paging { cache: Arc::clone(&view.cache), revision, keys: None }
         });
+        let total = if request.counts_newest_keys() { RangeCount::of(view, range) } else { None };
         let request = request.clone();
         let revision = head.revision;
-        Ok(RangeReader { request, revision, cursor, count: 0, paging, meter: view.meter.clone() })
+        Ok(RangeReader {
+            request,
+            revision,
+            cursor,
+            count: 0,
+            paging,
+            total,
+            meter: view.meter.clone(),
+        })
     }
 
     /// Returns the next key, unless `keys_max` were read.
@@ -293,20 +326,22 @@ impl RangeReader {
 
     async fn count_all(&mut self) -> Result<i64> {
         let read = self.count as i64;
-        let Some(Paging { cache, revision, keys: Some((first, last)) }) = &self.paging else {
-            return Ok(read + self.cursor.count_rest().await?);
+        let range_end = &self.request.range_end;
+        let carried = self.total.as_ref().and_then(|total| total.carried);
+        let count = match carried.or_else(|| self.paging.as_ref()?.known_count(range_end)) {
+            Some(count) => count,
+            None => read + self.cursor.count_rest().await?,
         };
-        let from = |key| (*revision, KeyRange::new(key, &self.request.range_end).rows());
-        let known = cache.lock().counts.get(&from(first)).copied();
-        let rest = match known {
-            Some(count) => count - read,
-            None => self.cursor.count_rest().await?,
-        };
-        // A page reads one key beyond its limit, with which the next page begins.
-        if rest > 0 {
-            cache.lock().counts.put(from(last), 1 + rest);
+        let unread = count - read;
+        if unread > 0 {
+            if let Some(paging) = &self.paging {
+                paging.leave_count(range_end, unread);
+            }
+            if let Some(total) = &self.total {
+                total.remember(count);
+            }
         }
-        Ok(read + rest)
+        Ok(count)
     }
 
     async fn response(&mut self, mut kvs: Vec<KeyValue>, more: bool) -> Result<RangeResponse> {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use lru::LruCache;
 use rpds::RedBlackTreeMapSync as Map;
 
-use super::record::row_weight;
+use super::record::{Head, row_weight};
 use crate::core::store::Row;
 
 /// Each move to a new base visits all ranges.
@@ -55,6 +55,8 @@ pub(crate) struct Cache {
     ranges: LruCache<(Bytes, Bytes), Range>,
     /// The number of rows between two keys at a revision, which holds for all bases.
     pub(crate) counts: LruCache<(i64, (Bytes, Bytes)), i64>,
+    /// The last count of the rows between two keys, and the head of the view that had it.
+    pub(crate) last_counts: LruCache<(Bytes, Bytes), (Head, i64)>,
 }
 
 /// The copy does not keep the buffer of a response alive.
@@ -66,7 +68,15 @@ impl Cache {
     pub(crate) fn new(applied: u64, weight_max: u64) -> Cache {
         let rows = LruCache::unbounded();
         let ranges = LruCache::unbounded();
-        Cache { applied, rows, weight: 0, weight_max, ranges, counts: LruCache::new(COUNTS_MAX) }
+        Cache {
+            applied,
+            rows,
+            weight: 0,
+            weight_max,
+            ranges,
+            counts: LruCache::new(COUNTS_MAX),
+            last_counts: LruCache::new(COUNTS_MAX),
+        }
     }
 
     pub(crate) fn get(&mut self, applied: u64, key: &Bytes) -> Option<Option<Bytes>> {

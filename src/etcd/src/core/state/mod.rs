@@ -4,6 +4,7 @@
 pub(super) mod accounts;
 pub(super) mod cache;
 pub(super) mod clock;
+pub(super) mod count;
 pub(super) mod cursor;
 pub(super) mod deletion;
 pub(super) mod draft;
