@@ -3,7 +3,8 @@
 //! The leader checks its log now and then.
 //! - Entries that every member has are compacted as soon as there are a few, or fewer large
 //!   ones: so most of them are deleted while they are still in the engine's memory, and are never
-//!   written to a file.
+//!   written to a file. Large entries would fill that memory between two checks, so growth of the
+//!   log causes a check too.
 //! - When more than the limit has been applied since the start of the log, it is compacted up to
 //!   what every live follower has. For a slow follower no more than `log_gc_lag_factor` times the
 //!   limit are kept; it gets a snapshot.
@@ -26,6 +27,8 @@ use crate::ready::ReadyBuilder;
 pub(super) struct LogGc {
     /// Estimated bytes appended since the start of the log.
     log_bytes: u64,
+    /// Bytes appended since growth last caused a check.
+    grown_bytes: u64,
     /// Whether entries were appended since the last check for an idle region.
     active: bool,
     /// The position last proposed, which is not proposed again.
@@ -38,6 +41,7 @@ pub(super) struct LogGc {
 impl LogGc {
     pub(super) fn on_appended(&mut self, bytes: u64) {
         self.log_bytes += bytes;
+        self.grown_bytes += bytes;
         self.active = true;
     }
 
@@ -91,12 +95,27 @@ fn compact_index(
 /// keep `LOG_GC_BYTES_LIMIT` on the disk.
 const SETTLED_ENTRY_BYTES: u64 = 8 << 10;
 
+fn settled_bytes(context: &Context<'_>) -> u64 {
+    context.config.log_gc_settled_limit.saturating_mul(SETTLED_ENTRY_BYTES)
+}
+
 impl Peer {
     /// Checks every `log_gc_ticks` whether this leader's log can be compacted.
     pub(super) fn tick_log_gc(&mut self, context: &Context<'_>) {
         let period = u64::from(context.config.log_gc_ticks);
         if context.tick.wrapping_add(self.region.id().get()).is_multiple_of(period) {
             self.propose_compaction(context);
+        }
+    }
+
+    /// Compacts what all members have, if this leader's log has grown much since the last time.
+    pub(super) fn compact_grown_log(&mut self, context: &Context<'_>) {
+        if self.log_gc.grown_bytes / 2 < settled_bytes(context) || self.must_keep_log() {
+            return;
+        }
+        self.log_gc.grown_bytes = 0;
+        if let Some(index) = self.settled_index(context) {
+            self.propose_compaction_to(index, context);
         }
     }
 
@@ -119,25 +138,36 @@ impl Peer {
         index > self.raft.storage().truncated_index() && index > self.log_gc.proposed
     }
 
+    /// The snapshots of a frozen region end at the entry that has frozen it, so its log must go on
+    /// from there. A proposed boundary change may be the freeze.
+    fn must_keep_log(&self) -> bool {
+        self.is_merging() || self.is_changing_boundaries()
+    }
+
+    /// The last entry that every member has, if the entries up to it are enough for a compaction.
+    fn settled_index(&self, context: &Context<'_>) -> Option<LogIndex> {
+        let truncated = self.raft.storage().truncated_index();
+        let count = self.apply.applied_index().distance_from(truncated);
+        let count_max = context.config.log_gc_settled_limit;
+        let limit = self.log_gc.count_limit(count, count_max, settled_bytes(context));
+        if count <= limit {
+            return None;
+        }
+        let common = self.index_on_all_members();
+        (common.distance_from(truncated) > limit).then_some(common)
+    }
+
     fn propose_compaction(&mut self, context: &Context<'_>) {
-        // The snapshots of a frozen region end at the entry that has frozen it, so its log must go
-        // on from there. A proposed boundary change may be the freeze.
-        if self.is_merging() || self.is_changing_boundaries() {
+        if self.must_keep_log() {
             return;
+        }
+        if let Some(index) = self.settled_index(context) {
+            return self.propose_compaction_to(index, context);
         }
         let truncated = self.raft.storage().truncated_index();
         let applied = self.apply.applied_index();
         let count = applied.distance_from(truncated);
         let config = context.config;
-        let settled = config.log_gc_settled_limit;
-        let settled =
-            self.log_gc.count_limit(count, settled, settled.saturating_mul(SETTLED_ENTRY_BYTES));
-        if count > settled {
-            let common = self.index_on_all_members();
-            if common.distance_from(truncated) > settled {
-                return self.propose_compaction_to(common, context);
-            }
-        }
         let limit = self.log_gc.count_limit(count, config.log_gc_count_limit, LOG_GC_BYTES_LIMIT);
         if count <= limit {
             return;

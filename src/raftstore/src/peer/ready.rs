@@ -147,6 +147,7 @@ impl Peer {
     pub(crate) fn collect_ready(&mut self, context: &Context<'_>, out: &mut ReadyBuilder) {
         if self.is_leader() {
             self.propose_writes(context);
+            self.compact_grown_log(context);
             self.start_read_round(context);
         }
         self.delete_compacted(out);

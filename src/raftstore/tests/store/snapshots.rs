@@ -41,6 +41,20 @@ fn the_log_is_compacted_on_every_peer() {
 }
 
 #[test]
+fn large_entries_leave_the_log_without_a_tick_once_all_peers_have_them() {
+    let mut cluster = Cluster::led_by(1);
+    let value = "v".repeat(100 << 10);
+    (0..40).for_each(|_| cluster.put(1, "k", &value));
+    let log = cluster.status(1).raft;
+    let kept = log.last_index.distance_from(log.first_index);
+    assert!(kept <= 10, "the leader keeps {kept} entries");
+
+    cluster.node(3).stall_log = true;
+    (0..40).for_each(|_| cluster.put(1, "k", &value));
+    assert!(cluster.status(1).raft.first_index <= log.last_index.next(), "a peer needs these");
+}
+
+#[test]
 fn an_idle_region_keeps_no_large_entries() {
     let mut cluster = Cluster::led_by_with(1, |config| config.log_gc_ticks = 2);
     (0..4).for_each(|_| cluster.put(1, "k", &"v".repeat(200 << 10)));
