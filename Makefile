@@ -112,6 +112,7 @@ workspace-tests-build: deps
 	MAKEFLAGS= $(CARGO_TEST) --no-run
 workspace-tests: deps
 	$(CARGO_TEST)
+	$(TEST_ENV) cargo test --release -p flotilla -p flotilla-client --doc
 system-tools:
 	@scripts/test-deps
 test-tools: system-tools
@@ -171,7 +172,7 @@ else ifeq ($(CRATE),flotilla)
 else
 	@# With the binary's package, cargo selects the features that are built. That package has no library, so none of its tests run.
 	cargo test --release -p flotilla -p $(PACKAGE) --lib $(addprefix --test ,$(CRATE_TESTS))
-	cargo test --release -p flotilla -p $(PACKAGE) --doc
+	$(TEST_ENV) cargo test --release -p flotilla -p $(PACKAGE) --doc
 endif
 # `raft` and `flotilla-raft` both name the package; the binary is called `flotilla`.
 CRATE_NAME = $(patsubst flotilla-%,%,$(CRATE))

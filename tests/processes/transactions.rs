@@ -98,6 +98,7 @@ fn transactions_in_shells_and_scripts() {
     a_script_with_a_conflict_fails_or_is_retried(&playground);
     old_versions_can_be_read(&playground);
     mvcc_prints_the_history_of_a_key(&playground);
+    serializable_transactions_have_no_write_skew(&playground);
     assert_eq!(playground.stop(), Some(0));
 }
 
@@ -420,4 +421,17 @@ fn a_shell_stays_with_its_cluster() {
     let refused = shell.run(&format!("del-range --all --yes -e {}", second.endpoints[0]));
     assert_contains(&refused, &["another shell"]);
     assert_contains(&shell.run(&format!("get kept -o csv -e {}", first.endpoints[0])), &["kept,1"]);
+}
+
+fn serializable_transactions_have_no_write_skew(playground: &Playground) {
+    let mut a = Shell::start(playground);
+    let mut b = Shell::start(playground);
+    a.run("begin --serializable\nget drained/west\nput drained/east yes");
+    b.run("begin --serializable\nget drained/east\nput drained/west yes");
+    assert_contains(&a.run("commit"), &["committed 1 key"]);
+    assert_contains(&b.run("commit"), &["write conflict on the key 'drained/"]);
+
+    let refused = b.run("txn --serializable 'put drained/west yes' 'scan --prefix drained/'");
+    assert_contains(&refused, &["a serializable transaction cannot scan"]);
+    assert_eq!(a.run("scan --prefix drained/ --at now"), "drained/east\tyes\n");
 }

@@ -5,14 +5,10 @@ use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-
-use crate::client::Client;
-use crate::driver::Driver;
 
 type NoticeHandler = Arc<dyn Fn(&str) + Send + Sync>;
 
@@ -73,51 +69,30 @@ impl Background {
             None => eprintln!("flotilla-client: {message}"),
         }
     }
-}
 
-impl Client {
-    /// Sets the handler for messages that belong to no call, for example that a transaction was
-    /// dropped before its end. Without a handler they are printed to standard error. Applies to all
-    /// clones of this client.
-    pub fn on_notice(&self, handler: impl Fn(&str) + Send + Sync + 'static) {
-        *self.driver.background.handler.lock() = Some(Arc::new(handler));
+    pub(crate) fn set_handler(&self, handler: NoticeHandler) {
+        *self.handler.lock() = Some(handler);
     }
 
-    /// Waits until no background task of this client or a clone is running: commits and rollbacks
-    /// for which calls do not wait, or whose callers have stopped waiting. A process that exits
-    /// without them leaves locks behind that other clients have to resolve. Returns false if some
-    /// are still running after `timeout`. Includes [`Client::release_barrier`].
-    pub async fn wait_for_background_tasks(&self, timeout: Duration) -> bool {
-        let mut running = self.driver.background.running.subscribe();
-        let all = async {
-            self.release_barrier().await;
-            running.wait_for(|running| *running == 0).await.is_ok()
-        };
-        tokio::time::timeout(timeout, all).await.unwrap_or(false)
+    /// Waits until no task is running.
+    pub(crate) async fn until_idle(&self) {
+        let mut running = self.running.subscribe();
+        running.wait_for(|running| *running == 0).await.expect("`self` holds the sender");
     }
 
-    /// Removes the barrier of garbage collection at once if the snapshots and transactions that
-    /// needed it have ended. Otherwise that takes some seconds, or a minute if the process exits.
-    /// Makes no call if there is no barrier.
-    pub async fn release_barrier(&self) {
-        self.driver.readers.release_unused().await;
-    }
-}
-
-impl Driver {
     /// Runs `work` to its end, also if the caller stops waiting: then it continues in the
     /// background.
     pub(crate) fn run_to_end<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl Future<Output = T> + Send + 'static,
     ) -> RunToEnd<T> {
-        RunToEnd { driver: Arc::clone(self), work: Some(Box::pin(work)) }
+        RunToEnd { background: Arc::clone(self), work: Some(Box::pin(work)) }
     }
 }
 
-/// The future that [`Driver::run_to_end`] returns.
+/// The future that [`Background::run_to_end`] returns.
 pub(crate) struct RunToEnd<T: Send + 'static> {
-    driver: Arc<Driver>,
+    background: Arc<Background>,
     /// The work is `None` once it has ended.
     work: Option<Pin<Box<dyn Future<Output = T> + Send>>>,
 }
@@ -136,7 +111,7 @@ impl<T: Send + 'static> Future for RunToEnd<T> {
 impl<T: Send + 'static> Drop for RunToEnd<T> {
     fn drop(&mut self) {
         if let Some(work) = self.work.take() {
-            self.driver.background.start(async move {
+            self.background.start(async move {
                 work.await;
             });
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use proto::flotillapb::RawCf;
@@ -13,7 +14,6 @@ use security::Security;
 use crate::core::{Mutation, Pair, Reply, Request, Settings, WriteMode};
 use crate::driver::Driver;
 use crate::error::{Error, Result};
-use crate::scanner::{ScanOptions, Scanner};
 use crate::scheduler::Scheduler;
 
 /// A client of one cluster. Clones are cheap: they share connections, region cache and sessions,
@@ -211,13 +211,7 @@ impl Client {
         self.write(vec![Mutation::DeleteRange { start, end }]).await
     }
 
-    /// Scans a range page by page. Each page is a linearizable read; the scan as a whole is not a
-    /// snapshot.
-    pub fn scan(&self, options: ScanOptions) -> Scanner {
-        Scanner::new(self.clone(), options)
-    }
-
-    async fn write_one(&self, mutation: Mutation) -> Result<Reply> {
+    pub(crate) async fn write_one(&self, mutation: Mutation) -> Result<Reply> {
         check_mutation(&mutation)?;
         self.run_single(Request::Write(vec![mutation])).await
     }
@@ -234,6 +228,32 @@ impl Client {
     /// bits a counter.
     pub async fn timestamp(&self) -> Result<u64> {
         self.driver.tso.next(self.settings.budget).await
+    }
+
+    /// Sets the handler for messages that belong to no call, for example that a transaction was
+    /// dropped before its end. Without a handler they are printed to standard error. Applies to all
+    /// clones of this client.
+    pub fn on_notice(&self, handler: impl Fn(&str) + Send + Sync + 'static) {
+        self.driver.background.set_handler(Arc::new(handler));
+    }
+
+    /// Waits until no background task of this client or a clone is running: commits and rollbacks
+    /// for which calls do not wait, or whose callers have stopped waiting. A process that exits
+    /// without them leaves locks behind that other clients have to resolve. Returns false if some
+    /// are still running after `timeout`. Includes [`Client::release_barrier`].
+    pub async fn wait_for_background_tasks(&self, timeout: Duration) -> bool {
+        let all = async {
+            self.release_barrier().await;
+            self.driver.background.until_idle().await;
+        };
+        tokio::time::timeout(timeout, all).await.is_ok()
+    }
+
+    /// Removes the barrier of garbage collection at once if the snapshots and transactions that
+    /// needed it have ended. Otherwise that takes some seconds, or a minute if the process exits.
+    /// Makes no call if there is no barrier.
+    pub async fn release_barrier(&self) {
+        self.driver.readers.release_unused().await;
     }
 
     /// The cluster's id.

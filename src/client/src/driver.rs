@@ -17,13 +17,12 @@ use crate::core::backoff::Backoff;
 use crate::core::batch::{Batch, Next, PartOutput};
 use crate::core::raw_extension::RawExtension;
 use crate::core::scan::Missing;
-use crate::core::txn::{self, Machine, Task};
+use crate::core::txn::{self, Task};
 use crate::core::{
     Attempt, Call, Core, Instant, LookupRange, Reply, Request, RouteKey, SchedulerRequest,
     Settings, Step,
 };
 use crate::error::{Error, Result};
-use crate::machine_run::MachineRun;
 use crate::readers::Readers;
 use crate::scheduler::Scheduler;
 use crate::stores::Stores;
@@ -48,7 +47,7 @@ pub(crate) struct Driver {
     pub(crate) waiting_links: Stores,
     inquiries: Inquiries,
     pub(crate) tso: Tso,
-    pub(crate) background: Background,
+    pub(crate) background: Arc<Background>,
     pub(crate) readers: Arc<Readers>,
     /// The latest record of breaks that was fetched. A fetch holds the lock.
     pub(crate) breaks: tokio::sync::Mutex<Arc<HistoryBreaks>>,
@@ -81,7 +80,7 @@ impl Driver {
         let client_id_count = AtomicU32::new(1);
         let clock = Clock::start();
         let tso = Tso::start(Arc::clone(&scheduler), clock);
-        let background = Background::new();
+        let background = Arc::new(Background::new());
         let readers = Readers::new(Arc::clone(&scheduler), random());
         Driver {
             scheduler,
@@ -190,18 +189,6 @@ impl Driver {
                 }
             }
         }
-    }
-
-    /// Runs a state machine of a transaction to its end, with its tasks in parallel.
-    pub(crate) async fn drive<M: Machine>(
-        self: &Arc<Self>,
-        machine: M,
-        settings: &Settings,
-        deadline: Instant,
-    ) -> M::Output {
-        let mut run = MachineRun::new(self, machine, settings, deadline);
-        run.until_done().await;
-        run.into_parts().0.finish()
     }
 
     /// Runs one task of a state machine.

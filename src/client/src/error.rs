@@ -101,12 +101,12 @@ pub enum Error {
 /// Details of a write conflict.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "write conflict: the key \"{}\" was written by the transaction {other_start_ts}, committed at {other_commit_ts}, after this \
+    "write conflict: the key \"{}\" was written or locked by the transaction {other_start_ts}, committed at {other_commit_ts}, after this \
      one began at {start_ts}",
     key.escape_ascii()
 )]
 pub struct Conflict {
-    /// The key that both transactions wrote.
+    /// The key that both transactions wrote or locked.
     pub key: Bytes,
     /// Start timestamp of this transaction.
     pub start_ts: u64,

@@ -1,26 +1,12 @@
 //! The Rust client library of Flotilla.
 //!
-//! ```no_run
-//! # async fn example() -> Result<(), client::Error> {
-//! use client::{Client, Settings, TxnOptions};
-//!
-//! // host:port of one or more schedulers
-//! let client = Client::connect(&["127.0.0.1:2379".to_owned()], Settings::default()).await?;
-//! client.put("greeting", "hello").await?;
-//! let greeting = client.get("greeting").await?;
-//!
-//! let mut txn = client.begin(TxnOptions::optimistic()).await?;
-//! let balance = txn.get("balance").await?;
-//! txn.put("balance", "100").await?;
-//! txn.commit().await?;
-//! # drop((greeting, balance));
-//! # Ok(())
-//! # }
-//! ```
+//! Start with [`Database`], whose documentation has a first program. It is a thin layer over
+//! [`Client`], which takes owned keys and has further calls for tools. What follows holds for both,
+//! and uses the names of `Client`.
 //!
 //! **Raw keys and transactions** are separate data sets: [`Client::get`] and [`Client::put`] never
-//! see what a [`Transaction`] writes, nor the other way round. Transactions have snapshot isolation
-//! and may span any regions; [`Client::run`] also retries them on conflicts.
+//! see what a [`Transaction`] writes, nor the other way round. Transactions may span any regions.
+//! They have snapshot isolation, or are [serializable](database::Mode::Serializable).
 //!
 //! **Retries.** Every call is retried, depending on the kind of error, until its time budget
 //! ([`Settings::budget`], 10 seconds by default) is used up. A killed leader therefore costs time,
@@ -52,6 +38,7 @@ mod client;
 mod clock;
 mod compat;
 pub mod core;
+pub mod database;
 mod driver;
 mod entries;
 mod error;
@@ -74,7 +61,9 @@ mod watch;
 pub use self::core::txn::resolve_locks::{ResolveLocksOptions, ResolveLocksReport, StuckLock};
 pub use self::core::txn::watch::Change;
 pub use self::core::{Mutation, Pair, Settings, WriteMode};
+pub use bytes::Bytes;
 pub use client::Client;
+pub use database::Database;
 pub use entries::{Entry, EntryScanner};
 pub use error::{Class, Conflict, Error, Result};
 pub use proto::flotillapb::RawCf;
@@ -91,3 +80,8 @@ pub use watch::{RawWatch, Watch, WatchRange, WriteSignal};
 
 #[doc(hidden)]
 pub use crate::compat::root::*;
+
+/// The README's program must compile.
+#[cfg(doctest)]
+#[doc = include_str!("../../../README.md")]
+struct Readme;

@@ -29,6 +29,20 @@ pub(crate) struct MachineRun<M> {
     running: RunningTasks,
 }
 
+impl Driver {
+    /// Runs a state machine of a transaction to its end, with its tasks in parallel.
+    pub(crate) async fn drive<M: Machine>(
+        self: &Arc<Self>,
+        machine: M,
+        settings: &Settings,
+        deadline: Instant,
+    ) -> M::Output {
+        let mut run = MachineRun::new(self, machine, settings, deadline);
+        run.until_done().await;
+        run.into_parts().0.finish()
+    }
+}
+
 impl<M: Machine> MachineRun<M> {
     /// Starts nothing yet; see [`MachineRun::until_done`].
     pub(crate) fn new(

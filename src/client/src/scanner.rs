@@ -48,11 +48,15 @@ pub struct Scanner {
     scan: Scan,
 }
 
-impl Scanner {
-    pub(crate) fn new(client: Client, options: ScanOptions) -> Scanner {
-        Scanner { client, scan: options.clone().into_scan(), options }
+impl Client {
+    /// Scans a range page by page. Each page is a linearizable read; the scan as a whole is not a
+    /// snapshot.
+    pub fn scan(&self, options: ScanOptions) -> Scanner {
+        Scanner { client: self.clone(), scan: options.clone().into_scan(), options }
     }
+}
 
+impl Scanner {
     /// Reads the next pairs in scan order; `None` at the end. The list is never empty.
     pub async fn next_page(&mut self) -> Result<Option<Vec<Pair>>> {
         check_bound(&self.options.start)?;

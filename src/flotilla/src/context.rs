@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use admin::Admin;
 use bytes::Bytes;
-use client::{Client, Error, Security, Settings, Transaction, WriteMode};
+use client::database::Transaction;
+use client::{Client, Database, Error, Security, Settings, WriteMode};
 use etcd::Guard;
 
 use crate::etcd_keys::EtcdKeys;
@@ -16,9 +17,10 @@ use crate::failure::Failure;
 use crate::interrupt::Stdin;
 use crate::options::GlobalOptions;
 use crate::output::{Output, note};
+use crate::read_source::ReadSource;
 use crate::space::{KeySpace, OtherSpace, Space, Wanted};
 use crate::timestamp_arg::TimestampArg;
-use crate::transaction::{self, OpenTxn, ReadSource, SETTLE_TIMEOUT};
+use crate::transaction::{self, OpenTxn, SETTLE_TIMEOUT};
 use crate::write_target::{TxnTarget, WriteTarget};
 use crate::{endpoints, escape};
 
@@ -98,6 +100,11 @@ impl Context {
             };
         self.client = Some(client.clone());
         Ok(client)
+    }
+
+    /// The client as the verbs for data use it.
+    pub(crate) async fn database(&mut self) -> Result<Database, Failure> {
+        self.client().await.map(Database::from)
     }
 
     /// The connection to the scheduler's admin service, made on first use.
@@ -213,12 +220,12 @@ impl Context {
             return Ok(ReadSource::Etcd(self.etcd_keys().await?));
         }
         if self.txn.is_none() {
-            let client = self.client().await?;
+            let db = self.database().await?;
             return Ok(match self.space(at) {
-                Space::Raw => ReadSource::Raw(client),
+                Space::Raw => ReadSource::Raw(db.raw()),
                 Space::Transactional => {
                     let at = at.unwrap_or(TimestampArg::Now);
-                    ReadSource::Snapshot(transaction::snapshot(&client, at).await?)
+                    ReadSource::Snapshot(transaction::snapshot(&db, at).await?)
                 }
             });
         }
@@ -237,7 +244,7 @@ impl Context {
     pub(crate) async fn write_target(&mut self) -> Result<WriteTarget<'_>, Failure> {
         match self.txn {
             Some(_) => Ok(WriteTarget::Transactional(self.open_txn_target()?)),
-            None => Ok(WriteTarget::new(self.client().await?, self.space(None), &self.guard)),
+            None => Ok(WriteTarget::new(self.database().await?, self.space(None), &self.guard)),
         }
     }
 
@@ -245,7 +252,7 @@ impl Context {
     pub(crate) fn open_txn_target(&mut self) -> Result<TxnTarget<'_>, Failure> {
         let transaction = self.txn.as_mut().ok_or_else(transaction::none_open)?.writable()?;
         let client = self.client.clone().expect("the client has begun the transaction");
-        Ok(TxnTarget::new(client, &self.guard, Some(transaction)))
+        Ok(TxnTarget::new(client.into(), &self.guard, Some(transaction)))
     }
 
     /// The open transaction, for a verb that locks keys.

@@ -19,7 +19,7 @@ use std::path::Path;
 
 pub(crate) use admin::text::key_argument;
 use bytes::Bytes;
-use client::{Class, Conflict, Error};
+use client::{Class, Conflict, Error, database};
 use input::settings::SettingsError;
 
 use crate::escape::{EscapeError, show};
@@ -76,6 +76,20 @@ pub(crate) fn describe_value(current: Option<&[u8]>) -> String {
     match current {
         Some(current) => format!("the current value is '{}'", show(current)),
         None => "the key does not exist".to_owned(),
+    }
+}
+
+impl From<database::Error> for Failure {
+    fn from(error: database::Error) -> Failure {
+        // The body of a transaction returns its own failure inside an error of the library.
+        let error = match error.downcast::<Failure>() {
+            Ok(failure) => return failure,
+            Err(error) => error,
+        };
+        match error.downcast::<Error>() {
+            Ok(error) => Failure::Client(error),
+            Err(error) => Failure::Usage(error.to_string()),
+        }
     }
 }
 
@@ -236,10 +250,10 @@ pub(crate) fn explain(error: &Error) -> String {
 fn write_conflict(conflict: &Conflict) -> String {
     format!(
         "write conflict on the key '{}', nothing was written.\n  \
-         The transaction {} wrote the key and committed at {} ({}),\n  \
+         The transaction {} wrote or locked the key and committed at {} ({}),\n  \
          after this one had started at {} ({}).\n  \
          Start a new transaction and read again, or use `txn --retry`, which does both.\n  \
-         `begin --pessimistic` avoids such conflicts by locking each key when it is written.",
+         `begin --pessimistic` waits instead, for each key that you write or `lock`.",
         show(&conflict.key),
         started(conflict.other_start_ts),
         timestamp_arg::show(conflict.other_commit_ts),

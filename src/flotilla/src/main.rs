@@ -21,6 +21,7 @@ mod options;
 mod output;
 mod playground;
 mod progress;
+mod read_source;
 mod servers;
 mod shell;
 mod space;

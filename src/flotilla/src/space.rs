@@ -12,14 +12,15 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, ScanOptions};
+use client::{Client, Database, ScanOptions, database};
+use futures::TryStreamExt;
 use futures::future::join_all;
 use tokio::time::Instant;
 
 use crate::escape::show;
 use crate::etcd_keys::{EtcdKeys, registrations};
 use crate::output::note;
-use crate::transaction::ReadSource;
+use crate::read_source::ReadSource;
 
 /// Time limit of the search in the other spaces, which may meet a lock or get no timestamp.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(200);
@@ -129,12 +130,11 @@ impl KeySpace {
         }
     }
 
-    async fn find(self, client: &Client, wanted: Wanted) -> client::Result<Option<Bytes>> {
+    async fn find(self, client: &Client, wanted: Wanted) -> database::Result<Option<Bytes>> {
+        let db = Database::from(client.clone());
         let source = match self {
-            KeySpace::Stored(Space::Raw) => ReadSource::Raw(client.clone()),
-            KeySpace::Stored(Space::Transactional) => {
-                ReadSource::Snapshot(client.snapshot(client.timestamp().await?))
-            }
+            KeySpace::Stored(Space::Raw) => ReadSource::Raw(db.raw()),
+            KeySpace::Stored(Space::Transactional) => ReadSource::Snapshot(db.snapshot().await?),
             // No node is named, so only gateways that run are called.
             KeySpace::Etcd => ReadSource::Etcd(EtcdKeys::connect(client, &[]).await?),
         };
@@ -146,7 +146,7 @@ impl KeySpace {
             Wanted::Range(range) => {
                 let first =
                     ScanOptions { limit: Some(1), keys_only: true, reverse: false, ..range };
-                source.scan(first).next().await?.unwrap_or_default()
+                source.scan(first).try_next().await?.unwrap_or_default()
             }
         };
         let Some((key, _)) = found.into_iter().next() else { return Ok(None) };

@@ -1,18 +1,15 @@
-//! The transaction that is open in a shell or script, and the sources that verbs read from.
+//! The transaction that is open in a shell or script.
 //!
 //! Invariant: a write between `begin` and `commit` or `rollback` never goes to raw data, even if
 //! the transaction has already failed or could not be started.
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use client::{
-    Client, Pair, ScanOptions, Scanner, Snapshot, Transaction, TransactionScanner, TxnOptions,
-};
-use futures::TryStreamExt;
+use client::Database;
+use client::database::{Mode, Snapshot, Transaction};
 
-use crate::etcd_keys::{EtcdKeys, Pages};
 use crate::failure::{Failure, explain};
+use crate::read_source::ReadSource;
 use crate::timestamp_arg::{self, TimestampArg};
 
 /// How long a process waits before it exits for its transactions' locks to be resolved. Later
@@ -26,6 +23,9 @@ pub(crate) struct TxnArgs {
     /// are detected at commit
     #[arg(long, conflicts_with_all = ["read_only", "at"])]
     pub(crate) pessimistic: bool,
+    /// Also fail at commit if a key that was only read has changed; scans are refused
+    #[arg(long, conflicts_with_all = ["pessimistic", "read_only", "at"])]
+    pub(crate) serializable: bool,
     /// Refuse writes
     #[arg(long)]
     pub(crate) read_only: bool,
@@ -33,6 +33,18 @@ pub(crate) struct TxnArgs {
     /// timestamp
     #[arg(long, value_name = "TIME", value_parser = timestamp_arg::parse)]
     pub(crate) at: Option<TimestampArg>,
+}
+
+impl TxnArgs {
+    fn mode(&self) -> Mode {
+        if self.pessimistic {
+            Mode::Pessimistic
+        } else if self.serializable {
+            Mode::Serializable
+        } else {
+            Mode::Optimistic
+        }
+    }
 }
 
 /// What `begin` opened.
@@ -51,16 +63,12 @@ pub(crate) enum OpenTxn {
 
 impl OpenTxn {
     /// Starts a transaction, or takes a snapshot.
-    pub(crate) async fn begin(client: &Client, args: &TxnArgs) -> Result<OpenTxn, Failure> {
+    pub(crate) async fn begin(db: &Database, args: &TxnArgs) -> Result<OpenTxn, Failure> {
         if args.read_only || args.at.is_some() {
             let at = args.at.unwrap_or(TimestampArg::Now);
-            return Ok(OpenTxn::ReadOnly(snapshot(client, at).await?));
+            return Ok(OpenTxn::ReadOnly(snapshot(db, at).await?));
         }
-        let options = match args.pessimistic {
-            true => TxnOptions::pessimistic(),
-            false => TxnOptions::optimistic(),
-        };
-        Ok(OpenTxn::ReadWrite(Box::new(client.begin(options).await?)))
+        Ok(OpenTxn::ReadWrite(Box::new(db.begin(args.mode()).await?)))
     }
 
     /// The state after a `begin` has failed: the lines after it still run, and their writes must
@@ -85,7 +93,7 @@ impl OpenTxn {
         let start_ts = self.timestamp().to_string();
         let digits = &start_ts[start_ts.len().saturating_sub(4)..];
         match self {
-            OpenTxn::ReadWrite(transaction) if transaction.is_empty() => {
+            OpenTxn::ReadWrite(transaction) if transaction.key_count() == 0 => {
                 format!("[txn …{digits}]> ")
             }
             OpenTxn::ReadWrite(_) => format!("[txn …{digits}]*> "),
@@ -99,8 +107,8 @@ impl OpenTxn {
     /// Sets the time limit of the following operations.
     pub(crate) fn set_timeout(&mut self, timeout: Duration) {
         match self {
-            OpenTxn::ReadWrite(transaction) => transaction.set_budget(timeout),
-            OpenTxn::ReadOnly(snapshot) => snapshot.set_budget(timeout),
+            OpenTxn::ReadWrite(transaction) => transaction.set_timeout(timeout),
+            OpenTxn::ReadOnly(snapshot) => snapshot.set_timeout(timeout),
             OpenTxn::Failed { .. } => {}
         }
     }
@@ -151,78 +159,8 @@ pub(crate) fn none_open() -> Failure {
 }
 
 /// A snapshot of the transactional data at a time.
-pub(crate) async fn snapshot(client: &Client, at: TimestampArg) -> Result<Snapshot, Failure> {
-    let now = client.timestamp().await?;
+pub(crate) async fn snapshot(db: &Database, at: TimestampArg) -> Result<Snapshot, Failure> {
+    let now = db.client().timestamp().await?;
     let timestamp = at.timestamp(now).map_err(|why| Failure::Usage(format!("--at: {why}")))?;
-    Ok(client.snapshot(timestamp))
-}
-
-/// Where a verb reads.
-pub(crate) enum ReadSource<'a> {
-    Raw(Client),
-    /// Transactional data as of a timestamp.
-    Snapshot(Snapshot),
-    /// Transactional data as of the start of the open transaction, with its own writes.
-    Transaction(&'a Transaction),
-    Etcd(EtcdKeys),
-}
-
-impl ReadSource<'_> {
-    pub(crate) async fn get(&self, key: Bytes) -> client::Result<Option<Bytes>> {
-        match self {
-            ReadSource::Raw(client) => client.get(key).await,
-            ReadSource::Snapshot(snapshot) => snapshot.get(key).await,
-            ReadSource::Transaction(transaction) => transaction.get(key).await,
-            ReadSource::Etcd(etcd) => Ok(etcd.batch_get(vec![key]).await?.pop().map(|pair| pair.1)),
-        }
-    }
-
-    /// The pairs of those keys that exist, in the order of `keys`.
-    pub(crate) async fn batch_get(&self, keys: Vec<Bytes>) -> client::Result<Vec<Pair>> {
-        match self {
-            ReadSource::Raw(client) => client.batch_get(keys).await,
-            ReadSource::Snapshot(snapshot) => snapshot.batch_get(keys).await,
-            ReadSource::Transaction(transaction) => transaction.batch_get(keys).await,
-            ReadSource::Etcd(etcd) => etcd.batch_get(keys).await,
-        }
-    }
-
-    /// The remaining seconds of a value, 0 if it does not expire; `None` if the key does not exist.
-    pub(crate) async fn ttl(&self, key: Bytes) -> client::Result<Option<u64>> {
-        match self {
-            ReadSource::Raw(client) => client.ttl(key).await,
-            _ => Ok(self.get(key).await?.map(|_| 0)),
-        }
-    }
-
-    pub(crate) fn scan(&self, options: ScanOptions) -> ScanPages<'_> {
-        match self {
-            ReadSource::Raw(client) => ScanPages::Raw(Box::new(client.scan(options))),
-            ReadSource::Snapshot(snapshot) => {
-                ScanPages::Transactional(Box::new(snapshot.scan(options)))
-            }
-            ReadSource::Transaction(transaction) => {
-                ScanPages::Transactional(Box::new(transaction.scan(options)))
-            }
-            ReadSource::Etcd(etcd) => ScanPages::Etcd(etcd.scan(options)),
-        }
-    }
-}
-
-/// A running scan.
-pub(crate) enum ScanPages<'a> {
-    Raw(Box<Scanner>),
-    Transactional(Box<TransactionScanner<'a>>),
-    Etcd(Pages<'a>),
-}
-
-impl ScanPages<'_> {
-    /// The next pairs in scan order; `None` at the end.
-    pub(crate) async fn next(&mut self) -> client::Result<Option<Vec<Pair>>> {
-        match self {
-            ScanPages::Raw(scanner) => scanner.next_page().await,
-            ScanPages::Transactional(scanner) => scanner.next_page().await,
-            ScanPages::Etcd(pages) => pages.try_next().await,
-        }
-    }
+    Ok(db.snapshot_at(timestamp))
 }

@@ -48,3 +48,12 @@ impl<A> Operation<A> {
         self.responded == Moment::NEVER
     }
 }
+
+/// An operation on a key that holds one value or none. The values of puts are unique in a history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Register {
+    Put(u64),
+    Delete,
+    /// The client read this value, or found none.
+    Get(Option<u64>),
+}

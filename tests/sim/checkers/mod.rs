@@ -39,8 +39,7 @@ pub mod snapshot;
 pub mod wgl;
 pub mod zone;
 
-pub use history::{ClientId, Moment, Operation};
-pub use register::Register;
+pub use history::{ClientId, Moment, Operation, Register};
 
 #[cfg(test)]
 mod tests;

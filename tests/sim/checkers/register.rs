@@ -4,18 +4,9 @@
 //! [`zone`] relies on. A get that returns nothing does not identify a delete, so histories with
 //! deletes need the search of [`wgl`].
 
-use super::history::{Moment, Operation};
+use super::history::{Moment, Operation, Register};
 use super::{Verdict, Violation, wgl, zone};
 use std::collections::BTreeMap;
-
-/// An operation on the key. The values of puts are unique in a history.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Register {
-    Put(u64),
-    Delete,
-    /// The client read this value, or found none.
-    Get(Option<u64>),
-}
 
 /// The register as a sequential object, for the search. The state is its value.
 #[derive(Clone, Copy, Debug, Default)]

@@ -202,18 +202,11 @@ impl Cluster {
     pub fn new(setup: Setup) -> Cluster {
         let Setup { seed, config, layout, store_config, timeline, record } = setup;
         let mut process_rng = Rng::new(seed, Stream::Process);
-        let drift = |rng: &mut Rng| {
-            let ppm = rng.between(0, 2 * config.drift_ppm_max);
-            i64::try_from(ppm).unwrap_or(0) - i64::try_from(config.drift_ppm_max).unwrap_or(0)
-        };
-        let clock = |rng: &mut Rng| {
-            let origin = rng.span(Nanos::secs(1), Nanos::secs(10_000));
-            Clock::new(origin, drift(rng))
-        };
         let store_count = config.stores + config.spare_stores;
         let process_count = store_count + config.schedulers;
-        let processes: Vec<Process> =
-            (0..process_count).map(|_| Process::new(clock(&mut process_rng))).collect();
+        let processes: Vec<Process> = (0..process_count)
+            .map(|_| Process::new(random_clock(&mut process_rng, config.drift_ppm_max)))
+            .collect();
         let network = Network::new(process_count, config.network, Rng::new(seed, Stream::Network));
         let node_places: Vec<usize> = (store_count..process_count).collect();
         let nodes = scheduler::region(&node_places);
@@ -377,4 +370,10 @@ impl Cluster {
         let incarnation = Some(self.processes[store].incarnation);
         self.queue.after(delay, Event::Store { store, incarnation, event });
     }
+}
+
+fn random_clock(rng: &mut Rng, drift_ppm_max: u64) -> Clock {
+    let origin = rng.span(Nanos::secs(1), Nanos::secs(10_000));
+    let drift_ppm = rng.between(0, 2 * drift_ppm_max).cast_signed() - drift_ppm_max.cast_signed();
+    Clock::new(origin, drift_ppm)
 }

@@ -85,6 +85,7 @@ impl Txn {
         let began = run.cluster.recorder.moment();
         let value = value.map(|value| Bytes::from(value.to_owned()));
         let record = Transaction {
+            is_serializable: false,
             start_ts: run.timestamp()?,
             began,
             reads: Vec::new(),

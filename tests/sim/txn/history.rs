@@ -1,7 +1,7 @@
 //! The history of all transactions, in the form that the checkers need.
 
 use super::keys::Keys;
-use super::operation::{TxnOp, list};
+use super::operation::{TxnOp, Used, list};
 use crate::checkers::{Moment, lists, replay};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -43,20 +43,12 @@ pub struct TxnHistory {
     /// Transactions that read or changed lists.
     pub lists: Vec<lists::Transaction>,
     pub counts: TxnCounts,
-    /// Number of key pairs on which a faulty client has left locks.
-    pub faulty: usize,
     /// The keys that a backup drill may have destroyed or lost under running transactions.
     pub destroyed: Vec<Range<Bytes>>,
-    token: u64,
+    pub used: Used,
 }
 
 impl TxnHistory {
-    /// A unique number to append to a list.
-    pub fn token(&mut self) -> u64 {
-        self.token += 1;
-        self.token
-    }
-
     /// Adds a finished transaction. `now` is its end if the client was not told of one.
     pub fn close(
         &mut self,

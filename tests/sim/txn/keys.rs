@@ -14,6 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Number of values that a row can have.
 pub const COLOURS: u64 = 3;
 
+/// The values that were read, by key; keys without a value are missing.
+pub type Seen = BTreeMap<Bytes, Bytes>;
+
 /// Two keys, of which at least one must be on.
 #[derive(Clone, Debug)]
 pub struct Pair {

@@ -2,8 +2,7 @@
 //!
 //! Every value ends with the start timestamp of its writer, so all values are distinct.
 
-use super::history::TxnHistory;
-use super::keys::{COLOURS, Keys};
+use super::keys::{COLOURS, Keys, Seen};
 use super::probe;
 use crate::checkers::snapshot;
 use crate::config::TxnConfig;
@@ -12,11 +11,24 @@ use crate::tables::{rows_after, some_rows};
 use bytes::Bytes;
 use client::core::txn::Command;
 use proto::kvrpcpb::DeleteRangeRequest;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use txn::record::SHORT_VALUE_BYTES_MAX;
 
-/// The values that were read, by key; keys without a value are missing.
-pub type Seen = BTreeMap<Bytes, Bytes>;
+/// What earlier operations of all clients have used, and no other may use again.
+#[derive(Debug, Default)]
+pub struct Used {
+    /// The number of key pairs on which a faulty client has left locks.
+    faulty_pairs: usize,
+    last_token: u64,
+}
+
+impl Used {
+    /// A unique number to append to a list.
+    fn token(&mut self) -> u64 {
+        self.last_token += 1;
+        self.last_token
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TxnOp {
@@ -62,7 +74,7 @@ pub enum Change {
 
 impl TxnOp {
     /// A random operation.
-    pub fn draw(rng: &mut Rng, keys: &Keys, config: &TxnConfig, history: &mut TxnHistory) -> TxnOp {
+    pub fn draw(rng: &mut Rng, keys: &Keys, config: &TxnConfig, used: &mut Used) -> TxnOp {
         if rng.chance(config.survey_per_mille) {
             return TxnOp::Survey;
         }
@@ -74,12 +86,12 @@ impl TxnOp {
             return TxnOp::draw_for_table(rng, keys);
         }
         if rng.chance(config.faulty_per_mille)
-            && let Some(locked) = keys.faulty.get(history.faulty)
+            && let Some(locked) = keys.faulty.get(used.faulty_pairs)
         {
-            history.faulty += 1;
+            used.faulty_pairs += 1;
             return TxnOp::LeaveLocks(locked.clone(), rng.chance(500));
         }
-        let mut token = || history.token();
+        let mut token = || used.token();
         match rng.below(100) {
             0..35 => {
                 let from = rng.below(keys.accounts.len() as u64) as usize;

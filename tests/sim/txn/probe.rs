@@ -4,7 +4,7 @@
 //! They are sent within ordinary transactions, before the commit. None of them may have an effect,
 //! and the transaction continues as if they had not been sent.
 
-use super::operation::Seen;
+use super::keys::Seen;
 use crate::rng::Rng;
 use bytes::Bytes;
 use client::Error;

@@ -85,7 +85,7 @@ impl Watcher {
 
     /// Ends the current round or pause.
     pub fn interrupt(&mut self) {
-        self.step = self.step + 1;
+        self.step += 1;
         self.round = None;
     }
 
@@ -97,7 +97,8 @@ impl Watcher {
         context: &mut WatchContext<'_>,
     ) -> std::result::Result<Vec<(Option<TaskId>, IoRequest)>, String> {
         if may_stop && context.rng.chance(10) {
-            (self.feed, self.core) = (None, Core::new(self.settings, self.step));
+            self.feed = None;
+            self.core = Core::new(self.settings, self.step);
             if context.rng.chance(200) {
                 self.start_anew(context);
             }

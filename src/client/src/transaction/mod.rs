@@ -4,7 +4,8 @@
 //! and of two concurrent transactions that write the same key at most one commits. Optimistic
 //! transactions detect conflicts at the commit; pessimistic ones lock each key when they write it.
 //! Reads take no locks in either mode. A transaction that depends on a value which others may
-//! change has to lock it: see [`Transaction::get_for_update`] and [`Transaction::lock_keys`].
+//! change has to lock it: see [`Transaction::get_for_update`] and [`Transaction::lock_keys`]. A
+//! serializable transaction is an optimistic one whose commit locks all keys that it has read.
 //!
 //! A commit with an unknown outcome ends as [`Error::Undetermined`]. A transaction that is dropped
 //! before its end is rolled back in the background and reported; see [`Client::on_notice`].
@@ -12,23 +13,22 @@
 //! All futures may be dropped before their end. An interrupted request for locks releases them in
 //! the background; an interrupted commit or rollback is completed there.
 
+mod attempts;
 mod full_disk;
 mod locks;
 mod reserved;
 mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt;
+use parking_lot::Mutex;
 use proto::kvrpcpb::{DiskFullOpt, Mutation, Op};
 
 use self::locks::{LockAttempt, LockHeartbeat};
 use crate::client::{Client, check_key, check_value};
-use crate::core::backoff::Backoff;
 use crate::core::txn::acquire::{LOCK_TTL, LockRequest};
 use crate::core::txn::buffer::Buffer;
 use crate::core::txn::commit::{Commit, Plan};
@@ -38,6 +38,8 @@ use crate::error::{Error, Result};
 use crate::readers::ReaderKind;
 use crate::scanner::ScanOptions;
 
+pub use attempts::TxnFuture;
+pub(crate) use attempts::{Attempts, note_waiting};
 pub use full_disk::SpaceOutcome;
 pub use snapshot::{Snapshot, TransactionScanner};
 
@@ -87,9 +89,6 @@ impl TxnOptions {
     }
 }
 
-/// The future that the closure of [`Client::run`] returns: `Box::pin(async move { … })`.
-pub type TxnFuture<'t, T, E> = Pin<Box<dyn Future<Output = std::result::Result<T, E>> + Send + 't>>;
-
 /// A running transaction. End it with [`Transaction::commit`] or [`Transaction::rollback`].
 #[derive(Debug)]
 #[must_use = "a transaction that is dropped is rolled back"]
@@ -99,6 +98,8 @@ pub struct Transaction {
     disk_full_opt: DiskFullOpt,
     began: Instant,
     buffer: Buffer,
+    /// The keys that were read, if the transaction is serializable.
+    reads: Option<Mutex<BTreeSet<Bytes>>>,
     /// Keys with a pessimistic lock.
     locked: BTreeSet<Bytes>,
     /// Latest timestamp at which a key of `locked` was locked.
@@ -119,6 +120,14 @@ impl Client {
         Ok(self.begin_at(self.timestamp().await?, options))
     }
 
+    /// Begins a transaction whose commit fails if a key that it has read has changed. The caller
+    /// must not let it scan.
+    pub(crate) async fn begin_serializable(&self) -> Result<Transaction> {
+        let mut txn = self.begin(TxnOptions::optimistic()).await?;
+        txn.reads = Some(Mutex::default());
+        Ok(txn)
+    }
+
     fn begin_at(&self, start_ts: u64, options: TxnOptions) -> Transaction {
         Transaction {
             snapshot: self.snapshot_for(ReaderKind::Transaction, start_ts),
@@ -126,6 +135,7 @@ impl Client {
             disk_full_opt: DiskFullOpt::NotAllowedOnFull,
             began: self.driver.now(),
             buffer: Buffer::default(),
+            reads: None,
             locked: BTreeSet::new(),
             for_update_ts: 0,
             primary: None,
@@ -153,69 +163,6 @@ impl Client {
             // On an error other clients resolve the remaining locks.
             let _ = client.execute(commands).await;
         });
-    }
-
-    /// Runs `body` in a transaction and commits it. Returns the result of `body`.
-    ///
-    /// After a conflict, a deadlock or a rollback by another client, `body` is run again in a new
-    /// transaction until the client's time budget is used up. So it must have no side effects
-    /// outside of the transaction. After any other error the transaction is rolled back and the
-    /// error is returned. A commit with an unknown outcome is returned as [`Error::Undetermined`]
-    /// and not retried. An error of `body` counts as a conflict if its last request for locks had
-    /// one.
-    ///
-    /// A `body` that only writes, and waits for nothing, saves the round trip for a second
-    /// timestamp. Its commit is ordered after all that were acknowledged before this call.
-    ///
-    /// ```no_run
-    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
-    /// let seen = client
-    ///     .run(client::TxnOptions::optimistic(), |txn| {
-    ///         Box::pin(async move {
-    ///             let value = txn.get("counter").await?;
-    ///             txn.put("copy", value.clone().unwrap_or_default()).await?;
-    ///             Ok::<_, client::Error>(value)
-    ///         })
-    ///     })
-    ///     .await?;
-    /// # drop(seen);
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn run<T, E, F>(&self, options: TxnOptions, mut body: F) -> std::result::Result<T, E>
-    where
-        E: From<Error>,
-        F: for<'t> FnMut(&'t mut Transaction) -> TxnFuture<'t, T, E>,
-    {
-        let deadline = self.driver.deadline(&self.settings);
-        let mut backoff = Backoff::new(self.settings.backoff_min, self.settings.backoff_max);
-        loop {
-            let mut txn = self.begin(options).await?;
-            let (outcome, has_waited) = note_waiting(body(&mut txn)).await;
-            // Without a wait, the caller can have learned of no commit since the start.
-            txn.commit_bound = (!has_waited).then(|| txn.start_ts());
-            let (error, is_conflict) = match outcome {
-                Ok(value) => match txn.finish().await {
-                    Ok(_) => return Ok(value),
-                    // Conflicts that `body` has handled do not count: a commit with an unknown
-                    // outcome must not be repeated.
-                    Err(error) => {
-                        let is_conflict = error.is_conflict();
-                        (E::from(error), is_conflict)
-                    }
-                },
-                Err(error) => {
-                    // The error of the body is returned. If the rollback fails, the locks expire.
-                    let _ = txn.roll_back().await;
-                    (error, txn.conflicted)
-                }
-            };
-            if !is_conflict || self.driver.now() >= deadline {
-                return Err(error);
-            }
-            let delay = self.driver.with_core(|core| core.delay(&mut backoff));
-            tokio::time::sleep(delay).await;
-        }
     }
 }
 
@@ -246,13 +193,25 @@ impl Transaction {
         self.buffer.is_empty()
     }
 
+    pub(crate) fn is_serializable(&self) -> bool {
+        self.reads.is_some()
+    }
+
+    fn note_reads(&self, keys: &[Bytes]) {
+        if let Some(reads) = &self.reads {
+            reads.lock().extend(keys.iter().cloned());
+        }
+    }
+
     /// Reads a key: the transaction's own write, or else the value at its start.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>> {
         let key = key.into();
-        match self.buffer.get(&key) {
-            Some(own) => Ok(own),
-            None => self.snapshot.get(key).await,
+        if let Some(own) = self.buffer.get(&key) {
+            return Ok(own);
         }
+        let value = self.snapshot.get(key.clone()).await?;
+        self.note_reads(&[key]);
+        Ok(value)
     }
 
     /// Whether a key exists.
@@ -266,6 +225,7 @@ impl Transaction {
             keys.iter().cloned().partition(|key| self.buffer.get(key).is_some());
         let mut found: BTreeMap<Bytes, Bytes> =
             self.snapshot.batch_get(others).await?.into_iter().collect();
+        self.note_reads(&keys);
         for key in own {
             if let Some(Some(value)) = self.buffer.get(&key) {
                 found.insert(key, value);
@@ -331,6 +291,8 @@ impl Transaction {
         let value = value.into();
         check_key(&key).and_then(|()| check_value(&value))?;
         if self.options.mode == Mode::Optimistic {
+            // The commit depends on the absence of the key, also if it is deleted again.
+            self.note_reads(std::slice::from_ref(&key));
             return self.buffer.insert(key, value);
         }
         match self.buffer.get(&key) {
@@ -424,6 +386,9 @@ impl Transaction {
 
     async fn finish(&mut self) -> Result<u64> {
         self.ended = true;
+        if let Some(reads) = self.reads.take() {
+            self.buffer.lock_reads(reads.into_inner())?;
+        }
         let pessimistic = self.options.mode == Mode::Pessimistic;
         if self.buffer.is_empty() || (pessimistic && self.buffer.only_locks()) {
             self.heartbeat = None;
@@ -452,7 +417,7 @@ impl Transaction {
         let heartbeat = self.heartbeat.take();
         let commit =
             commit(client.clone(), plan, self.disk_full_opt, self.commit_bound, ttl, heartbeat);
-        client.driver.run_to_end(commit).await
+        client.driver.background.run_to_end(commit).await
     }
 
     /// The buffered writes, and a lock mutation for each locked key that is not in the buffer
@@ -478,8 +443,8 @@ impl Transaction {
         self.heartbeat = None;
         let Some(command) = self.release_command() else { return Ok(()) };
         let client = self.snapshot.client().clone();
-        let driver = Arc::clone(&client.driver);
-        driver.run_to_end(async move { client.execute(vec![command]).await }).await
+        let background = Arc::clone(&client.driver.background);
+        background.run_to_end(async move { client.execute(vec![command]).await }).await
     }
 
     /// Releases all pessimistic locks. They may be newer than `for_update_ts`: a failed request may
@@ -492,14 +457,6 @@ impl Transaction {
 
     fn release_in_background(&self) {
         self.snapshot.client().execute_in_background(self.release_command().into_iter().collect());
-    }
-}
-
-/// Returns the output of a future, and whether it had to wait.
-async fn note_waiting<F: Future + Unpin>(mut future: F) -> (F::Output, bool) {
-    match (&mut future).now_or_never() {
-        Some(output) => (output, false),
-        None => (future.await, true),
     }
 }
 

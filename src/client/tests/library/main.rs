@@ -3,6 +3,7 @@
 
 mod cancelled_futures;
 mod cluster;
+mod database;
 mod grpc_cluster;
 mod history;
 mod lock_lifetimes;

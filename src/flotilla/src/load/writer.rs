@@ -169,7 +169,7 @@ async fn write_batch(
 ) -> Result<(), Failure> {
     let started = tokio::time::Instant::now();
     loop {
-        match WriteTarget::new(client.clone(), space, guard).write(batch.clone()).await {
+        match WriteTarget::new(client.clone().into(), space, guard).write(batch.clone()).await {
             Err(Failure::Client(error))
                 if error.class() == Class::Undetermined && started.elapsed() < budget => {}
             result => return result,

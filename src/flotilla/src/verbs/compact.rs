@@ -105,7 +105,8 @@ fn record(store: &Store, outcome: &Result<Sizes, Status>) -> Record {
     let mut cells = vec![store.id.to_string(), store.address.clone()];
     match outcome {
         Ok(Sizes { before, after }) => {
-            (json["bytes_before"], json["bytes_after"]) = (json!(before), json!(after));
+            json["bytes_before"] = json!(before);
+            json["bytes_after"] = json!(after);
             cells.extend([format::size(*before), format::size(*after), "compacted".to_owned()]);
         }
         Err(status) => {

@@ -60,7 +60,7 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     let space = context.space(None);
     let kind = if space == Space::Raw { "" } else { " transactional" };
     context.confirm(args.yes, &format!("This deletes all{kind} keys from {from}{to}."))?;
-    delete_range(&context.client().await?, space, &context.guard, options.clone()).await?;
+    delete_range(&context.database().await?, space, &context.guard, options.clone()).await?;
     context.note_other_space(None, Wanted::Range(options)).await;
     Ok(())
 }

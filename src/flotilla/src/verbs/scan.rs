@@ -8,8 +8,8 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::options::OutputFormat;
 use crate::output::{Columns, note};
+use crate::read_source::ReadSource;
 use crate::space::{Space, Wanted};
-use crate::transaction::ReadSource;
 use crate::verbs::get::ReadTime;
 use crate::write_target::refuse_ttl;
 
@@ -74,7 +74,7 @@ pub(crate) async fn scan(context: &mut Context, args: Scan, reverse: bool) -> Re
     let mut pages = source.scan(options.clone());
     let mut left = if uses_table_limit { TABLE_LIMIT } else { u64::MAX };
     let mut gateway_key = None;
-    while let Some(page) = pages.next().await? {
+    while let Some(page) = pages.try_next().await? {
         for (key, value) in &page {
             if left == 0 {
                 note(&format!("only the first {TABLE_LIMIT} pairs are shown: see --limit"));
@@ -111,7 +111,7 @@ pub(crate) async fn count(context: &mut Context, args: Count) -> Result<(), Fail
     let source = context.read_source(args.at.at).await?;
     let mut pages = source.scan(options.clone());
     let mut count = 0;
-    while let Some(page) = pages.next().await? {
+    while let Some(page) = pages.try_next().await? {
         count += page.len();
     }
     drop(pages);
@@ -154,7 +154,7 @@ pub(crate) async fn export(context: &mut Context, args: Export) -> Result<(), Fa
     let mut pages = source.scan(options.clone());
     let mut pairs = output.pairs(Columns::Pair);
     let mut expiring = 0_u64;
-    while let Some(page) = pages.next().await? {
+    while let Some(page) = pages.try_next().await? {
         let ttls = if args.ttl { ttls(&source, &page).await? } else { vec![Some(0); page.len()] };
         for ((key, value), ttl_seconds) in page.iter().zip(ttls) {
             // The key has no time to live if it was deleted or has expired since the page was read.

@@ -6,12 +6,17 @@
 
 mod counter;
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use client::{Client, Mutation, ScanOptions, Transaction, TxnFuture, TxnOptions};
+use client::database::{self, Mode, Raw, Transaction};
+use client::{Database, Mutation, ScanOptions};
 use etcd::Guard;
+use futures::TryStreamExt;
 
 use crate::failure::Failure;
 use crate::output::{counted, note};
+use crate::read_source::key_range;
 use crate::space::Space;
 
 /// Keys that one transaction deletes of a range. Also the longest keys stay within its limits.
@@ -21,12 +26,12 @@ pub(crate) const DELETED_KEYS_MAX: usize = 4_096;
 pub(crate) const NO_EXPIRY: &str = "transactional data does not expire";
 
 pub(crate) enum WriteTarget<'a> {
-    Raw(Client),
+    Raw(Database),
     Transactional(TxnTarget<'a>),
 }
 
 pub(crate) struct TxnTarget<'a> {
-    client: Client,
+    db: Database,
     guard: Guard,
     /// Without it, each call is a transaction of its own, which is retried after a conflict.
     open: Option<&'a mut Transaction>,
@@ -34,10 +39,10 @@ pub(crate) struct TxnTarget<'a> {
 
 impl WriteTarget<'_> {
     /// The target outside of a transaction.
-    pub(crate) fn new(client: Client, space: Space, guard: &Guard) -> WriteTarget<'static> {
+    pub(crate) fn new(db: Database, space: Space, guard: &Guard) -> WriteTarget<'static> {
         match space {
-            Space::Raw => WriteTarget::Raw(client),
-            Space::Transactional => WriteTarget::Transactional(TxnTarget::new(client, guard, None)),
+            Space::Raw => WriteTarget::Raw(db),
+            Space::Transactional => WriteTarget::Transactional(TxnTarget::new(db, guard, None)),
         }
     }
 
@@ -49,8 +54,7 @@ impl WriteTarget<'_> {
         ttl_seconds: u64,
     ) -> Result<(), Failure> {
         match self {
-            WriteTarget::Raw(client) if ttl_seconds == 0 => Ok(client.put(key, value).await?),
-            WriteTarget::Raw(client) => Ok(client.put_with_ttl(key, value, ttl_seconds).await?),
+            WriteTarget::Raw(db) => Ok(expiring(&db, ttl_seconds).put(key, value).await?),
             WriteTarget::Transactional(target) => {
                 refuse_ttl(ttl_seconds > 0)?;
                 target.write(vec![Mutation::Put { key, value }]).await
@@ -61,7 +65,7 @@ impl WriteTarget<'_> {
     /// Applies puts and deletions of keys. In raw data they are atomic only within each region.
     pub(crate) async fn write(self, mutations: Vec<Mutation>) -> Result<(), Failure> {
         match self {
-            WriteTarget::Raw(client) => Ok(client.write(mutations).await?),
+            WriteTarget::Raw(db) => Ok(db.client().write(mutations).await?),
             WriteTarget::Transactional(target) => target.write(mutations).await,
         }
     }
@@ -69,7 +73,7 @@ impl WriteTarget<'_> {
     /// Returns the new length of the value.
     pub(crate) async fn append(self, key: Bytes, suffix: Bytes) -> Result<u64, Failure> {
         match self {
-            WriteTarget::Raw(client) => Ok(client.append(key, suffix).await?),
+            WriteTarget::Raw(db) => Ok(db.raw().append(key, suffix).await?),
             WriteTarget::Transactional(target) => {
                 let appended = move |old: Option<Bytes>| {
                     Ok(Some([old.unwrap_or_default(), suffix.clone()].concat().into()))
@@ -88,14 +92,7 @@ impl WriteTarget<'_> {
         ttl_seconds: u64,
     ) -> Result<(), Failure> {
         match self {
-            WriteTarget::Raw(client) => {
-                let (swapped, current) = match (old, new) {
-                    (old, Some(new)) => client.compare_and_swap(key, old, new, ttl_seconds).await?,
-                    (Some(old), None) => client.compare_and_delete(key, old).await?,
-                    (None, None) => client.get(key).await.map(|found| (found.is_none(), found))?,
-                };
-                if swapped { Ok(()) } else { Err(Failure::NotSwapped(current)) }
-            }
+            WriteTarget::Raw(db) => swap_raw(&expiring(&db, ttl_seconds), key, old, new).await,
             WriteTarget::Transactional(target) => {
                 refuse_ttl(ttl_seconds > 0)?;
                 let swapped = move |current| match current == old {
@@ -116,7 +113,7 @@ impl WriteTarget<'_> {
         ttl_seconds: u64,
     ) -> Result<Bytes, Failure> {
         match self {
-            WriteTarget::Raw(client) => counter::increment(&client, key, step, ttl_seconds).await,
+            WriteTarget::Raw(db) => counter::increment(db.client(), key, step, ttl_seconds).await,
             WriteTarget::Transactional(target) => {
                 refuse_ttl(ttl_seconds > 0)?;
                 let sum = move |old: Option<Bytes>| counter::add(old.as_deref(), step).map(Some);
@@ -128,42 +125,67 @@ impl WriteTarget<'_> {
     /// Sets the time to live of a value; 0 means no limit. Returns whether the key exists.
     pub(crate) async fn expire(self, key: Bytes, ttl_seconds: u64) -> Result<bool, Failure> {
         match self {
-            WriteTarget::Raw(client) => counter::expire(&client, key, ttl_seconds).await,
+            WriteTarget::Raw(db) => counter::expire(db.client(), key, ttl_seconds).await,
             WriteTarget::Transactional(_) => Err(Failure::Usage(NO_EXPIRY.to_owned())),
         }
     }
 }
 
+/// Raw data whose new values have this time to live; with 0 they do not expire.
+fn expiring(db: &Database, ttl_seconds: u64) -> Raw {
+    match ttl_seconds {
+        0 => db.raw(),
+        seconds => db.raw().with_ttl(Duration::from_secs(seconds)),
+    }
+}
+
+async fn swap_raw(
+    raw: &Raw,
+    key: Bytes,
+    old: Option<Bytes>,
+    new: Option<Bytes>,
+) -> Result<(), Failure> {
+    let swap = match (old, new) {
+        (Some(old), Some(new)) => raw.compare_and_swap(key, old, new).await?,
+        (None, Some(new)) => raw.put_if_absent(key, new).await?,
+        (Some(old), None) => raw.compare_and_delete(key, old).await?,
+        (None, None) => {
+            let current = raw.get(key).await?;
+            return if current.is_none() { Ok(()) } else { Err(Failure::NotSwapped(current)) };
+        }
+    };
+    if swap.swapped { Ok(()) } else { Err(Failure::NotSwapped(swap.previous)) }
+}
+
 /// Deletes the keys of a range. Raw data is deleted atomically within each region. Transactional
 /// data is deleted in key order, in transactions of [`DELETED_KEYS_MAX`] keys.
 pub(crate) async fn delete_range(
-    client: &Client,
+    db: &Database,
     space: Space,
     guard: &Guard,
     range: ScanOptions,
 ) -> Result<(), Failure> {
     if space == Space::Raw {
-        return Ok(client.delete_range(range.start, range.end).await?);
+        return Ok(db.raw().delete_range(key_range(&range)).await?);
     }
-    Box::pin(guard.admit_deletion(client, &range)).await?;
-    let snapshot = client.snapshot(client.timestamp().await?);
-    let mut scanner = snapshot.scan(ScanOptions { keys_only: true, ..range.clone() });
+    Box::pin(guard.admit_deletion(db.client(), &range)).await?;
+    let snapshot = db.snapshot().await?;
+    let mut pages = snapshot.scan(key_range(&range)).keys_only().into_pages();
     let mut waiting = Vec::new();
     let mut report = DeletionReport::default();
     loop {
         while waiting.len() < DELETED_KEYS_MAX
-            && let Some(page) = scanner.next_page().await?
+            && let Some(page) = pages.try_next().await?
         {
-            waiting.extend(page.into_iter().map(|(key, _)| (key, None)));
+            waiting.extend(page.into_iter().map(|pair| (pair.key, None)));
         }
         let count = waiting.len().min(DELETED_KEYS_MAX);
         if count == 0 {
-            guard.note_deleted(client, &range).await;
+            guard.note_deleted(db.client(), &range).await;
             return Ok(());
         }
         let deletions: Vec<_> = waiting.drain(..count).collect();
-        Box::pin(client.run(TxnOptions::optimistic(), move |txn| set_all(txn, deletions.clone())))
-            .await?;
+        Box::pin(db.transact(async |txn| set_all(txn, &deletions).await)).await?;
         report.keys += count;
         report.transactions += 1;
     }
@@ -189,35 +211,31 @@ impl Drop for DeletionReport {
 
 impl<'a> TxnTarget<'a> {
     pub(crate) fn new(
-        client: Client,
+        db: Database,
         guard: &Guard,
         open: Option<&'a mut Transaction>,
     ) -> TxnTarget<'a> {
-        TxnTarget { client, guard: guard.clone(), open }
+        TxnTarget { db, guard: guard.clone(), open }
     }
 
-    /// Runs `body`, which writes `keys`, in the open transaction, or else in a new one with these
-    /// options.
+    /// Runs `body`, which writes `keys`, in the open transaction, or else in a new one of `mode`.
     async fn run<T>(
         self,
         keys: Vec<Bytes>,
-        options: TxnOptions,
-        mut body: impl for<'t> FnMut(&'t mut Transaction) -> TxnFuture<'t, T, Failure>,
+        mode: Mode,
+        body: impl AsyncFnOnce(&mut Transaction) -> database::Result<T> + Clone,
     ) -> Result<T, Failure> {
-        Box::pin(self.guard.admit_keys(&self.client, &keys)).await?;
+        Box::pin(self.guard.admit_keys(self.db.client(), &keys)).await?;
         match self.open {
-            Some(transaction) => body(transaction).await,
-            None => Box::pin(self.client.run(options, body)).await,
+            Some(transaction) => Ok(Box::pin(body(transaction)).await?),
+            None => Ok(Box::pin(self.db.transact_with(mode, body)).await?),
         }
     }
 
     /// Sets the value of a key that must not exist.
     pub(crate) async fn insert(self, key: Bytes, value: Bytes) -> Result<(), Failure> {
-        self.run(vec![key.clone()], TxnOptions::optimistic(), move |transaction| {
-            let inserting = transaction.insert(key.clone(), value.clone());
-            Box::pin(async move { Ok(inserting.await?) })
-        })
-        .await
+        let keys = vec![key.clone()];
+        self.run(keys, Mode::Optimistic, async |txn| txn.insert(&key, &value).await).await
     }
 
     async fn write(self, mutations: Vec<Mutation>) -> Result<(), Failure> {
@@ -228,46 +246,40 @@ impl<'a> TxnTarget<'a> {
         };
         let changes = mutations.into_iter().map(change).collect::<Result<Vec<_>, _>>()?;
         let keys = changes.iter().map(|(key, _)| key.clone()).collect();
-        self.run(keys, TxnOptions::optimistic(), move |txn| set_all(txn, changes.clone())).await
+        self.run(keys, Mode::Optimistic, async |txn| set_all(txn, &changes).await).await
     }
 
     /// Locks a key, and replaces its value with the result of `change`, which is returned.
     async fn update(
         self,
         key: Bytes,
-        change: impl Fn(Option<Bytes>) -> Result<Option<Bytes>, Failure> + Clone + Send + 'static,
+        change: impl Fn(Option<Bytes>) -> Result<Option<Bytes>, Failure>,
     ) -> Result<Option<Bytes>, Failure> {
-        self.run(vec![key.clone()], TxnOptions::pessimistic(), move |transaction| {
-            let key = key.clone();
-            let change = change.clone();
-            Box::pin(async move {
-                let old = transaction.get_for_update(key.clone()).await?;
-                let new = change(old)?;
-                set(transaction, key, new.clone()).await?;
-                Ok(new)
-            })
+        self.run(vec![key.clone()], Mode::Pessimistic, async |txn| {
+            let old = txn.get_for_update(&key).await?;
+            let new = change(old).map_err(database::Error::abort)?;
+            set(txn, &key, new.as_deref()).await?;
+            Ok(new)
         })
         .await
     }
 }
 
-fn set_all(
+async fn set_all(
     transaction: &mut Transaction,
-    changes: Vec<(Bytes, Option<Bytes>)>,
-) -> TxnFuture<'_, (), Failure> {
-    Box::pin(async move {
-        for (key, value) in changes {
-            set(transaction, key, value).await?;
-        }
-        Ok(())
-    })
+    changes: &[(Bytes, Option<Bytes>)],
+) -> database::Result<()> {
+    for (key, value) in changes {
+        set(transaction, key, value.as_deref()).await?;
+    }
+    Ok(())
 }
 
 async fn set(
     transaction: &mut Transaction,
-    key: Bytes,
-    value: Option<Bytes>,
-) -> client::Result<()> {
+    key: &[u8],
+    value: Option<&[u8]>,
+) -> database::Result<()> {
     match value {
         Some(value) => transaction.put(key, value).await,
         None => transaction.delete(key).await,

@@ -16,6 +16,8 @@
 //! 4. The writes of a transaction were all applied, at one timestamp, or none was.
 //! 5. An acknowledged transaction was applied, at the acknowledged timestamp; a failed one was not;
 //!    one with an unknown outcome may or may not have been.
+//! 6. No key that a serializable transaction has read was changed between its start and its commit.
+//!    So it could have run alone at its commit timestamp, which excludes write skew.
 
 #[cfg(test)]
 mod tests;
@@ -46,6 +48,7 @@ pub enum End {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction {
     pub start_ts: u64,
+    pub is_serializable: bool,
     /// When the client requested the start timestamp.
     pub began: Moment,
     pub reads: Vec<Read>,
@@ -95,7 +98,8 @@ pub fn check(transactions: &[Transaction], versions: &Versions) -> Result<(), Vi
     check_reads(transactions, versions)?;
     check_conflicts(transactions, versions)?;
     check_real_time(transactions)?;
-    check_outcomes(transactions, versions)
+    check_outcomes(transactions, versions)?;
+    check_write_skew(transactions, versions)
 }
 
 fn format_value(value: Option<&Bytes>) -> String {
@@ -240,4 +244,33 @@ fn wrong_outcome(transaction: &Transaction, applied: &AppliedChanges<'_>) -> Opt
         **change != Change::Lock && !transaction.writes.contains_key(**key)
     });
     unexpected.map(|(key, _)| format!("has changed {key:?}, which its client did not write"))
+}
+
+fn check_write_skew(transactions: &[Transaction], versions: &Versions) -> Result<(), Violation> {
+    let serializable = transactions.iter().enumerate().filter(|(_, one)| one.is_serializable);
+    for (index, transaction) in serializable {
+        let Some(commit_ts) = applied_at(transaction, versions) else { continue };
+        let start_ts = transaction.start_ts;
+        for Read { key, .. } in &transaction.reads {
+            let Some(history) = versions.get(key) else { continue };
+            for (changed_at, version) in history.range(start_ts + 1..=commit_ts) {
+                if version.start_ts != start_ts && version.change != Change::Lock {
+                    let what = format!(
+                        "write skew: the serializable transaction {start_ts} read {key:?}, which \
+                         was changed at {changed_at}, and committed at {commit_ts}"
+                    );
+                    return Err(Violation::new(what, vec![index]));
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The timestamp at which a transaction's writes were applied, whether its client knows it or not.
+fn applied_at(transaction: &Transaction, versions: &Versions) -> Option<u64> {
+    let (key, _) = transaction.writes.first_key_value()?;
+    let mut later = versions.get(key)?.range(transaction.start_ts + 1..);
+    let (commit_ts, _) = later.find(|(_, version)| version.start_ts == transaction.start_ts)?;
+    Some(*commit_ts)
 }

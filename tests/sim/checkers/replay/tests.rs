@@ -10,6 +10,7 @@ fn bytes(text: &'static str) -> Bytes {
 fn valid_history() -> (Vec<Transaction>, Versions) {
     let first = Transaction {
         start_ts: 10,
+        is_serializable: false,
         began: Moment(1),
         reads: vec![Read { key: bytes("x"), at: 10, value: None, locked: false }],
         locked: BTreeMap::new(),
@@ -21,6 +22,7 @@ fn valid_history() -> (Vec<Transaction>, Versions) {
     let read = |key, at, locked| Read { key: bytes(key), at, value: Some(bytes("1")), locked };
     let second = Transaction {
         start_ts: 30,
+        is_serializable: false,
         began: Moment(4),
         reads: vec![read("y", 30, false), read("x", 35, true)],
         locked: BTreeMap::from([(bytes("x"), 35)]),
@@ -55,6 +57,23 @@ fn unknown_outcome_may_be_applied_or_not() {
     transactions[1].end = End::Unknown;
     assert_eq!(check(&transactions, &versions), Ok(()));
     versions.get_mut(&bytes("x")).expect("there").remove(&40);
+    assert_eq!(check(&transactions, &versions), Ok(()));
+}
+
+#[test]
+fn write_skew_is_a_violation_only_of_a_serializable_transaction() {
+    let (mut transactions, mut versions) = valid_history();
+    transactions[1].is_serializable = true;
+    assert_eq!(check(&transactions, &versions), Ok(()));
+
+    let concurrent = Version { start_ts: 31, change: Change::Delete };
+    versions.get_mut(&bytes("y")).expect("there").insert(38, concurrent);
+    for end in [End::Committed(40), End::Unknown] {
+        transactions[1].end = end;
+        assert!(check(&transactions, &versions).unwrap_err().what.contains("write skew"));
+    }
+
+    transactions[1].is_serializable = false;
     assert_eq!(check(&transactions, &versions), Ok(()));
 }
 

@@ -38,6 +38,10 @@ impl Client {
         for key in current.record.locked.keys() {
             buffer.lock(key.clone()).expect("small");
         }
+        if current.record.is_serializable {
+            let read_keys = current.record.reads.iter().map(|read| read.key.clone());
+            buffer.lock_reads(read_keys).expect("small");
+        }
         self.stage = Stage::Commit;
         let primary = current.primary.clone().or_else(|| buffer.primary());
         let primary = primary.expect("something is written or held");

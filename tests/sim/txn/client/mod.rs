@@ -6,8 +6,8 @@ mod steps;
 
 use super::driver::{AnyMachine, FetchTimestamp, IoEvent, IoRequest, MachineDriver, MachineOutput};
 use super::history::TxnHistory;
-use super::keys::Keys;
-use super::operation::{Change, Seen, TxnOp};
+use super::keys::{Keys, Seen};
+use super::operation::{Change, TxnOp};
 use super::probe::{Probe, ProbedChange};
 use crate::checkers::Moment;
 use crate::checkers::replay::{End, Transaction};
@@ -151,7 +151,8 @@ impl Client {
         match at.driver {
             Some(driver) => todo.push_back((driver, at.task, io_event)),
             None if matches!(self.stage, Stage::Rest) => {
-                let op = TxnOp::draw(context.rng, context.keys, context.config, context.history);
+                let used = &mut context.history.used;
+                let op = TxnOp::draw(context.rng, context.keys, context.config, used);
                 let work = self.begin(op, context);
                 todo.push_back((self.open(work, true, context.now), None, IoEvent::Time));
             }
@@ -199,6 +200,8 @@ impl Client {
             context.rng.chance(config.crash_per_mille).then(|| context.rng.between(1, 14));
         let record = Transaction {
             start_ts: 0,
+            // Every other client is serializable, so that both kinds meet at the same keys.
+            is_serializable: !pessimistic && op.is_ordinary() && self.id.is_multiple_of(2),
             began: context.recorder.moment(),
             reads: Vec::new(),
             locked: BTreeMap::new(),

@@ -6,10 +6,13 @@
 
 pub(crate) mod script;
 
+use client::database::Mode;
+
 use crate::context::Context;
 use crate::escape::show;
 use crate::failure::Failure;
 use crate::output::{counted, note};
+use crate::read_source::pairs;
 use crate::timestamp_arg;
 use crate::transaction::{OpenTxn, SETTLE_TIMEOUT, TxnArgs, none_open};
 
@@ -76,8 +79,8 @@ pub(crate) async fn begin(context: &mut Context, args: Begin) -> Result<(), Fail
         let reason = format!("the transaction {start_ts} is open: `commit` or `rollback` first");
         return Err(Failure::Usage(reason));
     }
-    let client = context.client().await?;
-    let txn = OpenTxn::begin(&client, &args.txn).await?;
+    let db = context.database().await?;
+    let txn = OpenTxn::begin(&db, &args.txn).await?;
     let timestamp = txn.timestamp();
     let time = timestamp_arg::show(txn.timestamp());
     note(&match txn {
@@ -108,9 +111,9 @@ pub(crate) struct Lock {
 pub(crate) async fn lock(context: &mut Context, args: Lock) -> Result<(), Failure> {
     let keys = context.keys(&args.keys)?;
     let transaction = context.writable_txn()?;
-    let latest = transaction.batch_get_for_update(keys.clone()).await?;
-    if transaction.mode() == client::Mode::Pessimistic {
-        let at_start = transaction.batch_get(keys.clone()).await?;
+    let latest = pairs(transaction.get_many_for_update(&keys).await?);
+    if transaction.mode() == Mode::Pessimistic {
+        let at_start = pairs(transaction.get_many(&keys).await?);
         let value = |pairs: &[client::Pair], key: &bytes::Bytes| {
             pairs.iter().find(|(found, _)| found == key).map(|(_, value)| value.clone())
         };
@@ -148,7 +151,7 @@ pub(crate) async fn commit(context: &mut Context) -> Result<(), Failure> {
         Some(OpenTxn::ReadOnly(_)) => Ok(()),
         Some(OpenTxn::Failed { reason, .. }) => Err(Failure::TransactionFailed(reason)),
         Some(OpenTxn::ReadWrite(transaction)) => {
-            let keys = transaction.len();
+            let keys = transaction.key_count();
             let start_ts = transaction.start_ts();
             let commit_ts = transaction.commit().await?;
             // The two timestamps are equal if nothing was written.
@@ -166,7 +169,7 @@ pub(crate) async fn rollback(context: &mut Context) -> Result<(), Failure> {
         None => Err(none_open()),
         Some(OpenTxn::ReadOnly(_) | OpenTxn::Failed { .. }) => Ok(()),
         Some(OpenTxn::ReadWrite(transaction)) => {
-            let keys = transaction.len();
+            let keys = transaction.key_count();
             transaction.rollback().await?;
             if keys > 0 {
                 note(&format!("rolled back {}", counted(keys, "key")));

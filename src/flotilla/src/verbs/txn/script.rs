@@ -268,8 +268,8 @@ fn parse(lines: &[String], is_literal: bool) -> Result<Script, Failure> {
 
 /// Runs the script once, in a new transaction.
 async fn attempt(context: &mut Context, args: &TxnArgs, script: &Script) -> Result<(), Failure> {
-    let client = context.client().await?;
-    context.txn = Some(OpenTxn::begin(&client, args).await?);
+    let db = context.database().await?;
+    context.txn = Some(OpenTxn::begin(&db, args).await?);
     let output = context.output.clone();
     let buffered = context.output.buffer();
     let outcome = script.run(context).await;

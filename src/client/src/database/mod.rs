@@ -1,0 +1,272 @@
+//! [`Database`], the entry point for programs, and the types of its calls.
+//!
+//! This module converts arguments and results, and decides nothing: [`Client`] routes, retries and
+//! commits. Keys and values are borrowed from anything that is `AsRef<[u8]>`, such as `&str`.
+//!
+//! Tests: the examples in this module, and `tests/processes/database.rs`.
+
+mod error;
+mod keys;
+mod raw;
+mod results;
+mod scan;
+mod snapshot;
+mod transaction;
+mod watch;
+
+use std::time::Duration;
+
+use security::{Security, SecurityConfig};
+
+pub use self::error::{Error, ErrorKind, Result};
+pub use self::keys::{KeyRange, KeyValue};
+pub use self::raw::{Expiry, Raw, Swap};
+pub use self::results::Results;
+pub use self::scan::Scan;
+pub use self::snapshot::Snapshot;
+pub use self::transaction::{Mode, Transaction};
+pub use self::watch::{Commits, RawChange};
+use crate::client::Client;
+use crate::core::Settings;
+use crate::transaction::{Attempts, note_waiting};
+
+/// A connection to a cluster. Clones are cheap, share the connections, and may be used by many
+/// tasks at once.
+///
+/// A cluster holds two separate sets of keys. [`Database::raw`] leads to the raw keys. All other
+/// calls use the transactional keys.
+///
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let cluster = flotilla_test_cluster::Cluster::start(1)?;
+/// # let address = cluster.endpoint();
+/// let db = client::Database::connect([address]).await?;
+///
+/// db.raw().put("greeting", "hello").await?;
+/// assert_eq!(db.raw().get("greeting").await?, Some("hello".into()));
+///
+/// db.transact(async |txn| txn.put("stock/apples", "3").await).await?;
+/// assert_eq!(db.snapshot().await?.get("stock/apples").await?, Some("3".into()));
+///
+/// db.close().await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Database {
+    client: Client,
+}
+
+/// The options of a connection; see [`Database::builder`].
+#[derive(Clone, Debug, Default)]
+#[must_use]
+pub struct Builder {
+    settings: Settings,
+    security: SecurityConfig,
+}
+
+impl Builder {
+    /// Sets the time that one call may take, with all its retries. The default is ten seconds.
+    pub fn timeout(mut self, timeout: Duration) -> Builder {
+        self.settings.budget = timeout;
+        self
+    }
+
+    /// Uses mutual TLS, with the files of [`SecurityConfig::new`].
+    pub fn tls(mut self, files: SecurityConfig) -> Builder {
+        self.security = files;
+        self
+    }
+
+    /// Connects like [`Database::connect`].
+    pub fn connect(
+        self,
+        addresses: impl IntoIterator<Item = impl AsRef<str>>,
+    ) -> impl Future<Output = Result<Database>> + Send {
+        let addresses: Vec<String> = addresses.into_iter().map(|one| one.as_ref().into()).collect();
+        async move {
+            if addresses.is_empty() {
+                return Err(Error::invalid("addresses", "the list is empty"));
+            }
+            let security = Security::load(self.security)
+                .map_err(|error| Error::invalid("TLS files", error))?;
+            let client = Client::connect_with(&addresses, self.settings, &security).await?;
+            Ok(Database { client })
+        }
+    }
+}
+
+impl Database {
+    /// Connects to the first scheduler or node that answers, and learns the others from it. An
+    /// address has the form `host:port`.
+    pub fn connect(
+        addresses: impl IntoIterator<Item = impl AsRef<str>>,
+    ) -> impl Future<Output = Result<Database>> + Send {
+        Database::builder().connect(addresses)
+    }
+
+    /// Prepares a connection with TLS, or with another timeout.
+    pub fn builder() -> Builder {
+        Builder::default()
+    }
+
+    /// Returns a clone whose calls have another timeout.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Database {
+        let settings = Settings { budget: timeout, ..self.client.settings() };
+        Database { client: self.client.with_settings(settings) }
+    }
+
+    /// The raw keys, which transactions do not see.
+    pub fn raw(&self) -> Raw {
+        Raw::new(self.client.clone())
+    }
+
+    /// Runs `body` in an [optimistic](Mode::Optimistic) transaction, commits it, and returns the
+    /// result of `body`. If `body` returns an error, nothing is written.
+    ///
+    /// After a conflict, a fresh clone of `body` runs in a new transaction, until the timeout has
+    /// passed. So `body` should have no effect outside of the transaction: let it return what it
+    /// has found. A commit with an [unknown outcome](ErrorKind::Undetermined) is never repeated.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = flotilla_test_cluster::Cluster::start(1)?;
+    /// # let db = client::Database::connect(cluster.endpoints()).await?;
+    /// let key = String::from("visits");
+    /// let task = tokio::spawn(async move {
+    ///     db.transact(async |txn| {
+    ///         let visits = txn.get(&key).await?.map_or(0, |value| value[0]) + 1;
+    ///         txn.put(&key, [visits]).await?;
+    ///         Ok(visits)
+    ///     })
+    ///     .await
+    /// });
+    /// assert_eq!(task.await??, 1);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn transact<T>(
+        &self,
+        body: impl AsyncFnOnce(&mut Transaction) -> Result<T> + Clone,
+    ) -> Result<T> {
+        self.transact_with(Mode::Optimistic, body).await
+    }
+
+    /// Like [`Database::transact`], in any [`Mode`].
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = flotilla_test_cluster::Cluster::start(1)?;
+    /// # let db = client::Database::connect(cluster.endpoints()).await?;
+    /// use client::database::Mode;
+    ///
+    /// // One of two servers may be drained, but never both.
+    /// let drain = async |this: &str, other: &str| {
+    ///     db.transact_with(Mode::Serializable, async |txn| {
+    ///         let is_allowed = txn.get(other).await?.is_none();
+    ///         if is_allowed {
+    ///             txn.put(this, "drained").await?;
+    ///         }
+    ///         Ok(is_allowed)
+    ///     })
+    ///     .await
+    /// };
+    /// let (east, west) = tokio::try_join!(drain("east", "west"), drain("west", "east"))?;
+    /// assert_ne!(east, west);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn transact_with<T>(
+        &self,
+        mode: Mode,
+        body: impl AsyncFnOnce(&mut Transaction) -> Result<T> + Clone,
+    ) -> Result<T> {
+        // With the bound `AsyncFnMut`, the compiler could not prove that this future is `Send` for
+        // a closure that borrows.
+        let mut attempts = Attempts::new(&self.client);
+        loop {
+            let mut txn = self.begin(mode).await?;
+            let attempt = body.clone();
+            let outcome = note_waiting(Box::pin(attempt(&mut txn))).await;
+            if let Some(result) = attempts.end(txn.into_inner(), outcome).await {
+                return result;
+            }
+        }
+    }
+
+    /// Begins a transaction that the caller commits, and repeats after a conflict.
+    /// [`Database::transact`] does both by itself.
+    pub async fn begin(&self, mode: Mode) -> Result<Transaction> {
+        Transaction::begin(&self.client, mode).await
+    }
+
+    /// Takes a snapshot that contains every transaction that was committed before this call.
+    pub async fn snapshot(&self) -> Result<Snapshot> {
+        Ok(self.snapshot_at(self.client.timestamp().await?))
+    }
+
+    /// Takes a snapshot of the past. The timestamp is that of a commit, of another snapshot, or a
+    /// watch's cursor. Reads fail with [`ErrorKind::TooOld`] once its versions are collected, which
+    /// by default is after ten minutes.
+    pub fn snapshot_at(&self, timestamp: u64) -> Snapshot {
+        Snapshot::new(self.client.snapshot(timestamp))
+    }
+
+    /// Delivers every change that is committed in a range after a timestamp, once and in commit
+    /// order. The timestamp is that of a snapshot, or the [cursor](Commits::cursor) of an earlier
+    /// watch.
+    ///
+    /// The stream goes on after an error of the kind [`ErrorKind::Unavailable`], and ends after any
+    /// other error.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = flotilla_test_cluster::Cluster::start(1)?;
+    /// # let db = client::Database::connect(cluster.endpoints()).await?;
+    /// use client::database::KeyRange;
+    ///
+    /// let now = db.snapshot().await?.timestamp();
+    /// let mut watch = db.watch(KeyRange::prefix("config/"), now);
+    /// db.transact(async |txn| txn.put("config/colour", "blue").await).await?;
+    ///
+    /// while let Some(commits) = watch.next().await {
+    ///     if let Some(change) = commits?.changes.first() {
+    ///         assert_eq!(change.key, "config/colour");
+    ///         break;
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn watch(&self, range: impl Into<KeyRange>, after: u64) -> Results<'static, Commits> {
+        watch::commits(self.client.watch(range.into().into_watch(), after))
+    }
+
+    /// Waits until the transactions that have ended have also removed their locks. If a program
+    /// exits without this call, nothing is lost, but the next reader has to remove those locks.
+    /// Clones of this `Database` stay usable.
+    pub async fn close(self) -> Result<()> {
+        let budget = self.client.settings().budget;
+        if self.client.wait_for_background_tasks(budget).await {
+            return Ok(());
+        }
+        let last = "some locks of finished transactions are left for other clients".to_owned();
+        Err(crate::Error::Timeout { budget, last }.into())
+    }
+
+    /// The client below this type, for calls about regions, stores and garbage collection.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+}
+
+impl From<Client> for Database {
+    fn from(client: Client) -> Database {
+        Database { client }
+    }
+}

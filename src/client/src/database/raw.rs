@@ -1,0 +1,201 @@
+//! The calls for raw keys.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::error::{Error, Result};
+use super::keys::{KeyRange, KeyValue, all_owned, named, owned};
+use super::results::Results;
+use super::scan::{Scan, Source};
+use super::watch::{self, RawChange};
+use crate::client::Client;
+use crate::core::Mutation;
+
+/// The raw keys of a cluster, which transactions do not see. Each key is linearizable, and a write
+/// that has to be retried takes effect once. A call with several keys is not atomic.
+///
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let cluster = flotilla_test_cluster::Cluster::start(1)?;
+/// # let db = client::Database::connect(cluster.endpoints()).await?;
+/// use std::time::Duration;
+///
+/// let claims = db.raw().with_ttl(Duration::from_secs(600));
+/// assert!(claims.put_if_absent("job/7", "worker-1").await?.swapped);
+///
+/// let second = claims.put_if_absent("job/7", "worker-2").await?;
+/// assert!(!second.swapped);
+/// assert_eq!(second.previous, Some("worker-1".into()));
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Raw {
+    client: Client,
+    ttl: Option<Duration>,
+}
+
+/// The result of a conditional write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[must_use = "the condition may not have held"]
+pub struct Swap {
+    /// Whether the condition held, so that the key was written.
+    pub swapped: bool,
+    /// The value that the key had, or `None` if it did not exist.
+    pub previous: Option<Bytes>,
+}
+
+/// When a raw value expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Expiry {
+    /// The remaining time, rounded up to seconds, or `None` if the value does not expire.
+    pub remaining: Option<Duration>,
+}
+
+impl Raw {
+    pub(super) fn new(client: Client) -> Raw {
+        Raw { client, ttl: None }
+    }
+
+    /// Returns a handle whose puts and swaps write values that expire after `ttl`. The time is
+    /// rounded up to seconds, and must not be zero. It does not apply to [`Raw::append`].
+    #[must_use]
+    pub fn with_ttl(&self, ttl: Duration) -> Raw {
+        Raw { client: self.client.clone(), ttl: Some(ttl) }
+    }
+
+    /// Reads the value of a key.
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
+        Ok(self.client.get(owned(key)).await?)
+    }
+
+    /// Reads several keys, and returns those that exist, in the order of `keys`.
+    pub fn get_many(
+        &self,
+        keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> impl Future<Output = Result<Vec<KeyValue>>> + Send {
+        let keys = all_owned(keys);
+        async { Ok(named(self.client.batch_get(keys).await?)) }
+    }
+
+    /// Reads when a value expires. Returns `None` if the key does not exist.
+    pub async fn expiry(&self, key: impl AsRef<[u8]>) -> Result<Option<Expiry>> {
+        Ok(match self.client.ttl(owned(key)).await? {
+            None => None,
+            Some(0) => Some(Expiry { remaining: None }),
+            Some(seconds) => Some(Expiry { remaining: Some(Duration::from_secs(seconds)) }),
+        })
+    }
+
+    /// Scans a range. Each page is read at one moment, but the whole scan is not a snapshot.
+    pub fn scan(&self, range: impl Into<KeyRange>) -> Scan<'static> {
+        Scan::new(Source::Raw(self.client.clone()), range.into())
+    }
+
+    /// Sets the value of a key.
+    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
+        let put = self.put_of(owned(key), owned(value))?;
+        self.client.write_one(put).await?;
+        Ok(())
+    }
+
+    /// Sets several values. If only some were set, the error is
+    /// [`Undetermined`](super::ErrorKind::Undetermined).
+    pub fn put_many(
+        &self,
+        pairs: impl IntoIterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
+    ) -> impl Future<Output = Result<()>> + Send {
+        let puts = pairs.into_iter().map(|(key, value)| self.put_of(owned(key), owned(value)));
+        let puts: Result<Vec<Mutation>> = puts.collect();
+        async { Ok(self.client.write(puts?).await?) }
+    }
+
+    /// Sets the value of a key if the key does not exist.
+    pub async fn put_if_absent(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<Swap> {
+        self.swap(owned(key), None, owned(value)).await
+    }
+
+    /// Sets the value of a key if its current value is `expected`.
+    pub async fn compare_and_swap(
+        &self,
+        key: impl AsRef<[u8]>,
+        expected: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<Swap> {
+        self.swap(owned(key), Some(owned(expected)), owned(value)).await
+    }
+
+    /// Removes a key if its current value is `expected`.
+    pub async fn compare_and_delete(
+        &self,
+        key: impl AsRef<[u8]>,
+        expected: impl AsRef<[u8]>,
+    ) -> Result<Swap> {
+        let (swapped, previous) =
+            self.client.compare_and_delete(owned(key), owned(expected)).await?;
+        Ok(Swap { swapped, previous })
+    }
+
+    /// Appends to a value, and returns its new length in bytes. A missing key counts as empty.
+    pub async fn append(&self, key: impl AsRef<[u8]>, suffix: impl AsRef<[u8]>) -> Result<u64> {
+        Ok(self.client.append(owned(key), owned(suffix)).await?)
+    }
+
+    /// Removes a key. It is no error if the key does not exist.
+    pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<()> {
+        Ok(self.client.delete(owned(key)).await?)
+    }
+
+    /// Removes several keys.
+    pub fn delete_many(
+        &self,
+        keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> impl Future<Output = Result<()>> + Send {
+        let keys = all_owned(keys);
+        async { Ok(self.client.batch_delete(keys).await?) }
+    }
+
+    /// Removes all keys of a range.
+    pub async fn delete_range(&self, range: impl Into<KeyRange>) -> Result<()> {
+        let KeyRange { start, end } = range.into();
+        Ok(self.client.delete_range(start, end).await?)
+    }
+
+    /// Follows up to 10,000 keys. The first item has all pairs of the range, and each later one the
+    /// keys that have changed. Values in between may be skipped, but never the newest one. Errors
+    /// are as for [`Database::watch`](super::Database::watch).
+    pub fn watch(&self, range: impl Into<KeyRange>) -> Results<'static, Vec<RawChange>> {
+        watch::raw_changes(self.client.watch_raw(range.into().into_watch()))
+    }
+
+    async fn swap(&self, key: Bytes, expected: Option<Bytes>, value: Bytes) -> Result<Swap> {
+        let ttl_seconds = self.ttl_seconds()?;
+        let (swapped, previous) =
+            self.client.compare_and_swap(key, expected, value, ttl_seconds).await?;
+        Ok(Swap { swapped, previous })
+    }
+
+    fn put_of(&self, key: Bytes, value: Bytes) -> Result<Mutation> {
+        Ok(match self.ttl_seconds()? {
+            0 => Mutation::Put { key, value },
+            ttl_seconds => Mutation::PutFor { key, value, ttl_seconds },
+        })
+    }
+
+    /// The time to live as the protocol has it, where 0 means that a value does not expire.
+    fn ttl_seconds(&self) -> Result<u64> {
+        match self.ttl {
+            None => Ok(0),
+            Some(Duration::ZERO) => Err(Error::invalid("time to live", "it must not be zero")),
+            Some(ttl) => Ok(ttl.as_secs().saturating_add(u64::from(ttl.subsec_nanos() > 0))),
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! The calls of a transaction, and its modes.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::error::Result;
+use super::keys::{KeyRange, KeyValue, all_owned, named, owned};
+use super::scan::{Scan, Source};
+use crate::client::Client;
+use crate::transaction::TxnOptions;
+
+/// How a transaction deals with others that use the same keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Mode {
+    /// The commit fails if another transaction has written a key that this one writes. This is
+    /// snapshot isolation: two transactions that only read each other's keys both commit.
+    #[default]
+    Optimistic,
+    /// Each write locks its key at once, and waits for other transactions. This suits keys that
+    /// many clients change. Read such a key with [`Transaction::get_for_update`], because
+    /// [`Transaction::get`] may return a value that was replaced before the lock was granted.
+    Pessimistic,
+    /// Like `Optimistic`, but the commit also fails if another transaction has written a key that
+    /// this one has read, or has found absent. So there is no write skew.
+    ///
+    /// The commit locks the keys that were read. Two transactions that read one key and write
+    /// others therefore conflict too. One that writes nothing locks nothing, and never conflicts.
+    /// Scans are [refused](super::ErrorKind::Unsupported), because a range cannot be locked.
+    Serializable,
+}
+
+/// A running transaction. It reads the state at its start together with its own writes, which
+/// others see only after the commit.
+#[derive(Debug)]
+#[must_use = "a transaction that is dropped is rolled back"]
+pub struct Transaction {
+    inner: crate::Transaction,
+    mode: Mode,
+}
+
+impl Transaction {
+    pub(super) async fn begin(client: &Client, mode: Mode) -> Result<Transaction> {
+        let inner = match mode {
+            Mode::Optimistic => client.begin(TxnOptions::optimistic()).await?,
+            Mode::Pessimistic => client.begin(TxnOptions::pessimistic()).await?,
+            Mode::Serializable => client.begin_serializable().await?,
+        };
+        Ok(Transaction { inner, mode })
+    }
+
+    pub(super) fn into_inner(self) -> crate::Transaction {
+        self.inner
+    }
+
+    /// The mode in which the transaction was begun.
+    pub fn mode(&self) -> Mode {
+        self.mode
+    }
+
+    /// The start timestamp, at which reads take place. Errors name a transaction by it.
+    pub fn start_ts(&self) -> u64 {
+        self.inner.start_ts()
+    }
+
+    /// The number of keys that were written, or read for update.
+    pub fn key_count(&self) -> usize {
+        self.inner.len()
+    }
+
+    /// Sets the timeout of the following calls.
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.inner.set_budget(timeout);
+    }
+
+    /// Reads the value of a key.
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
+        Ok(self.inner.get(owned(key)).await?)
+    }
+
+    /// Reads several keys, and returns those that exist, in the order of `keys`.
+    pub fn get_many(
+        &self,
+        keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> impl Future<Output = Result<Vec<KeyValue>>> + Send {
+        let keys = all_owned(keys);
+        async { Ok(named(self.inner.batch_get(keys).await?)) }
+    }
+
+    /// Scans a range. In the mode [`Mode::Serializable`], the scan fails.
+    pub fn scan(&self, range: impl Into<KeyRange>) -> Scan<'_> {
+        Scan::new(Source::Transaction(&self.inner), range.into())
+    }
+
+    /// Reads a key that must not change until the commit. A pessimistic transaction locks it now,
+    /// and gets its newest value. In the other modes, the commit fails if the key has changed.
+    pub async fn get_for_update(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
+        Ok(self.inner.get_for_update(owned(key)).await?)
+    }
+
+    /// Like [`Transaction::get_for_update`], for several keys. Returns those that exist, in the
+    /// order of `keys`.
+    pub fn get_many_for_update(
+        &mut self,
+        keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> impl Future<Output = Result<Vec<KeyValue>>> + Send {
+        let keys = all_owned(keys);
+        async { Ok(named(self.inner.batch_get_for_update(keys).await?)) }
+    }
+
+    /// Sets the value of a key.
+    pub async fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
+        Ok(self.inner.put(owned(key), owned(value)).await?)
+    }
+
+    /// Sets the value of a key that must not exist. If it does, a pessimistic transaction gets an
+    /// [error](super::ErrorKind::AlreadyExists) from this call, and any other from its commit.
+    pub async fn insert(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
+        Ok(self.inner.insert(owned(key), owned(value)).await?)
+    }
+
+    /// Removes a key. It is no error if the key does not exist.
+    pub async fn delete(&mut self, key: impl AsRef<[u8]>) -> Result<()> {
+        Ok(self.inner.delete(owned(key)).await?)
+    }
+
+    /// Commits all writes at once. Returns the commit timestamp, or the start timestamp if there
+    /// was nothing to commit.
+    pub async fn commit(self) -> Result<u64> {
+        Ok(self.inner.commit().await?)
+    }
+
+    /// Discards the writes, and releases the locks. After an error, they remain until they expire.
+    pub async fn rollback(self) -> Result<()> {
+        Ok(self.inner.rollback().await?)
+    }
+}

@@ -1,0 +1,103 @@
+//! The transactions of `Database`: when they are repeated, and what the serializable mode checks.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use client::database::{Error, ErrorKind, Mode};
+use client::{Database, Settings};
+
+use crate::grpc_cluster::GrpcCluster;
+
+async fn start() -> (GrpcCluster, Database) {
+    let cluster = GrpcCluster::start().await;
+    let db = Database::from(cluster.client(Settings::default()).await);
+    (cluster, db)
+}
+
+async fn put(db: &Database, key: &str, value: &str) {
+    db.transact(async |txn| txn.put(key, value).await).await.expect("nobody else writes");
+}
+
+#[tokio::test]
+async fn only_a_serializable_commit_checks_the_keys_that_were_read() {
+    let modes = [(Mode::Optimistic, None), (Mode::Serializable, Some(ErrorKind::Conflict))];
+    for (mode, expected) in modes {
+        let (_cluster, db) = start().await;
+        put(&db, "present", "old").await;
+        for (key, is_batch) in [("present", false), ("absent", false), ("missing", true)] {
+            let mut txn = db.begin(mode).await.unwrap();
+            match is_batch {
+                true => drop(txn.get_many([key]).await.unwrap()),
+                false => drop(txn.get(key).await.unwrap()),
+            }
+            txn.put("decision", "yes").await.unwrap();
+            put(&db, key, "new").await;
+            let kind = txn.commit().await.err().map(|error| error.kind());
+            assert_eq!(kind, expected, "{mode:?}, {key}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_serializable_reader_has_no_conflict_and_cannot_scan() {
+    let (_cluster, db) = start().await;
+    let txn = db.begin(Mode::Serializable).await.unwrap();
+    assert_eq!(txn.get("a").await.unwrap(), None);
+    assert_eq!(txn.scan(..).await.unwrap_err().kind(), ErrorKind::Unsupported);
+    put(&db, "a", "new").await;
+    let start_ts = txn.start_ts();
+    assert_eq!(txn.commit().await.unwrap(), start_ts);
+}
+
+#[tokio::test]
+async fn a_body_that_borrows_is_repeated_after_a_conflict_in_a_spawned_task() {
+    let (_cluster, db) = start().await;
+    let task = tokio::spawn(async move {
+        let keys = [String::from("a")];
+        let runs = AtomicU32::new(0);
+        let copy = db.transact_with(Mode::Serializable, async |txn| {
+            let found = txn.get_many(&keys).await?;
+            if runs.fetch_add(1, Ordering::SeqCst) == 0 {
+                put(&db, &keys[0], "new").await;
+            }
+            txn.put("z", found.len().to_string()).await?;
+            Ok(found.len())
+        });
+        (copy.await.unwrap(), runs.into_inner())
+    });
+    assert_eq!(task.await.unwrap(), (1, 2));
+}
+
+#[tokio::test]
+async fn an_abort_writes_nothing_and_returns_its_cause() {
+    let (cluster, db) = start().await;
+    let aborted = db.transact_with(Mode::Pessimistic, async |txn| {
+        txn.put("a", "value").await?;
+        "many".parse::<u32>().map_err(Error::abort)
+    });
+    let error = aborted.await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Aborted);
+    assert!(error.downcast::<std::num::ParseIntError>().is_ok());
+    assert!(cluster.locked_keys().is_empty());
+    assert_eq!(db.snapshot().await.unwrap().get("a").await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn a_commit_with_an_unknown_outcome_is_not_repeated() {
+    let (cluster, db) = start().await;
+    let runs = AtomicU32::new(0);
+    cluster.hide_next_commit();
+    let hidden = db.transact(async |txn| {
+        runs.fetch_add(1, Ordering::SeqCst);
+        txn.put("a", "value").await
+    });
+    assert_eq!(hidden.await.unwrap_err().kind(), ErrorKind::Undetermined);
+    assert_eq!(runs.into_inner(), 1);
+}
+
+#[tokio::test]
+async fn a_body_that_only_writes_needs_one_timestamp() {
+    let (cluster, db) = start().await;
+    let before = cluster.timestamp_requests();
+    put(&db, "a", "value").await;
+    assert_eq!(cluster.timestamp_requests() - before, 1);
+}

@@ -1,0 +1,79 @@
+//! Where a verb reads: raw data, a snapshot, the open transaction, or a gateway.
+
+use bytes::Bytes;
+use client::database::{Error, KeyRange, KeyValue, Raw, Result, Snapshot, Transaction};
+use client::{Pair, ScanOptions};
+use futures::stream::{BoxStream, StreamExt, TryStreamExt};
+
+use crate::etcd_keys::EtcdKeys;
+
+pub(crate) enum ReadSource<'a> {
+    Raw(Raw),
+    /// Transactional data as of a timestamp.
+    Snapshot(Snapshot),
+    /// Transactional data as of the start of the open transaction, with its own writes.
+    Transaction(&'a Transaction),
+    Etcd(EtcdKeys),
+}
+
+impl ReadSource<'_> {
+    pub(crate) async fn get(&self, key: Bytes) -> Result<Option<Bytes>> {
+        match self {
+            ReadSource::Raw(raw) => raw.get(key).await,
+            ReadSource::Snapshot(snapshot) => snapshot.get(key).await,
+            ReadSource::Transaction(transaction) => transaction.get(key).await,
+            ReadSource::Etcd(etcd) => Ok(etcd.batch_get(vec![key]).await?.pop().map(|pair| pair.1)),
+        }
+    }
+
+    /// The pairs of those keys that exist, in the order of `keys`.
+    pub(crate) async fn batch_get(&self, keys: Vec<Bytes>) -> Result<Vec<Pair>> {
+        match self {
+            ReadSource::Raw(raw) => raw.get_many(keys).await.map(pairs),
+            ReadSource::Snapshot(snapshot) => snapshot.get_many(keys).await.map(pairs),
+            ReadSource::Transaction(transaction) => transaction.get_many(keys).await.map(pairs),
+            ReadSource::Etcd(etcd) => Ok(etcd.batch_get(keys).await?),
+        }
+    }
+
+    /// The remaining seconds of a value, 0 if it does not expire; `None` if the key does not exist.
+    pub(crate) async fn ttl(&self, key: Bytes) -> Result<Option<u64>> {
+        let ReadSource::Raw(raw) = self else { return Ok(self.get(key).await?.map(|_| 0)) };
+        let expiry = raw.expiry(key).await?;
+        Ok(expiry.map(|expiry| expiry.remaining.unwrap_or_default().as_secs()))
+    }
+
+    /// Returns the pages of a scan.
+    pub(crate) fn scan(&self, options: ScanOptions) -> BoxStream<'_, Result<Vec<Pair>>> {
+        let range = key_range(&options);
+        let mut scan = match self {
+            ReadSource::Raw(raw) => raw.scan(range),
+            ReadSource::Snapshot(snapshot) => snapshot.scan(range),
+            ReadSource::Transaction(transaction) => transaction.scan(range),
+            ReadSource::Etcd(etcd) => return etcd.scan(options).map_err(Error::from).boxed(),
+        };
+        if let Some(limit) = options.limit {
+            scan = scan.limit(usize::try_from(limit).unwrap_or(usize::MAX));
+        }
+        if options.reverse {
+            scan = scan.reverse();
+        }
+        if options.keys_only {
+            scan = scan.keys_only();
+        }
+        scan.into_pages().map_ok(pairs).boxed()
+    }
+}
+
+/// On the command line, an empty end means that the range has none.
+pub(crate) fn key_range(options: &ScanOptions) -> KeyRange {
+    match options.end.is_empty() {
+        true => KeyRange::from(&options.start..),
+        false => KeyRange::from(&options.start..&options.end),
+    }
+}
+
+/// Converts results into the pairs that the output takes.
+pub(crate) fn pairs(found: Vec<KeyValue>) -> Vec<Pair> {
+    found.into_iter().map(|pair| (pair.key, pair.value)).collect()
+}
