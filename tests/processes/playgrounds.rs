@@ -54,7 +54,8 @@ fn store_n_has_the_id_n_also_if_it_joins_later() {
 #[test]
 fn a_store_that_has_lost_its_data_gets_a_new_id() {
     let home = tempfile::tempdir().unwrap();
-    let (home, _playground) = (home.path(), Playground::start(home.path(), &["--stores", "1"]));
+    let home = home.path();
+    let _playground = Playground::start(home, &["--stores", "1"]);
     run(home, "playground kill store-1", 0);
     fs::remove_dir_all(home.join("data/store-1")).unwrap();
     fs::write(home.join("data/store-1.log"), "").unwrap();
@@ -69,7 +70,8 @@ fn a_store_that_has_lost_its_data_gets_a_new_id() {
 #[test]
 fn clean_deletes_only_what_a_stopped_playground_has_created() {
     let home = tempfile::tempdir().unwrap();
-    let (home, data) = (home.path(), &home.path().join("data"));
+    let home = home.path();
+    let data = &home.join("data");
     for mine in ["certs", "store-7"] {
         fs::create_dir_all(data.join(mine)).unwrap();
         fs::write(data.join(mine).join("mine"), "").unwrap();
@@ -112,7 +114,8 @@ fn clean_deletes_only_what_a_stopped_playground_has_created() {
 #[test]
 fn a_store_directory_of_the_user_is_kept_after_a_second_start() {
     let home = tempfile::tempdir().unwrap();
-    let (home, store) = (home.path(), home.path().join("data/store-1"));
+    let home = home.path();
+    let store = home.join("data/store-1");
     fs::create_dir_all(&store).unwrap();
     fs::write(store.join("mine"), "").unwrap();
     for _ in 0..2 {
@@ -125,7 +128,8 @@ fn a_store_directory_of_the_user_is_kept_after_a_second_start() {
 #[test]
 fn a_name_that_a_failed_start_has_not_created_is_left_to_the_user() {
     let home = tempfile::tempdir().unwrap();
-    let (home, store) = (home.path(), home.path().join("data/store-1"));
+    let home = home.path();
+    let store = home.join("data/store-1");
     run(home, "playground --port 0 --data-dir data --store-setting bogus=1", 1);
     fs::create_dir(&store).unwrap();
     run(home, "playground clean data --yes", 0);
@@ -135,7 +139,8 @@ fn a_name_that_a_failed_start_has_not_created_is_left_to_the_user() {
 #[test]
 fn a_stopped_playground_is_small_and_can_be_deleted() {
     let home = tempfile::tempdir().unwrap();
-    let (home, data) = (home.path(), &home.path().join("data"));
+    let home = home.path();
+    let data = &home.join("data");
     let playground = Playground::start(home, &[]);
     run(home, "mput a 1 b 2 c 3", 0);
     let (table, note) = run(home, "region ls -o table", 0);

@@ -1,5 +1,5 @@
-//! Layers: inside a crate, folders do not import each other in a circle, and circles between files
-//! stay small.
+//! Layers: the files and subfolders of a folder do not import each other in a circle. Only the
+//! folder's own `mod.rs` may be part of a circle, and such a circle stays small.
 //!
 //! The check reads `use` statements and paths that begin with `crate::`, `super::` or `self::`, and
 //! follows re-exports to the file that defines the name. Tests, method calls and the earlier names
@@ -290,9 +290,7 @@ fn complaints(src: &Path) -> Vec<String> {
     let folders = graph.keys().flat_map(|file| file.match_indices('/').map(|(at, _)| &file[..=at]));
     for folder in BTreeSet::from_iter(folders.chain([""])) {
         for circle in circles(&entries(&graph, folder)) {
-            if circle.iter().any(|entry| entry.ends_with('/')) {
-                found.push(format!("in `{folder}`, {circle:?} import each other"));
-            }
+            found.push(format!("in `{folder}`, {circle:?} import each other"));
         }
     }
     found

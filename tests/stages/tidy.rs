@@ -1,8 +1,9 @@
 //! Rules of style that the compiler and clippy do not check.
 //!
 //! Every source file starts with a header, has at most [`FILE_LINES_MAX`] lines, a name that says
-//! what it holds, comments of at most [`COMMENT_COLUMNS_MAX`] columns, and the field's words. The
-//! paths in comments, and the paths and links in the manual, lead somewhere.
+//! what it holds, comments of at most [`COMMENT_COLUMNS_MAX`] columns, one binding in each `let`,
+//! and the field's words. The paths in comments, and the paths and links in the manual, lead
+//! somewhere.
 #![expect(clippy::unwrap_used, reason = "a test: a file that cannot be read is a failure")]
 
 use std::collections::BTreeSet;
@@ -106,6 +107,24 @@ fn banned_words(line: &str) -> Vec<&'static str> {
     BANNED_WORDS.iter().copied().filter(|word| words.contains(*word)).collect()
 }
 
+/// Whether a line builds a tuple only to take it apart again.
+fn packs_bindings(code: &str) -> bool {
+    let Some((names, values)) = code.split_once(") = (") else { return false };
+    let mut depth = 1;
+    let end_of_tuple = values.find(|sign| {
+        depth += i32::from(sign == '(') - i32::from(sign == ')');
+        depth == 0
+    });
+    names.starts_with("let (") && end_of_tuple.is_some_and(|end| &values[end..] == ");")
+}
+
+#[test]
+fn packed_bindings_are_found() {
+    assert!(packs_bindings("let (a, mut b) = (first(), 0);"));
+    assert!(!packs_bindings("let (a, b) = (0..9).partition(is_even);"));
+    assert!(!packs_bindings("let (Some(a), Some(b)) = (first, second) else { return };"));
+}
+
 /// What is wrong with one source file.
 fn complaints(path: &Path, text: &str) -> Vec<String> {
     let mut found = Vec::new();
@@ -136,6 +155,9 @@ fn complaints(path: &Path, text: &str) -> Vec<String> {
         // In two halves, so that these lines do not accuse themselves.
         if ["todo", "unimplemented"].iter().any(|name| code.contains(&format!("{name}!("))) {
             found.push(format!("line {}: unfinished code", at + 1));
+        }
+        if packs_bindings(code) && stem != "published_names" {
+            found.push(format!("line {}: give each binding a line of its own", at + 1));
         }
         if code.starts_with(&["#[", "ignore"].concat()) {
             found.push(format!("line {}: a test that does not run", at + 1));

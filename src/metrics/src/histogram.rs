@@ -68,7 +68,7 @@ impl Distribution {
             if rank <= count as f64 {
                 return lower + ((upper - lower) as f64 * rank / count.max(1) as f64).ceil() as u64;
             }
-            rank = rank - count as f64;
+            rank -= count as f64;
             lower = upper;
         }
         lower

@@ -120,7 +120,7 @@ impl<T> Queue<T> {
             if count > 0 && sum > self.limits.batch_bytes_max {
                 break;
             }
-            count = count + 1;
+            count += 1;
             taken = sum;
         }
         self.bytes -= taken;

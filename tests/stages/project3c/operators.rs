@@ -349,7 +349,7 @@ fn a_merge_moves_the_peers_first_and_ends_with_the_source() {
     assert_eq!(cluster.heartbeat(target.clone()).unwrap(), None);
     // The source is frozen, then merged.
     let epoch = source.meta.region_epoch.as_mut().unwrap();
-    epoch.conf_ver = epoch.conf_ver + 1;
+    epoch.conf_ver += 1;
     epoch.version = 1001;
     cluster.heartbeat(source).unwrap();
     assert_eq!(cluster.operators()[0].operator_id, id);
