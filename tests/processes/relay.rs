@@ -85,6 +85,36 @@ async fn plain_calls_span_regions_at_every_address() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_plain_compare_and_swap_deletes_only_the_expected_value() {
+    let cluster = Cluster::start(1).await;
+    let mut stub = stub(&cluster.endpoints[0]);
+    stub.raw_put(put("k", None)).await.unwrap();
+    let delete_if = |expected: Option<&'static str>| RawCasRequest {
+        key: "k".into(),
+        previous_not_exist: expected.is_none(),
+        previous_value: expected.unwrap_or_default().into(),
+        delete: true,
+        ..Default::default()
+    };
+    let in_other_family = RawCasRequest { cf: "lock".into(), ..delete_if(Some("v")) };
+    let refusal = stub.raw_compare_and_swap(in_other_family).await.unwrap_err();
+    assert_eq!(refusal.code(), Code::Unimplemented);
+
+    for (expected, stored) in [
+        (None, Some("v")),
+        (Some("other"), Some("v")),
+        (Some("v"), Some("v")),
+        (Some("v"), None),
+        (None, None),
+    ] {
+        let response = stub.raw_compare_and_swap(delete_if(expected)).await.unwrap().into_inner();
+        assert_eq!(response.succeed, expected == stored);
+        assert_eq!(response.previous_not_exist, stored.is_none());
+        assert_eq!(response.previous_value, stored.unwrap_or_default());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_client_behind_a_forwarded_port_is_sent_to_the_relay() {
     let cluster = Cluster::start(1).await;
     let cluster_id = cluster.client(patient()).await.cluster_id();

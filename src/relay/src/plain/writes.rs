@@ -73,13 +73,22 @@ pub(super) async fn compare_and_swap(
 ) -> Result<RawCasResponse, Stop> {
     let RawCasRequest { context, key, value, previous_not_exist, previous_value, cf, ttl, delete } =
         request;
-    if delete {
-        let reason = "a compare-and-swap without a region cannot delete";
+    // `Client::compare_and_delete` always uses the default column family.
+    if delete && matches!(cf.as_str(), "lock" | "write") {
+        let reason = "a compare-and-swap without a region deletes only in the default cf";
         return Err(Stop::Refused(Status::unimplemented(reason)));
     }
     let expected = (!previous_not_exist).then_some(previous_value);
     let client = execution.client(context, &cf).await?;
-    let (succeed, previous) = client.compare_and_swap(key, expected, value, ttl).await?;
+    let (succeed, previous) = if !delete {
+        client.compare_and_swap(key, expected, value, ttl).await?
+    } else if let Some(expected) = expected {
+        client.compare_and_delete(key, expected).await?
+    } else {
+        // Deleting a key only if it is absent changes nothing, so a read gives the result.
+        let previous = client.get(key).await?;
+        (previous.is_none(), previous)
+    };
     Ok(RawCasResponse {
         succeed,
         previous_not_exist: previous.is_none(),
