@@ -1,6 +1,7 @@
 //! Settings of a scheduler process.
 
 use security::Security;
+use settings::{ConfigError, Declared};
 
 use super::error::MembersError;
 use super::members::configured::ConfiguredMembers;
@@ -84,6 +85,8 @@ impl Config {
 
     /// Checks the settings without starting a scheduler.
     pub fn validate(&self) -> Result<(), MembersError> {
+        self.check_limits()
+            .map_err(|ConfigError { field, reason }| MembersError { setting: field, reason })?;
         self.members("127.0.0.1:0")?;
         match self.core().problem() {
             Some((setting, reason)) => Err(MembersError { setting, reason }),
