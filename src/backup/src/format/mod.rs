@@ -1,5 +1,6 @@
-//! The formats of the files, as `docs/operate/backup.md` specifies them. An `archive` is a whole
-//! backup, and a file of `changes` one period of a continuous backup. Both consist of `frames`.
+//! The formats of the files, as `docs/reference/backup-format.md` specifies them. An `archive` is a
+//! whole backup, and a file of `changes` one period of a continuous backup. Both consist of
+//! `frames`.
 
 mod archive;
 mod changes;
