@@ -97,8 +97,7 @@ async fn a_plain_compare_and_swap_deletes_only_the_expected_value() {
         ..Default::default()
     };
     let in_other_family = RawCasRequest { cf: "lock".into(), ..delete_if(Some("v")) };
-    let refusal = stub.raw_compare_and_swap(in_other_family).await.unwrap_err();
-    assert_eq!(refusal.code(), Code::Unimplemented);
+    assert!(!stub.raw_compare_and_swap(in_other_family).await.unwrap().into_inner().succeed);
 
     for (expected, stored) in [
         (None, Some("v")),

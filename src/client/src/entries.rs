@@ -120,7 +120,7 @@ impl Client {
         check_key(&key)?;
         let range = ScanOptions::range(key.clone(), successor(&key));
         let mut scanner =
-            self.scan_entries(RawCf::Default, ScanOptions { limit: Some(1), ..range });
+            self.scan_entries(self.driver.raw_cf, ScanOptions { limit: Some(1), ..range });
         Ok(scanner.next_page().await?.and_then(|mut page| page.pop()))
     }
 
@@ -148,7 +148,7 @@ impl Client {
             Mutation::CompareAndSwap { key, expected: Some(expected), value, ttl_seconds: 0 };
         let Client { driver, settings } = self;
         let request = Arc::new(Request::Write(vec![swap]));
-        let mut extension = RawExtension::for_swap(times);
+        let mut extension = RawExtension::for_swap(driver.raw_cf, times);
         let deadline = driver.deadline(settings);
         match driver.run_extended(request, settings, deadline, &mut extension).await? {
             PartOutput::Reply(Reply::Swapped { swapped, previous }) => Ok((swapped, previous)),

@@ -52,8 +52,8 @@ impl RawExtension {
         RawExtension { query: Some(Box::new(query)), ..RawExtension::new(cf) }
     }
 
-    pub(crate) fn for_swap(times: SwapTimes) -> RawExtension {
-        RawExtension { swap_times: Some(times), ..RawExtension::new(RawCf::Default) }
+    pub(crate) fn for_swap(cf: RawCf, times: SwapTimes) -> RawExtension {
+        RawExtension { swap_times: Some(times), ..RawExtension::new(cf) }
     }
 
     pub(crate) fn on_request(&self, command: &mut RequestCmd) {

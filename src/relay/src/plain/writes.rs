@@ -6,7 +6,6 @@ use proto::kvrpcpb::{
     RawCasRequest, RawCasResponse, RawDeleteRangeRequest, RawDeleteRangeResponse, RawDeleteRequest,
     RawDeleteResponse, RawPutRequest, RawPutResponse,
 };
-use tonic::Status;
 
 use super::{Execution, Stop};
 
@@ -73,11 +72,6 @@ pub(super) async fn compare_and_swap(
 ) -> Result<RawCasResponse, Stop> {
     let RawCasRequest { context, key, value, previous_not_exist, previous_value, cf, ttl, delete } =
         request;
-    // `Client::compare_and_delete` always uses the default column family.
-    if delete && matches!(cf.as_str(), "lock" | "write") {
-        let reason = "a compare-and-swap without a region deletes only in the default cf";
-        return Err(Stop::Refused(Status::unimplemented(reason)));
-    }
     let expected = (!previous_not_exist).then_some(previous_value);
     let client = execution.client(context, &cf).await?;
     let (succeed, previous) = if !delete {
