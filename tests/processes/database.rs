@@ -27,7 +27,7 @@ async fn ranges_mean_what_they_mean_in_rust() {
         db.raw().put(key, "raw").await.unwrap();
         db.transact(async |txn| txn.put(key, "transactional").await).await.unwrap();
     }
-    db.raw().delete_range("a".."").await.unwrap();
+    tokio::try_join!(db.raw().delete_range("a"..""), db.raw().delete_range("c".."a")).unwrap();
     let snapshot = db.snapshot().await.unwrap();
     let cases = [
         (KeyRange::from(..), "a b ba c"),
@@ -86,4 +86,13 @@ async fn a_watch_ends_after_an_error_that_no_retry_cures() {
     assert_eq!(watch.next().await.unwrap().unwrap_err().kind(), ErrorKind::InvalidInput);
     assert!(watch.next().await.is_none());
     assert!(watch.next().await.is_none());
+}
+
+#[tokio::test]
+async fn a_snapshot_may_lie_in_the_past_but_not_in_the_future() {
+    let (_cluster, db) = start().await;
+    let before = db.snapshot().await.unwrap().timestamp();
+    db.transact(async |txn| txn.put("key", "value").await).await.unwrap();
+    assert_eq!(db.snapshot_at(before).await.unwrap().get("key").await.unwrap(), None);
+    assert_eq!(db.snapshot_at(u64::MAX).await.unwrap_err().kind(), ErrorKind::InvalidInput);
 }

@@ -11,6 +11,7 @@ use proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use proto::metapb::{Peer, Region};
 use security::Security;
 
+use crate::core::txn::physical_ms;
 use crate::core::{Mutation, Pair, Reply, Request, Settings, WriteMode};
 use crate::driver::Driver;
 use crate::error::{Error, Result};
@@ -228,6 +229,18 @@ impl Client {
     /// bits a counter.
     pub async fn timestamp(&self) -> Result<u64> {
         self.driver.tso.next(self.settings.budget).await
+    }
+
+    /// Refuses a timestamp of the caller that lies in the future.
+    pub(crate) async fn check_not_ahead(&self, field: &'static str, timestamp: u64) -> Result<()> {
+        /// Stores compute commit timestamps, which may exceed the last one of the scheduler.
+        const AHEAD_MS_MAX: u64 = 1_000;
+        let now = self.timestamp().await?;
+        if physical_ms(timestamp) > physical_ms(now) + AHEAD_MS_MAX {
+            let reason = format!("{timestamp} is ahead of the cluster's timestamp {now}");
+            return Err(Error::InvalidArgument { field, reason });
+        }
+        Ok(())
     }
 
     /// Sets the handler for messages that belong to no call, for example that a transaction was

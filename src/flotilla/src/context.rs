@@ -222,7 +222,7 @@ impl Context {
         if self.txn.is_none() {
             let db = self.database().await?;
             return Ok(match self.space(at) {
-                Space::Raw => ReadSource::Raw(db.raw()),
+                Space::Raw => ReadSource::Raw(db.raw().clone()),
                 Space::Transactional => {
                     let at = at.unwrap_or(TimestampArg::Now);
                     ReadSource::Snapshot(transaction::snapshot(&db, at).await?)

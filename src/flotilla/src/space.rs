@@ -133,7 +133,7 @@ impl KeySpace {
     async fn find(self, client: &Client, wanted: Wanted) -> database::Result<Option<Bytes>> {
         let db = Database::from(client.clone());
         let source = match self {
-            KeySpace::Stored(Space::Raw) => ReadSource::Raw(db.raw()),
+            KeySpace::Stored(Space::Raw) => ReadSource::Raw(db.raw().clone()),
             KeySpace::Stored(Space::Transactional) => ReadSource::Snapshot(db.snapshot().await?),
             // No node is named, so only gateways that run are called.
             KeySpace::Etcd => ReadSource::Etcd(EtcdKeys::connect(client, &[]).await?),

@@ -160,7 +160,10 @@ pub(crate) fn none_open() -> Failure {
 
 /// A snapshot of the transactional data at a time.
 pub(crate) async fn snapshot(db: &Database, at: TimestampArg) -> Result<Snapshot, Failure> {
+    if matches!(at, TimestampArg::Now) {
+        return Ok(db.snapshot().await?);
+    }
     let now = db.client().timestamp().await?;
     let timestamp = at.timestamp(now).map_err(|why| Failure::Usage(format!("--at: {why}")))?;
-    Ok(db.snapshot_at(timestamp))
+    Ok(db.snapshot_at(timestamp).await?)
 }

@@ -3,7 +3,7 @@
 //! This module converts arguments and results, and decides nothing: [`Client`] routes, retries and
 //! commits. Keys and values are borrowed from anything that is `AsRef<[u8]>`, such as `&str`.
 //!
-//! Tests: the examples in this module, and `tests/processes/database.rs`.
+//! Tests: the examples here, `tests/library/database.rs` and `tests/processes/database.rs`.
 
 mod error;
 mod keys;
@@ -56,6 +56,7 @@ use crate::transaction::{Attempts, note_waiting};
 #[derive(Clone, Debug)]
 pub struct Database {
     client: Client,
+    raw: Raw,
 }
 
 /// The options of a connection; see [`Database::builder`].
@@ -92,7 +93,7 @@ impl Builder {
             let security = Security::load(self.security)
                 .map_err(|error| Error::invalid("TLS files", error))?;
             let client = Client::connect_with(&addresses, self.settings, &security).await?;
-            Ok(Database { client })
+            Ok(Database::from(client))
         }
     }
 }
@@ -115,12 +116,12 @@ impl Database {
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Database {
         let settings = Settings { budget: timeout, ..self.client.settings() };
-        Database { client: self.client.with_settings(settings) }
+        Database::from(self.client.with_settings(settings))
     }
 
     /// The raw keys, which transactions do not see.
-    pub fn raw(&self) -> Raw {
-        Raw::new(self.client.clone())
+    pub fn raw(&self) -> &Raw {
+        &self.raw
     }
 
     /// Runs `body` in an [optimistic](Mode::Optimistic) transaction, commits it, and returns the
@@ -206,14 +207,15 @@ impl Database {
 
     /// Takes a snapshot that contains every transaction that was committed before this call.
     pub async fn snapshot(&self) -> Result<Snapshot> {
-        Ok(self.snapshot_at(self.client.timestamp().await?))
+        Ok(Snapshot::new(self.client.snapshot(self.client.timestamp().await?)))
     }
 
     /// Takes a snapshot of the past. The timestamp is that of a commit, of another snapshot, or a
     /// watch's cursor. Reads fail with [`ErrorKind::TooOld`] once its versions are collected, which
     /// by default is after ten minutes.
-    pub fn snapshot_at(&self, timestamp: u64) -> Snapshot {
-        Snapshot::new(self.client.snapshot(timestamp))
+    pub async fn snapshot_at(&self, timestamp: u64) -> Result<Snapshot> {
+        self.client.check_not_ahead("timestamp", timestamp).await?;
+        Ok(Snapshot::new(self.client.snapshot(timestamp)))
     }
 
     /// Delivers every change that is committed in a range after a timestamp, once and in commit
@@ -267,6 +269,6 @@ impl Database {
 
 impl From<Client> for Database {
     fn from(client: Client) -> Database {
-        Database { client }
+        Database { raw: Raw::new(client.clone()), client }
     }
 }

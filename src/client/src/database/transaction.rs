@@ -27,6 +27,7 @@ pub enum Mode {
     ///
     /// The commit locks the keys that were read. Two transactions that read one key and write
     /// others therefore conflict too. One that writes nothing locks nothing, and never conflicts.
+    /// On a key that many read, a slow transaction may never win: make that one pessimistic.
     /// Scans are [refused](super::ErrorKind::Unsupported), because a range cannot be locked.
     Serializable,
 }

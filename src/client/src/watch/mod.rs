@@ -21,18 +21,14 @@ use crate::core::Instant;
 use crate::core::breaks::check_watch;
 use crate::core::route_key::successor;
 use crate::core::scan::prefix_range;
+use crate::core::txn::Machine;
 use crate::core::txn::watch::{Change, Feed, Round};
-use crate::core::txn::{Machine, physical_ms};
 use crate::error::{Error, Result};
 use crate::machine_run::MachineRun;
 use crate::readers::{Reader, ReaderKind};
 
 /// A batch ends with the commit timestamp at which it has this many changes.
 const BATCH_CHANGES: usize = 1024;
-
-/// A cursor may lie this far ahead of the scheduler's time. Stores compute commit timestamps, which
-/// may exceed the last one that the scheduler has handed out.
-const AHEAD_MS_MAX: u64 = 1_000;
 
 /// The keys of a watch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -193,11 +189,7 @@ impl Watch {
     async fn check(&mut self) -> Result<()> {
         if !self.is_checked {
             self.range.check()?;
-            let now = self.client.timestamp().await?;
-            if physical_ms(self.cursor) > physical_ms(now) + AHEAD_MS_MAX {
-                let reason = format!("{} is ahead of the cluster's timestamp {now}", self.cursor);
-                return Err(Error::InvalidArgument { field: "after", reason });
-            }
+            self.client.check_not_ahead("after", self.cursor).await?;
             self.is_checked = true;
         }
         Ok(())

@@ -134,7 +134,7 @@ impl WriteTarget<'_> {
 /// Raw data whose new values have this time to live; with 0 they do not expire.
 fn expiring(db: &Database, ttl_seconds: u64) -> Raw {
     match ttl_seconds {
-        0 => db.raw(),
+        0 => db.raw().clone(),
         seconds => db.raw().with_ttl(Duration::from_secs(seconds)),
     }
 }
