@@ -1,4 +1,4 @@
-"""The README's walk-through, typed into a clean host that has only the package."""
+"""The README's commands and the first steps, typed into a clean host that has only the package."""
 
 import json
 import re
@@ -20,7 +20,7 @@ class Readme(TestCase):
         self.assertIn(event, [event["kind"] for event in status["events"]])
 
     def test_from_the_package_to_a_restored_backup(self):
-        steps = documented("README.md", "Install and run it")
+        steps = documented("docs/use/first-steps.md", "Install and run it")
         self.page = re.search(r"http://([^/]+)/", str(steps))[1]
         host = self.host = Host(self, debian())
         host.copy(packages(), "target/package")
@@ -39,5 +39,15 @@ class Readme(TestCase):
             host.type(command, shown)
             if checks and checks[0][0] in command:
                 eventually(checks.pop(0)[1])
-        self.assertEqual([step for step, _ in checks], [], "steps that the README lacks")
+        self.assertEqual([step for step, _ in checks], [], "steps that the page lacks")
         self.assertLess(time.monotonic() - started, SECONDS_MAX)
+
+    def test_put_get_scan_and_delete(self):
+        host = Host(self, debian())
+        host.copy(packages(), "target/package")
+        install, playground, *_ = documented("docs/use/first-steps.md", "Install and run it")
+        for command, shown in [install, playground, *documented("README.md", "From the command line")]:
+            host.type(command, shown)
+        host.sh("flotilla get greeting", code=3)
+        host.sh("kill %1")
+        eventually(host.assert_no_processes)
