@@ -118,6 +118,15 @@ async fn scans_of_tiny_rows_take_bounded_memory() {
 /// caller's share together.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn huge_batches_of_one_caller_do_not_wait_for_each_other() {
+    send_huge_batches(None).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn huge_batches_through_a_forwarded_port_stay_within_the_budget() {
+    send_huge_batches(Some("localhost:1")).await;
+}
+
+async fn send_huge_batches(forwarded_port: Option<&str>) {
     let (cluster, _, context) = start(1).await;
     let keys = (0..400).map(|key| format!("{key:01000}").into()).collect();
     let get = RawBatchGetRequest { context: context.clone(), keys, cf: String::new() };
@@ -125,7 +134,11 @@ async fn huge_batches_of_one_caller_do_not_wait_for_each_other() {
     commands[120] = Cmd::RawPut(put(&context, 5 * MIB));
     let data = batch(commands);
     let streams = (0..4).map(async |_| {
-        Http2::connect(cluster.stores[0].address(), 2, WINDOW).await.call(BATCH, data.clone()).await
+        let mut connection = Http2::connect(cluster.stores[0].address(), 2, WINDOW).await;
+        if let Some(port) = forwarded_port {
+            connection.authority = port.to_owned();
+        }
+        connection.call(BATCH, data.clone()).await
     });
     let ends = join_all(streams).await;
     assert!(ends.iter().all(|end| end.code() == Code::Ok), "{ends:?}");

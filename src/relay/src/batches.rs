@@ -12,8 +12,9 @@ use std::task::{Context, Poll};
 
 use admission::{BatchMessages, Caller, Extent, LARGE_BYTES, Message, Reservation, with_memory};
 use bytes::Bytes;
-use futures::stream::{BoxStream, SelectAll, Stream, StreamExt, try_unfold};
-use http_body_util::Full;
+use futures::stream::{self, BoxStream, SelectAll, Stream, StreamExt, try_unfold};
+use http_body::Frame;
+use http_body_util::{Full, StreamBody};
 use proto::UNANSWERED_NOT_EXECUTED_KEY;
 use tonic::body::Body;
 use tonic::codec::Codec;
@@ -29,6 +30,9 @@ use crate::upstream::Failure;
 const PARTS_MAX: usize = 512;
 /// What a part needs besides its commands: its headers, its stream and the buffer of its decoder.
 const PART_BYTES: usize = 16 << 10;
+/// A larger part is sent in several messages. Otherwise the relay would hold a copy of it all, and
+/// its store, which may be in the same process, a third one.
+const MESSAGE_BYTES: usize = 1 << 20;
 /// The relay holds a message of responses whole.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
@@ -202,7 +206,7 @@ impl Part {
 
     async fn send(&mut self) -> Result<Streaming<Batch>, Failure> {
         let Origin { cluster, caller, head } = &*self.origin;
-        let body = Body::new(Full::new(frame(&take(&mut self.unsent))));
+        let body = request_body(take(&mut self.unsent));
         let request = Request::from_parts(head.clone(), body);
         let (head, body) = cluster.send_to_store(self.store, caller, request).await?.into_parts();
         // A store that refuses the call itself has read none of its commands.
@@ -221,6 +225,16 @@ impl Part {
         }
         Ok(refusals)
     }
+}
+
+fn request_body(part: Batch) -> Body {
+    // A body of known length ends with its last data frame, which saves a frame.
+    if part.commands.iter().map(Bytes::len).sum::<usize>() <= MESSAGE_BYTES {
+        return Body::new(Full::new(frame(&part)));
+    }
+    let messages = part.into_messages(MESSAGE_BYTES);
+    let frames = messages.map(|message| Ok::<_, Status>(Frame::data(frame(&message))));
+    Body::new(StreamBody::new(stream::iter(frames)))
 }
 
 /// What the end of a call means for its unanswered commands.

@@ -82,6 +82,22 @@ impl Batch {
         self.ids.push(id);
         self.commands.push(command);
     }
+
+    /// Divides the commands among messages of about `bytes`, and keeps their order.
+    pub(crate) fn into_messages(self, bytes: usize) -> impl Iterator<Item = Batch> {
+        let mut rest = self.ids.into_iter().zip(self.commands);
+        std::iter::from_fn(move || {
+            let mut message = Batch::default();
+            let mut message_bytes = 0;
+            while message_bytes < bytes
+                && let Some((id, command)) = rest.next()
+            {
+                message_bytes += command.len();
+                message.push(id, command);
+            }
+            if message.ids.is_empty() { None } else { Some(message) }
+        })
+    }
 }
 
 /// A command of a batch.

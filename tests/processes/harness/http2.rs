@@ -9,6 +9,8 @@ use tonic::Status;
 use tonic::codegen::http::Request;
 
 pub(crate) struct Http2 {
+    /// The address that calls name. A store relays the batches that name another than its own.
+    pub(crate) authority: String,
     requests: SendRequest<Bytes>,
     task: JoinHandle<Result<(), h2::Error>>,
 }
@@ -38,7 +40,7 @@ impl Http2 {
         let mut builder = h2::client::Builder::new();
         let handshake = builder.initial_window_size(window).handshake(stream);
         let (requests, connection) = handshake.await.expect("HTTP/2");
-        Http2 { requests, task: tokio::spawn(connection) }
+        Http2 { authority: address.to_owned(), requests, task: tokio::spawn(connection) }
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -47,7 +49,7 @@ impl Http2 {
 
     /// Begins a call, and queues `data`.
     pub(crate) async fn open(&self, path: &str, data: Bytes, ends: bool) -> OpenCall {
-        let request = Request::post(format!("http://server{path}"))
+        let request = Request::post(format!("http://{}{path}", self.authority))
             .header("content-type", "application/grpc")
             .header("grpc-encoding", if data.first() == Some(&1) { "gzip" } else { "identity" });
         let mut requests = self.requests.clone().ready().await.expect("an open connection");
