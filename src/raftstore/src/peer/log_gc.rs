@@ -28,7 +28,7 @@ pub(super) struct LogGc {
     /// Estimated bytes appended since the start of the log.
     log_bytes: u64,
     /// Bytes appended since growth last caused a check.
-    grown_bytes: u64,
+    grown_bytes: u32,
     /// Whether entries were appended since the last check for an idle region.
     active: bool,
     /// The position last proposed, which is not proposed again.
@@ -41,7 +41,7 @@ pub(super) struct LogGc {
 impl LogGc {
     pub(super) fn on_appended(&mut self, bytes: u64) {
         self.log_bytes += bytes;
-        self.grown_bytes += bytes;
+        self.grown_bytes = u32::try_from(u64::from(self.grown_bytes) + bytes).unwrap_or(u32::MAX);
         self.active = true;
     }
 
@@ -110,7 +110,9 @@ impl Peer {
 
     /// Compacts what all members have, if this leader's log has grown much since the last time.
     pub(super) fn compact_grown_log(&mut self, context: &Context<'_>) {
-        if self.log_gc.grown_bytes / 2 < settled_bytes(context) || self.must_keep_log() {
+        // The newest entries are still on their way, so twice the limit is needed for a compaction.
+        let has_grown = u64::from(self.log_gc.grown_bytes) / 2 >= settled_bytes(context);
+        if !has_grown || self.must_keep_log() {
             return;
         }
         self.log_gc.grown_bytes = 0;

@@ -63,7 +63,8 @@ fn waiting_writes_share_one_entry() {
 
 #[test]
 fn large_writes_do_not_share() {
-    let mut cluster = Cluster::led_by(1);
+    // A compaction of the log would be one more entry.
+    let mut cluster = Cluster::led_by_with(1, |config| config.log_gc_settled_limit = 1_000);
     let before = cluster.status(1).raft.last_index;
     let value = "x".repeat(300 << 10);
     let slots: Vec<_> = (0..3).map(|i| cluster.write(1, put(&format!("k{i}"), &value))).collect();
