@@ -5,7 +5,7 @@ use client::Client;
 use client::core::backoff::Jitter;
 use flotilla_test_cluster::Cluster;
 
-use crate::harness::{binary, patient};
+use crate::harness::{Commands, Playground, binary, patient, wait_for};
 
 const VALUE_BYTES: u64 = 256 << 10;
 const VALUES: u64 = 256;
@@ -34,4 +34,31 @@ async fn a_large_value_is_written_three_times_before_compactions() {
     assert!((2.0..2.1).contains(&logged), "{logged}");
     assert!(flushed_entries < 0.3, "{flushed_entries}");
     assert!((0.5..1.1).contains(&flushed_values), "{flushed_values}");
+}
+
+/// With copies in its row and in the next event, a value would pass the write-ahead log six times.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gateway_stores_a_large_value_once() {
+    const PUTS: usize = 20;
+    let playground = Playground::new(&["--stores=1", "--etcd"]);
+    let client = playground.client().await;
+    let logged_bytes = async || {
+        let counters = client.status().await.unwrap().stores.remove(0).answer.unwrap().counters;
+        counters.iter().find(|counter| counter.name == "engine_written_bytes").unwrap().value
+    };
+    let value = "v".repeat(64 << 10);
+    let put = format!("--etcd put key {value}");
+    // A new gateway first makes sure that no earlier version runs beside it.
+    wait_for("the first blob", || {
+        playground.run(&put).ends(0);
+        let log = playground.run("--txn scan --prefix etcd/l/ --keys-only -o plain");
+        log.stdout.contains("/b0000").then_some(())
+    });
+
+    let before = logged_bytes().await;
+    for _ in 0..PUTS {
+        playground.run(&put).ends(0);
+    }
+    let per_byte = (logged_bytes().await - before) as f64 / (PUTS * value.len()) as f64;
+    assert!((1.9..2.5).contains(&per_byte), "{per_byte}");
 }

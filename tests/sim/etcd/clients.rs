@@ -32,7 +32,7 @@ pub(super) fn anonymous() -> Identity {
 }
 
 pub(super) fn put(world: &World, key: Bytes, lease: i64) -> Op {
-    let value = format!("value {}", world.unique()).into();
+    let value = world.unique_value();
     Op::Put(PutRequest { key, value, lease, prev_kv: true, ..Default::default() })
 }
 

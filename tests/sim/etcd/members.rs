@@ -1,11 +1,16 @@
 //! A world in which a gateway that the scheduler does not list, as one of an earlier version, comes
 //! and goes. While it runs it must be a member, and must find each renewal of a lease in the log.
+//! No blob may be written until it has gone.
 
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use etcd::core::{Gateway, Membership, Request};
 
+use super::blobs::kind_of_part;
+use super::burst::large_put;
+use super::clients::anonymous;
 use super::world::World;
 use crate::executor::lock;
 
@@ -20,6 +25,7 @@ const FORGET_TIME_MAX: Duration = Duration::from_secs(41);
 pub(super) fn prepare(world: &mut World) {
     world.gateways.resize_with(2, Default::default);
     world.without_network = Some(UNREGISTERED);
+    world.allows_blobs = false;
     world.history_age = Duration::ZERO;
     lock(&world.cluster.state).registered_gateways = vec![REGISTERED.to_string()];
 }
@@ -30,15 +36,20 @@ pub(super) async fn phases(world: Rc<World>) {
     let granted = world.call(REGISTERED, async |gateway| gateway.write(grant).await).await;
     world.require(granted.is_ok(), || format!("a new lease gets {granted:?}"));
     expect_members(&world, &registered, 1).await;
+    // Nothing is known yet about the formats of other registered gateways.
+    expect_blobs(&world, 0, false).await;
 
     world.sleep_ms(0, 10_000).await;
     join(&world, UNREGISTERED).await;
     world.sleep(NOTICE_TIME_MAX).await;
     expect_members(&world, &registered, 2).await;
+    registered.note_formats(true);
+    expect_blobs(&world, 1, false).await;
 
     world.stop(UNREGISTERED);
     world.sleep(FORGET_TIME_MAX).await;
     expect_members(&world, &registered, 1).await;
+    expect_blobs(&world, 2, true).await;
     world.outcome.borrow_mut().get_or_insert(Ok(()));
 }
 
@@ -51,6 +62,16 @@ async fn join(world: &Rc<World>, number: usize) -> Rc<Membership> {
     let announcing = Rc::clone(&membership);
     world.executor.spawn(number, async move { announcing.announce(&log).await });
     membership
+}
+
+/// Puts a large value under a new key, and checks whether the log has a blob afterwards.
+async fn expect_blobs(world: &World, key_number: usize, expected: bool) {
+    let put = large_put(key_number);
+    let answer = world.call(REGISTERED, async |own| own.execute(put, &anonymous()).await).await;
+    world.require(answer.is_ok(), || format!("a large put gets {answer:?}"));
+    let is_blob = |key: &Bytes| kind_of_part(key) == Some(b'b');
+    let has_blob = lock(&world.cluster.state).versions.keys().any(is_blob);
+    world.require(has_blob == expected, || format!("whether the log has a blob: {has_blob}"));
 }
 
 /// Renewals must be stored exactly if the registered gateway is not the only member.

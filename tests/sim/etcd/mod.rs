@@ -4,7 +4,7 @@
 //! to behave like that: with delays, errors, outages, commits that get no answer, timestamps that
 //! jump, and garbage collection. Gateways are killed and paused, lose their power, and are cut off
 //! in their `network`. Their limits are tiny, so that records have many parts, history leaves the
-//! memory, and leases are revoked in several revisions.
+//! memory, leases are revoked in several revisions, and half of the values are `blobs`.
 //!
 //! `history` has the events that were committed. The `clients` compare every answer with it, and
 //! with what their request should have done; so do `watchers`, and the clients of `locks`.
@@ -15,6 +15,7 @@
 //! Short ones have dead `predecessors`, `members` that come and go, an `unheard_follower`,
 //! `large_deletions`, and `users`.
 
+mod blobs;
 mod breaks;
 mod burst;
 mod changing_writers;
@@ -211,6 +212,8 @@ async fn finish(world: &Rc<World>) {
     let (records, lease_rows) = world.cluster.leftovers();
     world.require(records <= LOG_RECORDS_MAX, || format!("{records} compacted records are left"));
     world.require(lease_rows == 0, || format!("{lease_rows} rows of leases are left"));
+    let leaked = world.cluster.leaked_blobs();
+    world.require(leaked.is_empty(), || format!("nothing frees the blobs {leaked:?}"));
     let mut counts = world.counts.borrow_mut();
     (counts.revisions, counts.expired_keys) = world.history().totals();
     world.outcome.borrow_mut().get_or_insert(Ok(()));

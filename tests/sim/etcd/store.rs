@@ -11,13 +11,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::core::txn::LOGICAL_BITS;
 use client::{Pair, ScanOptions};
-use etcd::api::Event;
 use etcd::core::{Append, Error, Page, Result, Row, Space, Store, Transaction};
 use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
-use prost::Message;
 use proto::flotillapb::HistoryBreaks;
 
+use super::blobs::{self, kind_of_part};
 use super::history::History;
 use crate::executor::{Clock, lock};
 use crate::rng::Rng;
@@ -30,13 +29,6 @@ const BLOCK_TIMESTAMPS: u64 = 200;
 
 /// The versions of each key with their commit timestamps, the newest last.
 pub(super) type Versions = BTreeMap<Bytes, Vec<(u64, Option<Bytes>)>>;
-
-/// A part of a record that has events.
-#[derive(Message)]
-struct Events {
-    #[prost(message, repeated, tag = 1)]
-    events: Vec<Event>,
-}
 
 struct Write {
     start_ts: u64,
@@ -67,7 +59,7 @@ pub(super) struct State {
     pub(super) unwritable_until: Duration,
     /// Every commit takes this long besides its way.
     pub(super) commit_time: Duration,
-    /// Each byte of a scan takes this long on its connection, where later reads wait behind it.
+    /// Each byte of a scan or a blob takes this long on its connection, where later reads wait.
     pub(super) byte_time: Duration,
     pub(super) versions: Versions,
     pub(super) breaks: Arc<HistoryBreaks>,
@@ -189,9 +181,8 @@ impl Cluster {
             state.record_ts = commit_ts;
         }
         for (key, value) in rows.into_iter().collect::<BTreeMap<_, _>>() {
-            let kind = key.strip_prefix(b"l/").and_then(|rest| rest.get(34));
-            if let (Some(b'e'), Some(value)) = (kind, value.clone()) {
-                let Events { events } = Events::decode(value).expect("they are events");
+            if let (Some(b'e'), Some(value)) = (kind_of_part(&key), value.clone()) {
+                let events = blobs::events_of(value, |blob| state.value(blob, u64::MAX));
                 let only_deletes = events.iter().all(|event| event.is_delete);
                 assert!(space == Space::Free || only_deletes, "a put uses the reserve");
                 lock(&self.history).append(events, self.clock.now());
@@ -201,12 +192,19 @@ impl Cluster {
         Ok(commit_ts)
     }
 
-    /// The number of records that have a part, and of the rows of leases.
+    pub(super) fn leaked_blobs(&self) -> Vec<Bytes> {
+        let state = lock(&self.state);
+        let versions = state.versions.iter();
+        blobs::leaked(versions.filter_map(|(key, all)| Some((key, visible(all, u64::MAX)?))))
+    }
+
+    /// The number of records that have a part other than blobs, and of the rows of leases.
     pub(super) fn leftovers(&self) -> (usize, usize) {
         let state = lock(&self.state);
         let live = || state.versions.iter().filter(|(_, all)| visible(all, u64::MAX).is_some());
+        let parts = live().filter(|(key, _)| kind_of_part(key) != Some(b'b'));
         let records: BTreeSet<_> =
-            live().filter_map(|(key, _)| key.strip_prefix(b"l/")?.get(..33)).collect();
+            parts.filter_map(|(key, _)| key.strip_prefix(b"l/")?.get(..33)).collect();
         let of_lease =
             |key: &Bytes| [b"d/", b"s/", b"t/"].iter().any(|kind| key.starts_with(*kind));
         (records.len(), live().filter(|(key, _)| of_lease(key)).count())
@@ -445,7 +443,12 @@ impl Transaction for Snapshot {
             }
             let read = |state: &mut State| {
                 let value = |key: &Bytes| state.value(key, self.timestamp);
-                keys.iter().filter_map(|key| Some((key.clone(), value(key)?))).collect()
+                let pairs: Vec<Pair> =
+                    keys.iter().filter_map(|key| Some((key.clone(), value(key)?))).collect();
+                for (_, blob) in pairs.iter().filter(|(key, _)| kind_of_part(key) == Some(b'b')) {
+                    self.connection.occupy(state.byte_time * blob.len() as u32);
+                }
+                pairs
             };
             self.read(read).await
         })

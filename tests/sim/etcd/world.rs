@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use bytes::Bytes;
 use etcd::core::{Error, Gateway, Limits, Result, Space, upkeep};
 use futures::StreamExt;
 use futures::channel::{mpsc, oneshot};
@@ -19,6 +20,7 @@ use crate::rng::{Rng, Stream};
 
 /// A client stops waiting after this time.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+const BLOB_BYTES_MIN: usize = 16;
 
 /// For each sender and receiver, the time until which nothing passes.
 pub(super) type Cuts = BTreeMap<(usize, usize), Duration>;
@@ -33,6 +35,8 @@ pub(super) struct World {
     pub(super) history_age: Duration,
     /// This gateway has no links and stores each renewal, like one of an earlier version.
     pub(super) without_network: Option<usize>,
+    /// Otherwise all values stay in their rows, as beside gateways of an earlier version.
+    pub(super) allows_blobs: bool,
     /// Without these, each start of a gateway draws its own.
     pub(super) distances: Option<[Distances; 3]>,
     /// The time of one message between two gateways.
@@ -69,6 +73,8 @@ impl World {
             trim_weight: *rng.pick(&[0, 20_000]),
             trim_delay: Duration::from_secs(3),
             repair_keys: [8, 2048][(seed % 2) as usize],
+            blob_bytes_min: BLOB_BYTES_MIN,
+            blob_cache_weight: [0, 2_000, 100_000][(seed % 3) as usize],
             lost_lease_seconds: 2,
             ..Limits::default()
         };
@@ -100,6 +106,7 @@ impl World {
             limits,
             history_age,
             without_network,
+            allows_blobs: seed % 4 != 2,
             distances: None,
             link_delay,
             cuts: RefCell::default(),
@@ -128,6 +135,14 @@ impl World {
     pub(super) fn unique(&self) -> u64 {
         self.numbers.update(|last| last + 1);
         self.numbers.get()
+    }
+
+    /// A value that was not returned before. Every second one is large enough for a blob.
+    pub(super) fn unique_value(&self) -> Bytes {
+        let number = self.unique();
+        let is_large = self.allows_blobs && number.is_multiple_of(2);
+        let width = if is_large { BLOB_BYTES_MIN } else { 0 };
+        format!("value {number:0width$}").into()
     }
 
     pub(super) fn any_gateway(&self) -> usize {
@@ -176,6 +191,7 @@ impl World {
                 match opened.await {
                     Ok((gateway, work)) => {
                         gateway.store_renewals(network.is_none());
+                        gateway.allow_blobs(world.allows_blobs);
                         world.gateways[number].replace(Some(gateway.clone()));
                         let log = slog::Logger::root(slog::Discard, slog::o!());
                         join(work, upkeep(gateway, world.history_age, log)).await;

@@ -13,8 +13,9 @@ use super::breaks::CheckedStore;
 use super::error::{Error, Result, require};
 use super::identity::Identity;
 use super::kv::access::authorize;
+use super::kv::prefetch::{add_valued_keys, prefetch_values, rows_of_op};
 use super::kv::range::RangeReader;
-use super::kv::request::{Reply, Request, rows_of_op};
+use super::kv::request::{Reply, Request};
 use super::kv::txn;
 use super::limits::Limits;
 use super::link::{Links, Network};
@@ -83,6 +84,7 @@ impl Gateway {
             catch_ups,
             links: Links::new(address, links),
             stores_renewals: false.into(),
+            allows_blobs: false.into(),
             log_reads: Semaphore::new(LOG_READS_MAX),
             scan_window: Semaphore::new(limits.scan_window_bytes as usize),
             over_quota_at: Default::default(),
@@ -182,6 +184,11 @@ impl Gateway {
     /// Makes each renewal pass the log, for gateways that tell the time of a lease by its row.
     pub fn store_renewals(&self, is_needed: bool) {
         self.tail.stores_renewals.store(is_needed, Relaxed);
+    }
+
+    /// Lets this gateway write the first blob, after which earlier versions refuse the prefix.
+    pub fn allow_blobs(&self, is_allowed: bool) {
+        self.tail.allows_blobs.store(is_allowed, Relaxed);
     }
 
     /// Reads the end of the log, which also passes its events on to the watches.
@@ -313,7 +320,7 @@ impl Gateway {
                 Op::Range(range) => {
                     Ok(Answer::Range(RangeReader::open(&view, &[], range).await?.collect().await?))
                 }
-                _ => Box::pin(txn::execute(&mut Draft::new(view, 0), op)).await,
+                _ => Box::pin(read_txn(view, op)).await,
             }
         };
         loop {
@@ -354,4 +361,12 @@ impl Gateway {
         require(!caller.rights.read_only, Error::PermissionDenied)?;
         self.write_anywhere(Arc::new(request), caller, &None).await
     }
+}
+
+/// Executes a transaction that only reads.
+async fn read_txn(view: View, op: &Op) -> Result<Answer> {
+    let mut valued_keys = Vec::new();
+    add_valued_keys(op, &mut valued_keys);
+    prefetch_values(&view, &valued_keys).await?;
+    txn::execute(&mut Draft::new(view, 0), op).await
 }

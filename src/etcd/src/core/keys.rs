@@ -7,8 +7,10 @@
 //! | `checked` | the timestamp up to which no break in history needs a repair |
 //! | `d/DEADLINE/LEASE` | a row that finds the leases that are due, or that have one keeper |
 //! | `deletion` | a row with the progress of the last deletion that has needed several records |
-//! | `k/KEY` | a row with the value and the revisions of a key |
+//! | `k/KEY` | a row with the revisions of a key, and its value or the id of its blob |
+//! | `l/REVISION/SEQUENCE/bN` | a blob: a large value that a record has put |
 //! | `l/REVISION/SEQUENCE/eN` | a part of the events of a record |
+//! | `l/REVISION/SEQUENCE/fN` | a part of the ids of the blobs that its compaction frees |
 //! | `l/REVISION/SEQUENCE/rN` | a part of the other rows that it changes |
 //! | `l/REVISION/SEQUENCE/s` | its summary: its head, and the address of its gateway |
 //! | `l/turn/SLOT` | a request of a gateway for its turn to write |
@@ -141,7 +143,9 @@ pub(crate) struct Position {
 }
 
 // The kinds of the parts of a record.
+pub(crate) const BLOB: u8 = b'b';
 pub(crate) const EVENTS: u8 = b'e';
+pub(crate) const FREED: u8 = b'f';
 pub(crate) const ROWS: u8 = b'r';
 pub(crate) const SUMMARY: u8 = b's';
 
@@ -174,6 +178,12 @@ impl Position {
     pub(crate) fn summary(self) -> Bytes {
         [&self.start()[..], &[SUMMARY]].concat().into()
     }
+}
+
+/// The number in the key of a part.
+pub(crate) fn part_number(key: &[u8]) -> Option<usize> {
+    let digits = str::from_utf8(key.get(SECOND_NUMBER_END + 1..)?).ok()?;
+    usize::from_str_radix(digits, 16).ok()
 }
 
 /// If a key of the cluster is the summary of a record, returns the gateways' prefix and the range

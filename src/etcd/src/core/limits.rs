@@ -35,6 +35,11 @@ pub struct Limits {
     pub history_weight: u64,
     /// The weight of the rows that are cached.
     pub cache_weight: u64,
+    /// A value of this size or more is stored once, as a blob. A smaller one is copied into its row
+    /// and its events, which saves a key when it is written, and a request when it is read.
+    pub blob_bytes_min: usize,
+    /// The weight of the blobs that are cached.
+    pub blob_cache_weight: u64,
     /// The size of a result that is not streamed, and so is held in memory.
     pub result_bytes_max: usize,
     /// The expected size of all large pages that the reads of clients await from the stores.
@@ -69,6 +74,8 @@ impl Default for Limits {
             backlog_weight_max: 128 << 20,
             history_weight: 32 << 20,
             cache_weight: 64 << 20,
+            blob_bytes_min: 2 << 10,
+            blob_cache_weight: 96 << 20,
             result_bytes_max: 512 << 20,
             scan_window_bytes: 32 << 20,
             watch_step_weight: 8 << 20,

@@ -52,12 +52,21 @@ struct Announced {
     obsolete: Vec<u64>,
 }
 
+/// What is known about the versions of the other gateways. At first, nothing is.
+#[derive(Default)]
+struct Versions {
+    are_all_registered: bool,
+    /// Whether all registered gateways know the newest format.
+    are_registered_current: bool,
+}
+
 /// One gateway's place among the members.
 pub struct Membership {
     gateway: Gateway,
     scheme: &'static str,
     unregistered: Mutex<Vec<Member>>,
     may_have_row: AtomicBool,
+    versions: Mutex<Versions>,
     pub own: Member,
     pub cluster_id: u64,
 }
@@ -87,6 +96,7 @@ impl Membership {
             cluster_id,
             unregistered: Mutex::default(),
             may_have_row: AtomicBool::new(false),
+            versions: Mutex::default(),
         }
     }
 
@@ -172,6 +182,18 @@ impl Membership {
     fn note_unregistered(&self, members: &[Member]) {
         self.gateway.store_renewals(!members.is_empty());
         *self.unregistered.lock() = members.to_vec();
+        self.update_versions(|versions| versions.are_all_registered = members.is_empty());
+    }
+
+    /// Notes whether all registered gateways know the newest format.
+    pub fn note_formats(&self, are_current: bool) {
+        self.update_versions(|versions| versions.are_registered_current = are_current);
+    }
+
+    fn update_versions(&self, update: impl FnOnce(&mut Versions)) {
+        let mut versions = self.versions.lock();
+        update(&mut versions);
+        self.gateway.allow_blobs(versions.are_all_registered && versions.are_registered_current);
     }
 
     async fn renew(&self) -> Result {

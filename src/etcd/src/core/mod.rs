@@ -13,6 +13,9 @@
 //! `watch` are read from the log, until it is compacted. On a full disk only the work that frees
 //! space goes on. Users and roles are a part of the state, and pass the log like keys (`auth`).
 //!
+//! A large value is stored once, as a *blob* in its record, which rows and events only name
+//! (`state::stored`).
+//!
 //! # Breaks in history
 //! A recovery, or a write that bypasses the log, may violate the first two invariants. Every
 //! transaction is checked for that (`breaks`), and the gateway refuses until a `repair` has ended.

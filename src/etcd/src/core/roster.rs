@@ -12,6 +12,7 @@ use security::{Address, host_port};
 
 use super::error::{Error, MemberError, Result, require};
 use super::members::id_of;
+use super::state::record::FORMAT;
 use crate::api::Member;
 
 /// Beyond this, a new member takes the place of the oldest separate gateway that does not run.
@@ -84,9 +85,32 @@ pub(crate) struct Roster {
     /// The addresses of the last members that were removed.
     #[prost(string, repeated, tag = 2)]
     removed: Vec<String>,
+    /// The newest format that each registered gateway knows, by the id of its address. A gateway
+    /// before version 0.1.4 declares none, and drops the declarations of the others.
+    #[prost(btree_map = "fixed64, uint32", tag = 3)]
+    formats: BTreeMap<u64, u32>,
 }
 
 impl Roster {
+    /// Notes the format of this gateway, and forgets those of gateways that are gone.
+    pub(crate) fn declare_format(&mut self, own: &str, expected: &[String]) {
+        if self.knows_newest_format(own) {
+            return;
+        }
+        self.formats.retain(|id, _| expected.iter().any(|address| id_of(address) == *id));
+        self.formats.insert(id_of(own), FORMAT);
+    }
+
+    /// The addresses of the members that are nodes.
+    pub(crate) fn nodes(&self) -> Vec<String> {
+        let nodes = self.entries.iter().filter(|entry| entry.is_node);
+        nodes.map(|entry| entry.address.clone()).collect()
+    }
+
+    pub(crate) fn knows_newest_format(&self, address: &str) -> bool {
+        self.formats.get(&id_of(address)).is_some_and(|format| *format >= FORMAT)
+    }
+
     /// All members by their ids, with the running gateways that have not entered.
     pub(crate) fn list(&self, presence: &Presence) -> Vec<Member> {
         let mut others = presence.running.clone();
@@ -249,6 +273,20 @@ mod tests {
 
         roster.enter(&node("a:1"), &running(&[])).unwrap();
         assert_ne!(roster.at("a:1").unwrap().member.id, id);
+    }
+
+    #[test]
+    fn only_a_gateway_itself_declares_its_format() {
+        let mut roster = Roster::default();
+        let both = ["a:1".to_owned(), "b:1".to_owned()];
+        roster.declare_format("a:1", &both);
+        assert!(roster.knows_newest_format("a:1"));
+        assert!(!roster.knows_newest_format("b:1"));
+
+        roster.declare_format("b:1", &both);
+        roster.declare_format("c:1", &both[1..]);
+        assert!(!roster.knows_newest_format("a:1"));
+        assert!(roster.knows_newest_format("b:1"));
     }
 
     #[test]

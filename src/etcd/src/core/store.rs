@@ -99,6 +99,11 @@ pub trait Transaction: Send + Sync {
     /// Returns the keys that exist, with their values.
     fn get(&self, keys: Vec<Bytes>) -> BoxFuture<'_, Result<Vec<Pair>>>;
 
+    /// Like [`Transaction::get`], for values whose total size is known.
+    fn get_large(&self, keys: Vec<Bytes>, _bytes: usize) -> BoxFuture<'_, Result<Vec<Pair>>> {
+        self.get(keys)
+    }
+
     /// Returns the first pairs of a range, perhaps fewer than the limit.
     fn scan(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>>;
 

@@ -33,6 +33,7 @@ impl Budget {
         let usual = Limits::default();
         let limits = Limits {
             cache_weight: weight / 24,
+            blob_cache_weight: weight / 16,
             history_weight: weight / 48,
             // All gateways hold the backlog, so one with a large budget must not raise it.
             backlog_weight_max: (weight / 12).clamp(BACKLOG_WEIGHT_MIN, usual.backlog_weight_max),

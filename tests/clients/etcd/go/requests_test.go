@@ -67,6 +67,10 @@ func (g *generator) value() []byte {
 	if g.percent(10) {
 		return fmt.Appendf(nil, "%0*d", g.IntN(5000), g.Int())
 	}
+	// These are large enough for blobs, and few enough for comparisons to find them equal.
+	if g.percent(25) {
+		return fmt.Appendf(nil, "%03000d", g.IntN(3))
+	}
 	return []byte(pick(g.Rand, "", "\x00", "x", "xx", "y", "\xff\xfe"))
 }
 

@@ -20,7 +20,7 @@ use crate::etcd::history::Verdict;
 /// As the start and the end of a range, this names all keys.
 const ALL: Bytes = Bytes::from_static(b"\0");
 /// The keys below this number are never deleted, and have no lease.
-const LASTING_KEYS: u64 = KEYS / 2;
+pub(super) const LASTING_KEYS: u64 = KEYS / 2;
 const REVISION_LIMIT: i64 = 100_000_000_000_000;
 
 /// All keys at one revision.
@@ -164,7 +164,7 @@ impl Drill {
         let op = if number >= LASTING_KEYS && world.chance(300) {
             Op::Delete(DeleteRequest { key: key(number), ..Default::default() })
         } else {
-            let value = format!("value {}", world.unique()).into();
+            let value = world.unique_value();
             Op::Put(PutRequest { key: key(number), value, lease, ..Default::default() })
         };
         let before = self.ledger.borrow().known.clone();

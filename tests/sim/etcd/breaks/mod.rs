@@ -109,6 +109,8 @@ impl Drill {
         world.require(leased.is_none(), || format!("{leased:?} never expires"));
         let (_, lease_rows) = world.cluster.leftovers();
         world.require(lease_rows == 0, || format!("{lease_rows} rows of leases are left"));
+        let leaked = world.cluster.leaked_blobs();
+        world.require(leaked.is_empty(), || format!("nothing frees the blobs {leaked:?}"));
         let head = world.call(0, async |gateway: Gateway| gateway.sync().await).await;
         let bytes: usize = last.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
         let totals = head.map(|head| (head.keys, head.bytes, head.leases));

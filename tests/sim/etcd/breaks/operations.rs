@@ -10,7 +10,9 @@ use futures::future::select;
 use proto::flotillapb::HistoryBreak;
 use proto::flotillapb::history_break::Cause;
 
+use super::clients::LASTING_KEYS;
 use super::{BASE_INTERVAL, Drill};
+use crate::etcd::clients::key;
 use crate::etcd::store::{Connection, Distances, PREFIX, Versions};
 use crate::executor::lock;
 
@@ -42,6 +44,9 @@ impl Drill {
             let change = || self.put_back(&range("k/", "l/"), &copies[0]);
             return self.recover(Cause::Recovery, None, change).await;
         }
+        if has_whole_log && world.chance(300) {
+            return self.lose_end_of_log().await;
+        }
         match world.between(0, 9) {
             0 => self.recover(Cause::SchedulersRecovered, None, || {}).await,
             1 => self.restore_other_keys().await,
@@ -52,6 +57,25 @@ impl Drill {
             }
             4..=5 => self.delete_and_restore(self.pick(copies)).await,
             _ => self.lose_data(copies).await,
+        }
+    }
+
+    /// Takes only the log back. Keys may lose their last puts with it, but none may vanish.
+    async fn lose_end_of_log(&self) {
+        let world = &self.world;
+        let before = self.await_service().await;
+        let copy = self.copy();
+        world.sleep_ms(500, 1_500).await;
+        let change = || {
+            self.ledger.borrow_mut().note_loss();
+            self.put_back(&range("l/", "m"), &copy);
+        };
+        self.recover(Cause::Recovery, None, change).await;
+        let after = self.await_service().await;
+        for old in before.kvs.iter().filter(|kv| kv.key < key(LASTING_KEYS)) {
+            let found = after.kvs.iter().find(|kv| kv.key == old.key);
+            let has_survived = found.is_some_and(|kv| kv.mod_revision >= old.mod_revision);
+            world.require(has_survived, || format!("{old:?} is {found:?} after a repair"));
         }
     }
 

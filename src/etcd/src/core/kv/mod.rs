@@ -5,6 +5,7 @@ pub(super) mod accounts;
 pub(super) mod check;
 pub(super) mod deletion;
 pub(super) mod lease;
+pub(super) mod prefetch;
 pub(super) mod range;
 pub(super) mod request;
 pub(super) mod txn;

@@ -6,16 +6,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use prost::Message;
 
-use crate::api::{Event, Header, KeyValue, RangeRequest, RangeResponse, SortOrder, SortTarget};
+use crate::api::{Header, KeyValue, RangeRequest, RangeResponse, SortOrder, SortTarget};
 use crate::core::error::{Error, Result, require};
 use crate::core::keys::{self, KeyRange};
 use crate::core::state::cache::Cache;
 use crate::core::state::count::RangeCount;
 use crate::core::state::cursor::Cursor;
-use crate::core::state::meter::Meter;
 use crate::core::state::record::{Head, value_row};
+use crate::core::state::stored::{StoredEvent, StoredKv};
 use crate::core::state::view::{View, key_value};
 use crate::core::store::PAGE_PAIRS_FIRST;
 
@@ -26,7 +25,7 @@ const LIST_PAGE_BYTES: u64 = 1 << 20;
 
 /// Reads the keys of a range in their order.
 pub(crate) enum KeyCursor {
-    One(Option<KeyValue>),
+    One(Option<StoredKv>),
     Many(Box<Cursor>),
 }
 
@@ -46,7 +45,7 @@ impl KeyCursor {
         })
     }
 
-    pub(crate) async fn next(&mut self) -> Result<Option<KeyValue>> {
+    pub(crate) async fn next(&mut self) -> Result<Option<StoredKv>> {
         match self {
             KeyCursor::One(found) => Ok(found.take()),
             KeyCursor::Many(rows) => {
@@ -72,7 +71,7 @@ impl KeyCursor {
 
 /// The view of a range at an older revision: each key has what the first later event replaced.
 /// `unlogged` are the events of the view that are in no record yet.
-async fn undo(view: &View, unlogged: &[Event], request: &RangeRequest) -> Result<View> {
+async fn undo(view: &View, unlogged: &[StoredEvent], request: &RangeRequest) -> Result<View> {
     let range = request.keys();
     let mut rewind = Rewind::new(view, request);
     let mut history = view.history(request.revision + 1).await?;
@@ -102,7 +101,7 @@ struct Rewind<'a> {
 struct HeldValue {
     bytes: usize,
     /// The revisions, version and lease of the key, which stay when its value is dropped.
-    metadata: KeyValue,
+    metadata: StoredKv,
 }
 
 impl<'a> Rewind<'a> {
@@ -113,7 +112,7 @@ impl<'a> Rewind<'a> {
     }
 
     /// Restores what an event has replaced. The events must come in the order of the log.
-    fn undo(&mut self, event: &Event) -> Result {
+    fn undo(&mut self, event: &StoredEvent) -> Result {
         if event.revision() <= self.request.revision {
             return Ok(());
         }
@@ -131,9 +130,9 @@ impl<'a> Rewind<'a> {
         self.view.meter.check_size(self.held_bytes)
     }
 
-    fn hold_value(&mut self, kv: &KeyValue) -> Result {
+    fn hold_value(&mut self, kv: &StoredKv) -> Result {
         let bytes = kv.value.len();
-        let metadata = KeyValue { key: Bytes::new(), value: Bytes::new(), ..*kv };
+        let metadata = StoredKv { key: Bytes::new(), value: Bytes::new(), ..*kv };
         self.held.insert(kv.key.to_vec(), HeldValue { bytes, metadata });
         self.held_bytes += bytes;
         self.view.meter.keep(bytes)
@@ -208,13 +207,13 @@ impl RangeRequest {
         fitting.min(head.keys.saturating_mul(2)).max(PAGE_PAIRS_FIRST)
     }
 
-    fn admits(&self, kv: &KeyValue) -> bool {
+    fn admits(&self, kv: &StoredKv) -> bool {
         let is_within = |found, min, max| found >= min && (max == 0 || found <= max);
         is_within(kv.mod_revision, self.min_mod_revision, self.max_mod_revision)
             && is_within(kv.create_revision, self.min_create_revision, self.max_create_revision)
     }
 
-    fn order(&self, a: &KeyValue, b: &KeyValue) -> Ordering {
+    fn order(&self, a: &StoredKv, b: &StoredKv) -> Ordering {
         let ascending = match self.sort_target() {
             SortTarget::Key => a.key.cmp(&b.key),
             SortTarget::Version => a.version.cmp(&b.version),
@@ -260,13 +259,13 @@ pub struct RangeReader {
     count: usize,
     paging: Option<Paging>,
     total: Option<RangeCount>,
-    meter: Meter,
+    view: View,
 }
 
 impl RangeReader {
     pub(crate) async fn open(
         view: &View,
-        unlogged: &[Event],
+        unlogged: &[StoredEvent],
         request: &RangeRequest,
     ) -> Result<RangeReader> {
         let head = &view.head;
@@ -292,19 +291,11 @@ impl RangeReader {
         let total = if request.counts_newest_keys() { RangeCount::of(view, range) } else { None };
         let request = request.clone();
         let revision = head.revision;
-        Ok(RangeReader {
-            request,
-            revision,
-            cursor,
-            count: 0,
-            paging,
-            total,
-            meter: view.meter.clone(),
-        })
+        Ok(RangeReader { request, revision, cursor, count: 0, paging, total, view: view.clone() })
     }
 
     /// Returns the next key, unless `keys_max` were read.
-    async fn next(&mut self, keys_max: usize) -> Result<Option<KeyValue>> {
+    async fn next(&mut self, keys_max: usize) -> Result<Option<StoredKv>> {
         if self.request.count_only || self.count >= keys_max {
             return Ok(None);
         }
@@ -319,7 +310,7 @@ impl RangeReader {
         // etcd answers such a request from its index, which has neither values nor leases.
         if self.request.ignores_values() {
             let key = kv.key.to_vec().into();
-            kv = KeyValue { key, value: Bytes::new(), lease: 0, ..kv };
+            kv = StoredKv { key, value: Bytes::new(), lease: 0, blob: None, ..kv };
         }
         Ok(Some(kv))
     }
@@ -344,10 +335,25 @@ impl RangeReader {
         Ok(count)
     }
 
-    async fn response(&mut self, mut kvs: Vec<KeyValue>, more: bool) -> Result<RangeResponse> {
+    async fn sort(&self, kvs: &mut [StoredKv]) -> Result {
+        if self.request.sort_target() == SortTarget::Value {
+            self.view.load_values(kvs).await?;
+        }
+        kvs.sort_by(|a, b| self.request.order(a, b));
+        Ok(())
+    }
+
+    /// Blobs are read last, and so only for the keys that have passed the filters and the limit.
+    async fn for_client(&self, kvs: Vec<StoredKv>) -> Result<Vec<KeyValue>> {
+        let mut kvs = self.view.with_values(kvs).await?;
         if self.request.keys_only {
             kvs.iter_mut().for_each(|kv| kv.value.clear());
         }
+        Ok(kvs)
+    }
+
+    async fn response(&mut self, kvs: Vec<StoredKv>, more: bool) -> Result<RangeResponse> {
+        let kvs = self.for_client(kvs).await?;
         let count = self.count_all().await?;
         Ok(RangeResponse { header: Header::at(self.revision), kvs, more, count })
     }
@@ -365,19 +371,19 @@ impl RangeReader {
                 continue;
             }
             admitted += 1;
-            bytes += kv.encoded_len();
-            self.meter.keep(kv.result_bytes())?;
+            bytes += kv.loaded_len();
+            self.view.meter.keep(kv.result_bytes())?;
             kvs.push(kv);
-            let cut_bytes = self.meter.result_bytes_max.min(2 * kept_bytes + SURPLUS_BYTES);
+            let cut_bytes = self.view.meter.result_bytes_max.min(2 * kept_bytes + SURPLUS_BYTES);
             if kvs.len() > limit && bytes > cut_bytes {
-                kvs.sort_by(|a, b| self.request.order(a, b));
-                self.meter.discard(kvs.drain(limit..).map(|kv| kv.result_bytes()).sum());
-                bytes = kvs.iter().map(Message::encoded_len).sum();
+                self.sort(&mut kvs).await?;
+                self.view.meter.discard(kvs.drain(limit..).map(|kv| kv.result_bytes()).sum());
+                bytes = kvs.iter().map(StoredKv::loaded_len).sum();
                 kept_bytes = bytes;
             }
-            self.meter.check_size(bytes)?;
+            self.view.meter.check_size(bytes)?;
         }
-        kvs.sort_by(|a, b| self.request.order(a, b));
+        self.sort(&mut kvs).await?;
         kvs.truncate(limit);
         self.response(kvs, admitted > limit).await
     }
@@ -385,22 +391,21 @@ impl RangeReader {
     /// Returns about `bytes` of a result in the order of the keys. The last chunk has a header.
     /// As in etcd, a target without an order sorts each chunk by itself.
     pub async fn next_chunk(&mut self, bytes: usize) -> Result<RangeResponse> {
+        self.view.forget_history();
         let mut kvs = Vec::new();
         let mut size = 0;
         while size < bytes {
             let Some(kv) = self.next(self.request.limit()).await? else {
-                kvs.sort_by(|a, b| self.request.order(a, b));
+                self.sort(&mut kvs).await?;
                 let last = self.response(kvs, false).await?;
                 let more = !self.request.count_only && last.count > self.count as i64;
                 return Ok(RangeResponse { more, ..last });
             };
-            size += kv.encoded_len();
+            size += kv.loaded_len();
             kvs.push(kv);
         }
-        kvs.sort_by(|a, b| self.request.order(a, b));
-        if self.request.keys_only {
-            kvs.iter_mut().for_each(|kv| kv.value.clear());
-        }
+        self.sort(&mut kvs).await?;
+        let kvs = self.for_client(kvs).await?;
         Ok(RangeResponse { kvs, ..RangeResponse::default() })
     }
 }

@@ -4,17 +4,19 @@ use bytes::Bytes;
 use client::core::txn::physical_ms;
 
 use super::check::check_lengths;
+use super::prefetch::rows_of_op;
 use super::{access, accounts, deletion, lease, txn};
 use crate::api::link::Login;
 use crate::api::link::account_change::Kind as AccountChange;
 use crate::api::{Answer, DeleteRequest, KeyValue, Op};
 use crate::core::error::{Error, Result, require};
 use crate::core::identity::Identity;
-use crate::core::keys::{self, KeyRange, PRESENT};
+use crate::core::keys::{self, PRESENT};
 use crate::core::state::accounts::StoredAccounts;
 use crate::core::state::draft::{Draft, Progress};
 use crate::core::state::lease::Lease;
 use crate::core::state::record::{Head, value_row};
+use crate::core::state::stored::StoredKv;
 use crate::core::state::view::View;
 use crate::core::store::PAGE_PAIRS_FIRST;
 
@@ -104,18 +106,6 @@ pub(crate) enum Outcome {
     Continued(Request),
     /// A large deletion has begun with the record of this sequence.
     DeletionBegun(u64),
-}
-
-/// Adds the rows that the single keys and the leases of an operation have.
-pub(crate) fn rows_of_op(op: &Op, rows: &mut Vec<Bytes>) {
-    op.visit(&mut |range: KeyRange, lease| {
-        if range.is_one_key() {
-            rows.push(keys::value(&range.start));
-        }
-        if let Some(id) = lease {
-            rows.push(keys::lease(id));
-        }
-    });
 }
 
 impl Request {
@@ -242,7 +232,7 @@ fn raise(head: &mut Head, revision: i64) -> Result {
 /// Fails if a gateway cannot store a key of etcd.
 pub(crate) fn check_imported(kv: &KeyValue) -> Result {
     check_lengths(&kv.key, &kv.value)?;
-    if kv.key.is_empty() || !kv.is_valid() {
+    if kv.key.is_empty() || !StoredKv::from(kv.clone()).is_valid() {
         let key = kv.key.escape_ascii();
         return Err(Error::Limit(format!("{key} has no valid revisions or version")));
     }
@@ -277,6 +267,7 @@ async fn import(draft: &mut Draft, step: &Import) -> Result<Progress> {
         Import::Keys { kvs, .. } => {
             for kv in kvs {
                 check_imported(kv)?;
+                let kv = &StoredKv::from(kv.clone());
                 draft.add_to_totals(kv);
                 draft.set(value_row(&kv.key, Some(kv)));
                 if kv.lease != 0 {

@@ -11,13 +11,15 @@ use prost::Message;
 use super::range::{KeyCursor, RangeReader};
 use crate::api::compare::{Relation, Target};
 use crate::api::{
-    Answer, Compare, DeleteRequest, DeleteResponse, Header, KeyValue, Op, PutRequest, PutResponse,
+    Answer, Compare, DeleteRequest, DeleteResponse, Header, Op, PutRequest, PutResponse,
     RangeRequest, ResponseOp, TxnRequest, TxnResponse,
 };
 use crate::core::error::{Error, Result, require};
 use crate::core::keys::KeyRange;
+use crate::core::state::blobs::REQUEST_BYTES;
 use crate::core::state::draft::Draft;
 use crate::core::state::lease::Lease;
+use crate::core::state::stored::StoredKv;
 use crate::core::state::view::View;
 
 /// An operation whose branches are chosen, and which has passed its checks.
@@ -83,17 +85,40 @@ async fn holds(view: &View, compare: &Compare) -> Result<bool> {
     let mut cursor = KeyCursor::all(view, &KeyRange::new(&compare.key, &compare.range_end)).await?;
     let mut next = cursor.next().await?;
     if next.is_none() {
-        return Ok(compare.target() != Target::Value && compare.holds_for(&KeyValue::default()));
+        return Ok(compare.target() != Target::Value && compare.holds_for(&StoredKv::default()));
     }
-    while next.as_ref().is_some_and(|kv| compare.holds_for(kv)) {
+    while let Some(kv) = next {
+        let holds = if kv.blob.is_some() && compare.target() == Target::Value {
+            let group = Box::pin(load_group(view, kv, &mut cursor)).await?;
+            group.iter().all(|kv| compare.holds_for(kv))
+        } else {
+            compare.holds_for(&kv)
+        };
+        if !holds {
+            return Ok(false);
+        }
         next = cursor.next().await?;
     }
-    Ok(next.is_none())
+    Ok(true)
+}
+
+/// Loads the value of a key, and those of as many following keys as one request reads.
+async fn load_group(view: &View, first: StoredKv, rest: &mut KeyCursor) -> Result<Vec<StoredKv>> {
+    let mut bytes = first.result_bytes();
+    let mut group = vec![first];
+    while bytes < REQUEST_BYTES
+        && let Some(kv) = rest.next().await?
+    {
+        bytes += kv.result_bytes();
+        group.push(kv);
+    }
+    view.load_values(&mut group).await?;
+    Ok(group)
 }
 
 impl Compare {
     /// As in etcd, an unknown target is equal to everything, and an unknown relation holds.
-    fn holds_for(&self, kv: &KeyValue) -> bool {
+    fn holds_for(&self, kv: &StoredKv) -> bool {
         let order = match Target::try_from(self.target) {
             Ok(Target::Version) => kv.version.cmp(&self.version),
             Ok(Target::Create) => kv.create_revision.cmp(&self.create_revision),
@@ -148,7 +173,12 @@ fn run_all<'a>(
 
 async fn put(draft: &mut Draft, request: &PutRequest) -> Result<PutResponse> {
     let previous = draft.view.key_value(&request.key).await?;
-    let value = match &previous {
+    let mut loaded = None;
+    if request.prev_kv || request.ignore_value {
+        loaded = previous.clone();
+        draft.view.load_values(loaded.as_mut_slice()).await?;
+    }
+    let value = match &loaded {
         Some(old) if request.ignore_value => old.value.clone(),
         _ => request.value.clone(),
     };
@@ -156,7 +186,7 @@ async fn put(draft: &mut Draft, request: &PutRequest) -> Result<PutResponse> {
         Some(old) if request.ignore_lease => old.lease,
         _ => request.lease,
     };
-    let prev_kv = if request.prev_kv { previous.clone() } else { None };
+    let prev_kv = if request.prev_kv { loaded.map(StoredKv::into_loaded) } else { None };
     draft.put(request.key.clone(), value, lease, previous)?;
     Ok(PutResponse { header: Header::at(draft.view.head.revision), prev_kv })
 }
@@ -174,5 +204,6 @@ async fn delete(draft: &mut Draft, request: &DeleteRequest) -> Result<DeleteResp
         }
         draft.delete(kv)?;
     }
+    let prev_kvs = draft.view.with_values(prev_kvs).await?;
     Ok(DeleteResponse { header: Header::at(draft.view.head.revision), deleted, prev_kvs })
 }

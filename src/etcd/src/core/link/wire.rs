@@ -142,8 +142,8 @@ pub(crate) fn result_of(outcome: Option<Outcome>) -> Result<Outcome> {
 }
 
 pub(crate) fn pushed(previous: &Head, record: &Record) -> PushedRecord {
-    let Record { head, writer_address, events, other_rows, .. } = record;
-    let pairs = record::encode(head, writer_address, events, other_rows, usize::MAX);
+    let Record { head, writer_address, events, blobs, other_rows, .. } = record;
+    let pairs = record::encode(head, writer_address, events, &blobs.0, other_rows, usize::MAX);
     PushedRecord {
         previous: previous.encode_to_vec().into(),
         parts: pairs.into_iter().map(|(key, value)| Part { key, value }).collect(),

@@ -82,7 +82,7 @@ impl Ranges {
     fn look_up(&self, record: &Record) -> Option<Vec<i64>> {
         let mut steps_left = self.0.size().checked_sub(record.events.len())?;
         let mut ids = Vec::new();
-        for kv in record.events.iter().flat_map(|event| &event.kv) {
+        for kv in record.events.iter().map(|event| &event.kv) {
             for (id, range) in self.near(&kv.key) {
                 steps_left = steps_left.checked_sub(1)?;
                 if range.contains(&kv.key) {

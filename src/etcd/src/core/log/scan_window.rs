@@ -1,4 +1,4 @@
-//! Limits the pages that the reads of clients have requested from the stores at one time.
+//! Limits the pages and blobs that the reads of clients await from the stores at one time.
 //!
 //! Those pages share their connections with the gateway's own requests. Behind hundreds of them the
 //! writer would wait for seconds, and leases would expire. So large scans wait in the gateway.
@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::{Pair, ScanOptions};
 use futures::future::{BoxFuture, Either, select};
+use tokio::sync::SemaphorePermit;
 
 use super::tail::Tail;
 use crate::core::error::Result;
@@ -23,6 +24,22 @@ const LARGEST_PAGES: u32 = 8;
 const SMALL_PAGES: u32 = 512;
 /// A scan leaves the window after this time, so that a region without a majority cannot fill it.
 const STAY_MAX: Duration = Duration::from_secs(1);
+
+impl Tail {
+    /// Holds a permit during a read, but not for longer than [`STAY_MAX`].
+    pub(crate) async fn hold_briefly<T>(
+        &self,
+        permit: Option<SemaphorePermit<'_>>,
+        read: BoxFuture<'_, T>,
+    ) -> T {
+        let first = select(read, self.store.sleep(STAY_MAX)).await;
+        drop(permit);
+        match first {
+            Either::Left((found, _)) => found,
+            Either::Right(((), reading)) => reading.await,
+        }
+    }
+}
 
 impl View {
     /// Makes the scans of this view wait for room in the gateway's window.
@@ -45,24 +62,23 @@ struct WindowedScans {
 }
 
 impl WindowedScans {
-    /// The expected size of a page, unless it is small.
-    fn large_page_bytes(&self, options: &ScanOptions) -> Option<u32> {
-        let window_bytes = self.tail.limits.scan_window_bytes;
-        let pairs = options.limit.unwrap_or(u64::MAX);
-        let expected = pairs.saturating_mul(self.pair_bytes.load(Relaxed));
-        let bytes = u32::try_from(expected).unwrap_or(u32::MAX).min(window_bytes / LARGEST_PAGES);
-        let is_small = options.keys_only || bytes < window_bytes / SMALL_PAGES;
-        if is_small { None } else { Some(bytes) }
+    fn expected_bytes(&self, options: &ScanOptions) -> u64 {
+        if options.keys_only {
+            return 0;
+        }
+        options.limit.unwrap_or(u64::MAX).saturating_mul(self.pair_bytes.load(Relaxed))
     }
 
-    async fn scan_in_window(&self, options: ScanOptions, bytes: u32) -> Result<Page> {
-        let room = self.tail.scan_window.acquire_many(bytes).await;
-        let first = select(self.txn.scan(options), self.tail.store.sleep(STAY_MAX)).await;
-        drop(room);
-        match first {
-            Either::Left((page, _)) => page,
-            Either::Right(((), scanning)) => scanning.await,
+    /// Starts a read once the window has room for its response. A small one starts at once.
+    async fn in_window<T>(&self, expected_bytes: u64, read: BoxFuture<'_, T>) -> T {
+        let window_bytes = self.tail.limits.scan_window_bytes;
+        let expected_bytes = u32::try_from(expected_bytes).unwrap_or(u32::MAX);
+        let bytes = expected_bytes.min(window_bytes / LARGEST_PAGES);
+        if bytes < window_bytes / SMALL_PAGES {
+            return read.await;
         }
+        let room = self.tail.scan_window.acquire_many(bytes).await;
+        self.tail.hold_briefly(room.ok(), read).await
     }
 }
 
@@ -75,12 +91,14 @@ impl Transaction for WindowedScans {
         self.txn.get(keys)
     }
 
+    fn get_large(&self, keys: Vec<Bytes>, bytes: usize) -> BoxFuture<'_, Result<Vec<Pair>>> {
+        Box::pin(self.in_window(bytes as u64, self.txn.get(keys)))
+    }
+
     fn scan(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>> {
         Box::pin(async move {
-            let page = match self.large_page_bytes(&options) {
-                Some(bytes) => self.scan_in_window(options, bytes).await?,
-                None => self.txn.scan(options).await?,
-            };
+            let expected_bytes = self.expected_bytes(&options);
+            let page = self.in_window(expected_bytes, self.txn.scan(options)).await?;
             if let Some(mean) = page.bytes().checked_div(page.pairs.len()) {
                 self.pair_bytes.store(mean as u64, Relaxed);
             }

@@ -79,6 +79,8 @@ pub(crate) struct Tail {
     pub(crate) links: Links,
     /// Whether each renewal of a lease passes the log.
     pub(crate) stores_renewals: AtomicBool,
+    /// Whether all gateways of the prefix can read blobs.
+    pub(crate) allows_blobs: AtomicBool,
     /// Limits the watches that read the stored log at one time, and so their memory.
     pub(crate) log_reads: Semaphore,
     /// It has a permit for each byte of `Limits::scan_window_bytes`.
@@ -117,6 +119,12 @@ impl Tail {
 
     pub(crate) fn may_keep_leases(&self) -> bool {
         !self.stores_renewals.load(Relaxed)
+    }
+
+    /// The size from which values become blobs; `None` while that would stop an earlier gateway.
+    pub(crate) fn blob_bytes_min(&self) -> Option<usize> {
+        let is_allowed = self.allows_blobs.load(Relaxed) || self.head().may_have_blobs();
+        is_allowed.then_some(self.limits.blob_bytes_min)
     }
 
     /// A gateway that cannot move to newer bases would hold all pushed records.

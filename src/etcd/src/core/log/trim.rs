@@ -1,6 +1,8 @@
-//! Deletes the parts of the log that nobody needs: all of compacted records, and all but the events
-//! of applied ones. Both proceed in the order of the log, and store how far they have come.
+//! Deletes the parts of the log that nobody needs. An applied record keeps only its history. A
+//! compacted one keeps only its blobs, and frees those of the versions that it has replaced.
+//! Both deletions proceed in the order of the log, and store how far they have come.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,8 +11,8 @@ use prost::Message;
 
 use super::tail::Tail;
 use crate::core::error::Result;
-use crate::core::keys::{EVENTS, LOG_START, Position, TRIMMED};
-use crate::core::state::record::{Head, position_of};
+use crate::core::keys::{BLOB, EVENTS, FREED, LOG_START, Position, TRIMMED};
+use crate::core::state::record::{Head, freed_blobs, position_of};
 use crate::core::state::view::Base;
 use crate::core::store::{Row, Scanner, Transaction, read};
 
@@ -77,13 +79,12 @@ impl Trimmer {
         let mut after = before.clone();
         let mut rows = Vec::new();
 
-        // Compacted records are deleted whole.
         let end = position_of(&*txn, compacted.max(0)).await?.min(applied).start();
-        after.compacted = self.delete(&txn, (after.compacted, end), None, &mut rows).await?;
+        after.compacted = self.delete(&txn, (after.compacted, end), &[BLOB], &mut rows).await?;
 
         // The applied records after them keep their events, for watches and old revisions.
         let range = (after.applied.max(after.compacted.clone()), applied.start());
-        after.applied = self.delete(&txn, range, Some(EVENTS), &mut rows).await?;
+        after.applied = self.delete(&txn, range, &[BLOB, EVENTS, FREED], &mut rows).await?;
 
         if after == before {
             return Ok(false);
@@ -93,25 +94,46 @@ impl Trimmer {
         Ok(true)
     }
 
-    /// Deletes the first keys of a range, but for one kind. Returns where the rest begins.
+    /// Deletes the first parts of a range but for some kinds, and the blobs that they free. Returns
+    /// where the rest begins.
     async fn delete(
         &self,
         txn: &Arc<dyn Transaction>,
         (start, end): (Bytes, Bytes),
-        kept_kind: Option<u8>,
+        kept_kinds: &[u8],
         rows: &mut Vec<Row>,
     ) -> Result<Bytes> {
         let start = start.max(LOG_START);
         let keys_max = self.tail.limits.trim_keys;
         let mut scanner = Scanner::new(txn, (start.clone(), end.clone()), keys_max as u64);
         scanner.omit_values();
+        let mut parts = Vec::new();
+        let mut lists = Vec::new();
         for _ in 0..keys_max {
             let Some((key, _)) = scanner.next().await? else { break };
             let (_, kind) = Position::of(&key)?;
-            if Some(kind) != kept_kind {
-                rows.push((key, None));
+            if kept_kinds.contains(&kind) {
+                continue;
             }
+            if kind == FREED {
+                lists.push(key.clone());
+            }
+            parts.push(key);
         }
-        Ok(scanner.next().await?.map_or(start.max(end), |(key, _)| key))
+        let rest = scanner.next().await?.map_or(start.max(end), |(key, _)| key);
+
+        let lists = if lists.is_empty() { Vec::new() } else { txn.get(lists).await? };
+        let mut lists = BTreeMap::from_iter(lists);
+        let rows_max = rows.len() + keys_max;
+        for key in parts {
+            if rows.len() >= rows_max {
+                return Ok(key);
+            }
+            if let Some(list) = lists.remove(&key) {
+                rows.extend(freed_blobs(&key, list)?.iter().map(|id| (id.key(), None)));
+            }
+            rows.push((key, None));
+        }
+        Ok(rest)
     }
 }

@@ -21,7 +21,7 @@ use crate::core::store::Row;
 /// The last summary is looked for among this many keys at the end of the log.
 const END_KEYS: u64 = 8;
 /// The number of rows that are read at one time. Each may have a value of the largest size.
-const ROW_READS_MAX: usize = 64;
+pub(super) const ROW_READS_MAX: usize = 64;
 
 /// Returns the newest head that is stored.
 pub(super) async fn salvage(session: &mut Session, floor: &mut Floor) -> Result<Head> {
@@ -36,7 +36,7 @@ pub(super) async fn salvage(session: &mut Session, floor: &mut Floor) -> Result<
 }
 
 /// Decodes one part of a record.
-fn read_part(key: &[u8], value: &[u8]) -> Result<Option<(Position, Record)>> {
+pub(super) fn read_part(key: &[u8], value: &[u8]) -> Result<Option<(Position, Record)>> {
     let mut part = Record::default();
     let position = readable(part.add_part(key, value).and_then(|()| Position::of(key)))?;
     Ok(position.map(|(position, _)| (position, part)))

@@ -5,11 +5,13 @@
 //!
 //! 1. It claims the data, which stops all gateways and all other repairs (`claim`).
 //! 2. It ends the log, and writes to the rows what the readable records still give (`log`).
-//! 3. It counts the keys, and rebuilds the leases (`rows`). It keeps the newest `accounts`.
-//! 4. It writes a head with a higher revision (`revision`), which is also the compacted one. So
+//! 3. It gives each row a value that still exists, and deletes all other `blobs`.
+//! 4. It counts the keys, and rebuilds the leases (`rows`). It keeps the newest `accounts`.
+//! 5. It writes a head with a higher revision (`revision`), which is also the compacted one. So
 //!    watches are cancelled, and the trim deletes the old log.
 
 mod accounts;
+mod blobs;
 mod claim;
 mod log;
 mod revision;
@@ -198,6 +200,7 @@ impl Repairer {
         let mut floor = Floor::default();
         floor.add_head(&known);
         let last = log::salvage(&mut session, &mut floor).await?;
+        blobs::reconcile(&mut session, &mut floor).await?;
         let totals = rows::rebuild(&mut session, &mut floor).await?;
 
         let txn = session.begin().await?;
@@ -211,6 +214,9 @@ impl Repairer {
         head.keys = totals.keys;
         head.bytes = totals.bytes;
         head.leases = totals.leases;
+        if totals.has_blobs {
+            head.mark_blobs();
+        }
         let accounts = accounts::salvage(&*txn, &self.accounts.stored, &mut head).await?;
         require(head.is_valid(), Error::Limit("the revision cannot rise further".to_owned()))?;
 

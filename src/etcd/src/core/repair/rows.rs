@@ -14,6 +14,7 @@ use crate::core::error::Result;
 use crate::core::keys::{self, PRESENT};
 use crate::core::limits::KEY_BYTES_MAX;
 use crate::core::state::lease::Lease;
+use crate::core::state::stored::BlobId;
 use crate::core::state::view::key_value;
 use crate::core::store::Row;
 
@@ -23,6 +24,7 @@ pub(super) struct Totals {
     pub(super) keys: u64,
     pub(super) bytes: u64,
     pub(super) leases: u64,
+    pub(super) has_blobs: bool,
 }
 
 pub(super) async fn rebuild(session: &mut Session, floor: &mut Floor) -> Result<Totals> {
@@ -87,13 +89,15 @@ async fn attach_keys(session: &mut Session, floor: &mut Floor, totals: &mut Tota
         let mut leases = BTreeSet::new();
         for (row, value) in pairs {
             let kv = key_value(keys::key_of_value(&row), value.clone()).ok();
+            let kv = kv.filter(|kv| kv.blob != Some(BlobId::LOST));
             let Some(kv) = kv.filter(|kv| (1..=KEY_BYTES_MAX).contains(&kv.key.len())) else {
                 rows.extend(set_aside((row, value)));
                 continue;
             };
             floor.add_revision(kv.mod_revision.max(kv.create_revision));
             totals.keys += 1;
-            totals.bytes += (kv.key.len() + kv.value.len()) as u64;
+            totals.bytes += kv.data_bytes();
+            totals.has_blobs |= kv.blob.is_some();
             if kv.lease != 0 {
                 leases.insert(kv.lease);
                 rows.push((keys::attachment(kv.lease, &kv.key), Some(PRESENT)));

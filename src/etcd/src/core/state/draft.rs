@@ -3,20 +3,22 @@
 use bytes::Bytes;
 
 use super::record::{event_weight, row_weight, rows_of};
+use super::stored::{BlobId, StoredEvent, StoredKv};
 use super::view::View;
-use crate::api::{Event, KeyValue};
 use crate::core::error::{Error, Result};
 use crate::core::store::Row;
 
 pub(crate) struct Draft {
     pub(crate) view: View,
-    pub(crate) events: Vec<Event>,
+    pub(crate) events: Vec<StoredEvent>,
     /// Changes of rows that do not follow from the events.
     pub(crate) rows: Vec<Row>,
     /// Whether this gateway becomes the keeper of the leases that it grants or renews.
     pub(crate) keeps_leases: bool,
     /// Whether the record belongs to a large deletion, and so takes no other events.
     pub(crate) has_deletion: bool,
+    /// Values of this size or more become blobs; with `None`, none does.
+    pub(crate) blob_bytes_min: Option<usize>,
     change_weight_max: u64,
     /// A request that can work in steps ends one at this weight.
     step_weight: u64,
@@ -48,6 +50,7 @@ impl Draft {
             events: Vec::new(),
             rows: Vec::new(),
             keeps_leases: false,
+            blob_bytes_min: None,
             has_deletion: view.head.is_deleting,
             change_weight_max,
             step_weight: change_weight_max / 2,
@@ -94,37 +97,53 @@ impl Draft {
         key: Bytes,
         value: Bytes,
         lease: i64,
-        previous: Option<KeyValue>,
+        previous: Option<StoredKv>,
     ) -> Result {
         let mod_revision = self.revision_before + 1;
         let create_revision = previous.as_ref().map_or(mod_revision, |old| old.create_revision);
         let version = previous.as_ref().map_or(1, |old| old.version + 1);
-        let kv = KeyValue { key, create_revision, mod_revision, version, value, lease };
+        let kv = StoredKv { key, create_revision, mod_revision, version, value, lease, blob: None };
+        let kv = self.move_large_value(kv);
         self.add_to_totals(&kv);
-        self.add_event(Event { is_delete: false, kv: Some(kv), prev_kv: previous })
+        self.add_event(StoredEvent { is_delete: false, kv, prev_kv: previous })
     }
 
-    pub(crate) fn delete(&mut self, previous: KeyValue) -> Result {
+    /// Moves the value of a new version into a blob, if it is large.
+    fn move_large_value(&mut self, kv: StoredKv) -> StoredKv {
+        if self.blob_bytes_min.is_none_or(|bytes_min| kv.value.len() < bytes_min) {
+            return kv;
+        }
+        let View { head, drafted_blobs, .. } = &mut self.view;
+        let id = BlobId::new(head.position(), drafted_blobs.size(), &kv.value);
+        let without_value = kv.with_blob(id);
+        head.mark_blobs();
+        // The weight of the event counts the value, but not this further copy of the key.
+        head.log_weight += kv.key.len() as u64;
+        drafted_blobs.insert_mut(id, kv);
+        without_value
+    }
+
+    pub(crate) fn delete(&mut self, previous: StoredKv) -> Result {
         let key = previous.key.clone();
         let mod_revision = self.revision_before + 1;
-        let kv = KeyValue { key, mod_revision, ..KeyValue::default() };
-        self.add_event(Event { is_delete: true, kv: Some(kv), prev_kv: Some(previous) })
+        let kv = StoredKv { key, mod_revision, ..StoredKv::default() };
+        self.add_event(StoredEvent { is_delete: true, kv, prev_kv: Some(previous) })
     }
 
     /// Counts a key in the head's number and size of all keys.
-    pub(crate) fn add_to_totals(&mut self, kv: &KeyValue) {
+    pub(crate) fn add_to_totals(&mut self, kv: &StoredKv) {
         let head = &mut self.view.head;
         head.keys = head.keys.saturating_add(1);
-        head.bytes = head.bytes.saturating_add((kv.key.len() + kv.value.len()) as u64);
+        head.bytes = head.bytes.saturating_add(kv.data_bytes());
     }
 
-    fn remove_from_totals(&mut self, kv: &KeyValue) {
+    fn remove_from_totals(&mut self, kv: &StoredKv) {
         let head = &mut self.view.head;
         head.keys = head.keys.saturating_sub(1);
-        head.bytes = head.bytes.saturating_sub((kv.key.len() + kv.value.len()) as u64);
+        head.bytes = head.bytes.saturating_sub(kv.data_bytes());
     }
 
-    fn add_event(&mut self, event: Event) -> Result {
+    fn add_event(&mut self, event: StoredEvent) -> Result {
         if let Some(previous) = &event.prev_kv {
             self.remove_from_totals(previous);
         }

@@ -12,9 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use client::{Pair, ScanOptions};
 use futures::future::BoxFuture;
-use prost::Message;
 
-use crate::api::KeyValue;
 use crate::core::error::{Error, Result, require};
 use crate::core::store::{Page, Row, Space, Transaction};
 
@@ -105,13 +103,6 @@ impl Meter {
     }
 }
 
-impl KeyValue {
-    /// The memory that the key takes in a result.
-    pub(crate) fn result_bytes(&self) -> usize {
-        size_of::<KeyValue>() + self.encoded_len()
-    }
-}
-
 struct MeteredScans {
     txn: Arc<dyn Transaction>,
     usage: Arc<Usage>,
@@ -124,6 +115,10 @@ impl Transaction for MeteredScans {
 
     fn get(&self, keys: Vec<Bytes>) -> BoxFuture<'_, Result<Vec<Pair>>> {
         self.txn.get(keys)
+    }
+
+    fn get_large(&self, keys: Vec<Bytes>, bytes: usize) -> BoxFuture<'_, Result<Vec<Pair>>> {
+        self.txn.get_large(keys, bytes)
     }
 
     fn scan(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>> {

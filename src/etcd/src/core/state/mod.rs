@@ -2,6 +2,8 @@
 //! changed.
 
 pub(super) mod accounts;
+mod blob_cache;
+pub(super) mod blobs;
 pub(super) mod cache;
 pub(super) mod clock;
 pub(super) mod count;
@@ -13,4 +15,5 @@ pub(super) mod lease;
 pub(super) mod meter;
 mod offline;
 pub(super) mod record;
+pub(super) mod stored;
 pub(super) mod view;

@@ -1,5 +1,5 @@
 //! A record of the log: the effects of one batch of writes. It is stored in parts, because events
-//! outlive the rest, and because the stores limit the size of a value.
+//! and blobs outlive the rest, and because the stores limit the size of a value.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -10,20 +10,26 @@ use client::core::txn::physical_ms;
 use prost::Message;
 
 use super::deletion::Deletion;
-use crate::api::{Event, KeyValue};
+use super::stored::{BlobId, Blobs, StoredEvent, StoredKv};
 use crate::core::error::{Error, Result};
-use crate::core::keys::{self, EVENTS, KeyRange, LOG_START, PRESENT, Position, ROWS, SUMMARY};
-use crate::core::limits::{KEY_BYTES_MAX, STORED_NUMBER_MAX};
+use crate::core::keys::{
+    self, EVENTS, FREED, KeyRange, LOG_START, PRESENT, Position, ROWS, SUMMARY,
+};
+use crate::core::limits::STORED_NUMBER_MAX;
 use crate::core::store::{Row, Scanner, Transaction, decode};
 
 /// The data under a prefix begin in this format, which gateways of all versions share.
 const FIRST_FORMAT: u32 = 1;
 /// They get this one with their first user, role or large deletion. A gateway refuses a format that
 /// it does not know, so none serves data whose passwords it would not ask for.
-const FORMAT: u32 = 2;
+const SECOND_FORMAT: u32 = 2;
+/// They get this one with their first blob.
+pub(crate) const FORMAT: u32 = 3;
 /// What a row weighs beyond its bytes. An event counts once for each row that it may change.
-const ITEM_WEIGHT: u64 = 256;
+pub(super) const ITEM_WEIGHT: u64 = 256;
 const RECORD_WEIGHT: u64 = 1024;
+/// The trim reads many lists of freed blobs at once, so each of their parts is small.
+const FREED_PART_BYTES: usize = 2 << 10;
 /// The first page of a scan of the log, whose values may be large.
 const LOG_PAIRS_FIRST: u64 = 8;
 
@@ -146,12 +152,20 @@ impl Head {
     }
 
     pub(crate) fn mark_accounts(&mut self) {
-        self.format = FORMAT;
+        self.format = self.format.max(SECOND_FORMAT);
         self.has_accounts = true;
     }
 
-    pub(crate) fn begin_deletion(&mut self) {
+    pub(crate) fn mark_blobs(&mut self) {
         self.format = FORMAT;
+    }
+
+    pub(crate) fn may_have_blobs(&self) -> bool {
+        self.format == FORMAT
+    }
+
+    pub(crate) fn begin_deletion(&mut self) {
+        self.format = self.format.max(SECOND_FORMAT);
         self.is_deleting = true;
     }
 
@@ -205,43 +219,31 @@ pub(crate) fn not_of_gateway(key: &[u8]) -> Error {
     Error::Damaged(format!("{} was not written by a gateway", key.escape_ascii()))
 }
 
-impl KeyValue {
-    /// Whether a key that exists can have these numbers.
-    pub(crate) fn is_valid(&self) -> bool {
-        let numbers = [self.create_revision, self.mod_revision, self.version];
-        numbers.iter().all(|number| (1..=STORED_NUMBER_MAX).contains(number))
-    }
-}
-
-impl Event {
-    /// The key with its new value; `None` if the event deletes it.
-    pub(crate) fn written(&self) -> Option<&KeyValue> {
-        if self.is_delete { None } else { self.kv.as_ref() }
-    }
-
-    /// Whether the record at this position can have the event.
-    fn is_valid(&self, position: Position) -> bool {
-        (1..=KEY_BYTES_MAX).contains(&self.key().len())
-            && (position.first_revision..=STORED_NUMBER_MAX).contains(&self.revision())
-            && (self.is_delete || self.kv.as_ref().is_some_and(KeyValue::is_valid))
-    }
-}
-
 /// The value of a part other than the summary.
 #[derive(Message)]
 struct Part {
     #[prost(message, repeated, tag = 1)]
-    events: Vec<Event>,
+    events: Vec<StoredEvent>,
     #[prost(message, repeated, tag = 2)]
     rows: Vec<StoredRow>,
     /// Later records have further events of the same revision.
     #[prost(bool, tag = 3)]
     is_continued: bool,
+    #[prost(message, optional, tag = 4)]
+    blob: Option<StoredKv>,
+    #[prost(message, repeated, tag = 5)]
+    freed: Vec<BlobId>,
 }
 
 // The tags of the lists of a `Part`.
 const EVENTS_TAG: u32 = 1;
 const ROWS_TAG: u32 = 2;
+const FREED_TAG: u32 = 5;
+
+/// Decodes a part of the kind [`FREED`].
+pub(crate) fn freed_blobs(key: &[u8], value: Bytes) -> Result<Vec<BlobId>> {
+    Ok(decode::<Part>(key, value)?.freed)
+}
 
 #[derive(Message)]
 struct StoredRow {
@@ -251,9 +253,10 @@ struct StoredRow {
     value: Option<Bytes>,
 }
 
-pub(crate) fn event_weight(event: &Event) -> u64 {
-    let leases = [&event.kv, &event.prev_kv].into_iter().flatten().filter(|kv| kv.lease != 0);
-    event.encoded_len() as u64 + ITEM_WEIGHT * (1 + leases.count() as u64)
+/// An event weighs as much with blobs as without, because a watch may load them.
+pub(crate) fn event_weight(event: &StoredEvent) -> u64 {
+    let leases = event.versions().filter(|kv| kv.lease != 0);
+    event.encoded_len() as u64 + event.blob_bytes() + ITEM_WEIGHT * (1 + leases.count() as u64)
 }
 
 pub(crate) fn row_weight((key, value): &Row) -> u64 {
@@ -261,14 +264,14 @@ pub(crate) fn row_weight((key, value): &Row) -> u64 {
 }
 
 /// The row of a key. The key is not repeated in the value.
-pub(crate) fn value_row(key: &[u8], kv: Option<&KeyValue>) -> Row {
+pub(crate) fn value_row(key: &[u8], kv: Option<&StoredKv>) -> Row {
     let encode =
-        |kv: &KeyValue| KeyValue { key: Bytes::new(), ..kv.clone() }.encode_to_vec().into();
+        |kv: &StoredKv| StoredKv { key: Bytes::new(), ..kv.clone() }.encode_to_vec().into();
     (keys::value(key), kv.map(encode))
 }
 
 /// The rows that an event changes.
-pub(crate) fn rows_of(event: &Event) -> impl Iterator<Item = Row> {
+pub(crate) fn rows_of(event: &StoredEvent) -> impl Iterator<Item = Row> {
     let key = event.key();
     let kv = event.written();
     let old_lease = event.prev_kv.as_ref().map_or(0, |previous| previous.lease);
@@ -287,10 +290,11 @@ pub(crate) fn rows_of(event: &Event) -> impl Iterator<Item = Row> {
 }
 
 /// Returns the keys and values that store a record.
-pub(crate) fn encode(
+pub(crate) fn encode<'a>(
     head: &Head,
     writer_address: &Bytes,
-    events: &[Event],
+    events: &[StoredEvent],
+    blobs: impl IntoIterator<Item = (&'a BlobId, &'a StoredKv)>,
     rows: &[Row],
     part_bytes: usize,
 ) -> Vec<(Bytes, Bytes)> {
@@ -301,9 +305,15 @@ pub(crate) fn encode(
     }
     let rows: Vec<_> = rows.iter().cloned().map(|(key, value)| StoredRow { key, value }).collect();
     let row_parts = encode_list(ROWS_TAG, &rows, part_bytes);
+    let freed: Vec<BlobId> = events.iter().filter_map(StoredEvent::freed_blob).collect();
+    let freed_parts = encode_list(FREED_TAG, &freed, part_bytes.min(FREED_PART_BYTES));
 
     let mut pairs = Vec::new();
-    for (kind, parts) in [(EVENTS, event_parts), (ROWS, row_parts)] {
+    for (id, blob) in blobs {
+        let part = Part { blob: Some(blob.clone()), ..Part::default() };
+        pairs.push((id.key(), part.encode_to_vec().into()));
+    }
+    for (kind, parts) in [(EVENTS, event_parts), (FREED, freed_parts), (ROWS, row_parts)] {
         pairs.reserve(parts.len());
         for (number, part) in parts.into_iter().enumerate() {
             pairs.push((head.position().part(kind, number), part.into()));
@@ -332,7 +342,9 @@ pub(crate) struct Record {
     /// It has the default value if the trim has deleted the summary, and left only the events.
     pub(crate) head: Head,
     pub(crate) writer_address: Bytes,
-    pub(crate) events: Vec<Event>,
+    pub(crate) events: Vec<StoredEvent>,
+    /// The large values that its events have put.
+    pub(crate) blobs: Blobs,
     /// The changes of rows that do not follow from the events.
     pub(crate) other_rows: Vec<Row>,
     /// The weight of the events.
@@ -354,19 +366,34 @@ impl Record {
             return Ok(());
         }
         let bytes = value.len() as u64;
-        let Part { events, rows, is_continued } = decode(key, value)?;
+        let Part { events, rows, is_continued, blob, .. } = decode(key, value)?;
+        if let Some(blob) = blob {
+            return self.add_blob(key, position, blob);
+        }
         self.is_continued |= is_continued;
         let has_valid_events = events.iter().all(|event| event.is_valid(position));
         if !has_valid_events || !rows.iter().all(|row| keys::is_row(&row.key)) {
             return Err(not_of_gateway(key));
         }
         if !events.is_empty() {
-            self.events_weight += bytes + ITEM_WEIGHT * events.len() as u64;
+            let blob_bytes: u64 = events.iter().map(StoredEvent::blob_bytes).sum();
+            self.events_weight += bytes + blob_bytes + ITEM_WEIGHT * events.len() as u64;
         }
         self.events.extend(events);
         // A row may outlive its record in the cache.
         let copy = |bytes: Bytes| Bytes::copy_from_slice(&bytes);
         self.other_rows.extend(rows.into_iter().map(|row| (copy(row.key), row.value.map(copy))));
+        Ok(())
+    }
+
+    fn add_blob(&mut self, key: &[u8], position: Position, blob: StoredKv) -> Result {
+        let number = keys::part_number(key).ok_or_else(|| not_of_gateway(key))?;
+        let id = BlobId::new(position, number, &blob.value);
+        let is_valid = blob.fits(position) && blob.is_valid() && !blob.value.is_empty();
+        if !is_valid || id.key() != key {
+            return Err(not_of_gateway(key));
+        }
+        self.blobs.0.insert(id, blob);
         Ok(())
     }
 
@@ -399,12 +426,12 @@ impl Record {
 
     /// A copy of the events of a deletion that does not keep the deleted values in memory.
     pub(crate) fn without_values(&self) -> Record {
-        let bare = |event: &Event| {
+        let bare = |event: &StoredEvent| {
             let key = Bytes::copy_from_slice(event.key());
-            let kv = KeyValue { key, mod_revision: event.revision(), ..KeyValue::default() };
-            Event { is_delete: true, kv: Some(kv), prev_kv: None }
+            let kv = StoredKv { key, mod_revision: event.revision(), ..StoredKv::default() };
+            StoredEvent { is_delete: true, kv, prev_kv: None }
         };
-        let events: Vec<Event> = self.events.iter().map(bare).collect();
+        let events: Vec<StoredEvent> = self.events.iter().map(bare).collect();
         Record { events_weight: events.iter().map(event_weight).sum(), events, ..Record::default() }
     }
 
@@ -420,7 +447,7 @@ impl Record {
 
     /// What the key of an event had at the previous revision. A transaction may put a key and then
     /// delete it.
-    pub(crate) fn value_before(&self, event: &Event) -> Option<KeyValue> {
+    pub(crate) fn value_before(&self, event: &StoredEvent) -> Option<StoredKv> {
         let previous = event.prev_kv.as_ref()?;
         let revision = event.revision();
         if previous.mod_revision < revision {
@@ -431,7 +458,7 @@ impl Record {
     }
 
     /// The events of some keys, in their order in the record.
-    pub(crate) fn events_in(&self, range: &KeyRange) -> impl Iterator<Item = &Event> {
+    pub(crate) fn events_in(&self, range: &KeyRange) -> impl Iterator<Item = &StoredEvent> {
         let mut found: Vec<usize> = self.indexes_in(range).collect();
         found.sort_unstable();
         found.into_iter().map(|index| &self.events[index])

@@ -12,12 +12,13 @@ use prost::Message;
 use rpds::RedBlackTreeMapSync as Map;
 
 use super::accounts::Accounts;
+use super::blob_cache::BlobCache;
 use super::cache::{Cache, Rows};
 use super::deletion::Deletion;
 use super::kept::KeptLeases;
 use super::meter::{CallMemory, Meter};
 use super::record::{Head, LogReader, Record, not_of_gateway, position_of, writer_address};
-use crate::api::KeyValue;
+use super::stored::{BlobId, StoredKv};
 use crate::core::breaks::{CheckedStore, HistoryPosition};
 use crate::core::error::{Error, Result};
 use crate::core::keys::{self, ACCOUNTS, APPLIED, CLAIM_TAG, DELETION, LOG_END, Position};
@@ -78,6 +79,9 @@ pub(crate) struct View {
     records: Map<Position, Arc<Record>>,
     pub(crate) prefetched: Option<Arc<Prefetched>>,
     pub(crate) cache: Arc<Mutex<Cache>>,
+    pub(crate) blob_cache: Arc<Mutex<BlobCache>>,
+    /// The blobs of the record that is being drafted on this view.
+    pub(crate) drafted_blobs: Map<BlobId, StoredKv>,
     pub(crate) kept: Arc<Mutex<KeptLeases>>,
     pub(crate) accounts: Arc<Accounts>,
     pub(crate) meter: Meter,
@@ -95,6 +99,8 @@ impl View {
             accounts: Arc::default(),
             loaded: base.txn.timestamp(),
             cache: Arc::new(Mutex::new(Cache::new(base.applied.sequence, limits.cache_weight))),
+            blob_cache: Arc::new(Mutex::new(BlobCache::new(limits.blob_cache_weight))),
+            drafted_blobs: Map::default(),
             base,
             layers: vec![Layer::default()],
             records: Map::default(),
@@ -206,9 +212,23 @@ impl View {
             && position.sequence <= applied
             && self.head.log_weight - oldest.head.log_weight >= history_weight
         {
+            self.blob_cache.lock().inherit(oldest);
             self.records.remove_mut(&position);
         }
         self.base = base;
+    }
+
+    /// Keeps only the records that the base lacks, in a view that may be held for long.
+    pub(crate) fn forget_history(&mut self) {
+        let first = self.base.applied.next_position();
+        if self.oldest_remembered() < first {
+            let unapplied = self.records.range(first..);
+            self.records = unapplied.map(|(at, record)| (*at, Arc::clone(record))).collect();
+        }
+    }
+
+    pub(super) fn record_at(&self, position: Position) -> Option<&Arc<Record>> {
+        self.records.get(&position)
     }
 
     /// The records after one that the view [knows](View::knows).
@@ -268,7 +288,7 @@ impl View {
         }
     }
 
-    pub(crate) async fn key_value(&self, key: &Bytes) -> Result<Option<KeyValue>> {
+    pub(crate) async fn key_value(&self, key: &Bytes) -> Result<Option<StoredKv>> {
         let value = self.get(keys::value(key)).await?;
         value.map(|value| key_value(key.clone(), value)).transpose()
     }
@@ -319,9 +339,9 @@ fn missing_record(sequence: u64) -> Error {
 }
 
 /// Decodes the row of a key.
-pub(crate) fn key_value(key: Bytes, row: Bytes) -> Result<KeyValue> {
-    let kv: KeyValue = decode(&key, row)?;
-    if kv.is_valid() { Ok(KeyValue { key, ..kv }) } else { Err(not_of_gateway(&key)) }
+pub(crate) fn key_value(key: Bytes, row: Bytes) -> Result<StoredKv> {
+    let kv: StoredKv = decode(&key, row)?;
+    if kv.is_valid() { Ok(StoredKv { key, ..kv }) } else { Err(not_of_gateway(&key)) }
 }
 
 /// Reads the log up to the head of a view.

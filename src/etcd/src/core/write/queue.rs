@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 
 use crate::core::error::{Error, Result};
 use crate::core::identity::Identity;
+use crate::core::kv::prefetch::add_valued_keys;
 use crate::core::kv::request::{Outcome, Request};
 use crate::core::state::meter::CallMemory;
 
@@ -74,6 +75,8 @@ pub(crate) struct Batch {
     pub(crate) others: usize,
     /// The rows that the requests are known to read.
     pub(crate) rows: Vec<Bytes>,
+    /// The keys whose values they are likely to need.
+    pub(crate) valued_keys: Vec<Bytes>,
 }
 
 impl Batch {
@@ -148,6 +151,10 @@ impl WriteQueue {
                 break;
             }
             pending.request.add_rows(&mut batch.rows);
+            // Without a time limit, the writer reads only what a rehearsal has shown to be there.
+            if !is_rehearsed && let Request::Kv(op) = &*pending.request {
+                add_valued_keys(op, &mut batch.valued_keys);
+            }
             batch.others += 1;
         }
         batch

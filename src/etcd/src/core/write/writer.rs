@@ -14,6 +14,7 @@ use super::place::{Committed, Evidence, Place, PlaceFinder};
 use super::queue::{Batch, Pending, Room, WriteQueue};
 use super::timestamps::AGE_MAX;
 use crate::core::error::{Error, Result};
+use crate::core::kv::prefetch::prefetch_values;
 use crate::core::kv::request::Outcome;
 use crate::core::log::tail::Tail;
 use crate::core::state::clock::CLOCK_STEP_MAX;
@@ -239,10 +240,12 @@ impl Writer {
         view.prefetched = self.prefetched.take();
         view.prefetch(&batch.rows).await?;
         self.prefetched.clone_from(&view.prefetched);
+        prefetch_values(&view, &batch.valued_keys).await?;
         view.head = view.head.next(place.moment, self.tail.writer, place.turn_bits);
         view.stamped_by = place.moment.stamped_by;
         let mut draft = Draft::new(view, self.tail.limits.change_weight_max);
         draft.keeps_leases = self.tail.may_keep_leases();
+        draft.blob_bytes_min = self.tail.blob_bytes_min();
         Ok(Some(draft))
     }
 
@@ -310,8 +313,10 @@ impl Writer {
         let head = draft.view.head;
         let position = draft.view.history_position();
         let address = &tail.links.own_address;
+        let blobs = &draft.view.drafted_blobs;
+        let part_bytes = tail.limits.part_bytes;
         let mut pairs =
-            record::encode(&head, address, &draft.events, &draft.rows, tail.limits.part_bytes);
+            record::encode(&head, address, &draft.events, blobs, &draft.rows, part_bytes);
         drop(draft);
         // What no gateway could read is not committed.
         let mut record = Record::default();

@@ -23,6 +23,9 @@ use crate::core::{Error, Gateway, MemberError, Membership, Presence, Result, Ros
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// A call that can use the copy waits this long for the scheduler.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Gateways on several machines may share an address, and so one declaration of a format. One of
+/// version 0.1.3 among them drops it every second, so it counts only in a roster of this age.
+const SETTLING_TIME: Duration = Duration::from_secs(10);
 
 /// The roster and the running gateways, as the scheduler has last reported them.
 #[derive(Clone, Default)]
@@ -30,6 +33,10 @@ pub(super) struct Known {
     stored: GatewayRoster,
     pub(super) roster: Roster,
     pub(super) presence: Presence,
+    /// The addresses of the gateways that run or may come back: silent ones, and those of nodes.
+    expected: Vec<String>,
+    /// When this version of the roster was first seen.
+    changed_at: Duration,
 }
 
 impl Known {
@@ -49,6 +56,8 @@ pub(super) struct Members {
     own_id: AtomicU64,
     /// Whether a change of the nodes needs most of them healthy.
     is_strict: bool,
+    /// Whether the prefix had no log when this gateway started, so that no upgrade is under way.
+    is_prefix_new: bool,
     known: Mutex<Known>,
     started: Instant,
 }
@@ -77,6 +86,7 @@ impl Members {
             own_id: member.id.into(),
             own: RosterEntry { member, address, is_node },
             is_strict: config.strict_reconfig_check,
+            is_prefix_new: gateway.heads().0.sequence == 0,
             known: Mutex::new(known),
             started: Instant::now(),
         }
@@ -120,13 +130,24 @@ impl Members {
         let registered = prefixes.find(|own| own.prefix == self.report.prefix).unwrap_or_default();
 
         let mut known = self.known.lock();
-        known.stored = registered.roster.unwrap_or_default();
+        let now = self.started.elapsed();
+        let stored = registered.roster.unwrap_or_default();
+        if stored.version != known.stored.version {
+            known.changed_at = now;
+        }
+        known.stored = stored;
         // The running gateways enter an unreadable roster anew.
         known.roster = Roster::decode(known.stored.members.clone()).unwrap_or_default();
-        known.presence.update(self.membership.running(&registered.running), self.started.elapsed());
+        known.presence.update(self.membership.running(&registered.running), now);
         if let Some(own) = known.roster.at(&self.own.address) {
             self.own_id.store(own.member.id, Relaxed);
         }
+        known.expected = [registered.running, registered.silent, known.roster.nodes()].concat();
+        // A scheduler that keeps no roster lacks even this gateway's own declaration.
+        let mut gateways = known.expected.iter().chain([&self.own.address]);
+        let are_current = gateways.all(|address| known.roster.knows_newest_format(address));
+        let has_settled = self.is_prefix_new || now - known.changed_at >= SETTLING_TIME;
+        self.membership.note_formats(are_current && has_settled);
         Ok(known.clone())
     }
 
@@ -138,6 +159,7 @@ impl Members {
         let mut known = self.refresh().await?;
         loop {
             let outcome = edit(&mut known.roster, &known.presence)?;
+            known.roster.declare_format(&self.own.address, &known.expected);
             // A gateway that lags behind the log may have old accounts, and keeps the stored flag.
             let lags = self.gateway.is_cut_off() || self.gateway.refusal().is_some();
             let requires_login =

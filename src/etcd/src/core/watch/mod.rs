@@ -5,15 +5,18 @@
 //! step. All responses are sent by one task in the order in which they are made, so a progress
 //! response never overtakes an event.
 
+mod step;
+mod watcher;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use prost::Message;
 use tokio::sync::mpsc;
 
+use self::step::Step;
+use self::watcher::Watcher;
 use super::error::{Error, Result, require};
 use super::gateway::Gateway;
 use super::identity::Identity;
@@ -21,12 +24,11 @@ use super::keys::KeyRange;
 use super::kv::check::may_read;
 use super::log::ranges::Ranges;
 use super::log::subscriptions::Subscription;
-use super::log::tail::Tail;
-use super::state::record::{Head, Record};
+use super::state::record::Head;
+use super::state::stored::BlobId;
 use crate::api::permission::Access;
-use crate::api::watch_create::Filter;
 use crate::api::watch_request::Kind;
-use crate::api::{Event, Header, WatchCreate, WatchRequest, WatchResponse};
+use crate::api::{Header, WatchCreate, WatchRequest, WatchResponse};
 
 /// The id in a response for all watchers of a stream, or for none.
 const NO_WATCHER: i64 = -1;
@@ -35,180 +37,6 @@ const WATCHERS_MAX: usize = 100_000;
 /// A client that has reconnected resumes its watchers one by one. A stream takes requests for this
 /// long before it reads the stored log, so that they share the reads.
 const GATHER_TIME: Duration = Duration::from_millis(50);
-
-struct Watcher {
-    range: KeyRange,
-    request: WatchCreate,
-    /// The compacted revision at its creation. As in etcd, no value before it is sent.
-    compacted: i64,
-    /// Whether nothing was sent since the last regular progress response.
-    is_quiet: bool,
-}
-
-impl Watcher {
-    /// Returns the responses with this watcher's events of a step, from the revision `next` on.
-    fn take(&mut self, id: i64, next: i64, step: &Step, part_bytes: usize) -> Vec<WatchResponse> {
-        let mut responses = WatcherResponses {
-            watch_id: id,
-            part_bytes,
-            may_fragment: self.request.fragment,
-            list: Vec::new(),
-            last_bytes: 0,
-        };
-        for record in &step.records {
-            for event in record.events_in(&self.range) {
-                if event.revision() >= next && !self.filters_out(event) {
-                    responses.add(self.event_to_send(record, event));
-                }
-            }
-        }
-        if !responses.list.is_empty() {
-            self.is_quiet = false;
-        }
-        responses.list
-    }
-
-    fn filters_out(&self, event: &Event) -> bool {
-        let filter = if event.is_delete { Filter::Nodelete } else { Filter::Noput };
-        self.request.filters.contains(&filter.into())
-    }
-
-    fn event_to_send(&self, record: &Record, event: &Event) -> Event {
-        let has_previous = self.request.prev_kv && event.revision() > self.compacted;
-        let prev_kv = if has_previous { record.value_before(event) } else { None };
-        Event { is_delete: event.is_delete, kv: event.kv.clone(), prev_kv }
-    }
-}
-
-/// Packs the events of one watcher into responses of about `part_bytes`.
-struct WatcherResponses {
-    watch_id: i64,
-    part_bytes: usize,
-    /// Whether the client joins fragments. Otherwise a response ends only between two revisions.
-    may_fragment: bool,
-    list: Vec<WatchResponse>,
-    /// The size of the events in the last response.
-    last_bytes: usize,
-}
-
-impl WatcherResponses {
-    fn add(&mut self, event: Event) {
-        let header = Header::at(event.revision());
-        let is_full = self.last_bytes >= self.part_bytes;
-        match self.list.last_mut() {
-            None => self.begin_response(),
-            Some(last) if is_full && last.header != header => self.begin_response(),
-            Some(last) if is_full && self.may_fragment => {
-                last.fragment = true;
-                self.begin_response();
-            }
-            Some(_) => {}
-        }
-        self.last_bytes += event.encoded_len();
-        let last = self.list.last_mut().expect("there is a response");
-        last.header = header;
-        last.events.push(event);
-    }
-
-    fn begin_response(&mut self) {
-        self.list.push(WatchResponse { watch_id: self.watch_id, ..WatchResponse::default() });
-        self.last_bytes = 0;
-    }
-}
-
-/// Records that have all wanted events from some revision up to `last_revision`.
-struct Step {
-    records: Vec<Arc<Record>>,
-    last_revision: i64,
-}
-
-impl Gateway {
-    fn is_only_stored(&self, revision: i64) -> bool {
-        !self.tail.view.borrow().remembers(revision)
-    }
-
-    /// Reads the log from `revision` on, at most up to `newest`, and keeps the records that have
-    /// events for the groups. `wants_values` is asked whether a large deletion needs its values.
-    async fn read_step(
-        &self,
-        revision: i64,
-        newest: i64,
-        groups: &[&Ranges],
-        wants_values: &(dyn Fn() -> bool + Sync),
-    ) -> Result<Step> {
-        let Tail { log_reads, limits, .. } = &*self.tail;
-        let is_stored = self.is_only_stored(revision);
-        let _permit = if is_stored { log_reads.acquire().await.ok() } else { None };
-        let view = self.tail.view();
-        // A watcher that is only a moment behind survives a compaction, as it does in etcd.
-        if revision < view.head.compacted && !view.remembers(revision) {
-            return Err(Error::Compacted);
-        }
-        let mut history = view.history(revision).await?;
-        let mut records = Vec::new();
-        let mut read_weight = 0;
-        let mut kept_weight = 0;
-        while let Some(record) = history.next().await? {
-            if record.skips_revisions() && revision < record.head.revision {
-                return Err(Error::Compacted);
-            }
-            let last = record.events.last().map(Event::revision).filter(|last| *last >= revision);
-            let Some(last_revision) = last else { continue };
-            if last_revision > newest {
-                break;
-            }
-            read_weight += record.events_weight;
-            let is_continued = record.is_continued;
-            if groups.iter().any(|group| group.is_changed_by(&record)) {
-                let drops_values = is_continued && !wants_values();
-                let record = if drops_values { Arc::new(record.without_values()) } else { record };
-                kept_weight += record.events_weight;
-                records.push(record);
-            }
-            // A revision is sent whole or not at all, because clients resume after their last one.
-            if is_continued {
-                require(kept_weight <= limits.watched_revision_weight_max, Error::Compacted)?;
-                continue;
-            }
-            // A client that reads slowly keeps the step alive.
-            if read_weight.max(8 * kept_weight) >= limits.watch_step_weight {
-                return Ok(Step { records, last_revision });
-            }
-        }
-        let last_revision = view.head.revision.clamp(revision - 1, newest);
-        Ok(Step { records, last_revision })
-    }
-
-    /// Waits for an event of some keys above the revision `after`. Returns its revision, or the
-    /// newest one if events were compacted or replaced before they were read.
-    pub(crate) async fn next_change(&self, range: KeyRange, mut after: i64) -> Result<i64> {
-        let ranges = Ranges::of(0, &range);
-        loop {
-            let mut subscription =
-                Subscription::new(&self.tail.subscriptions, after, vec![ranges.clone()]);
-            subscription.changed().await;
-            after = subscription.end();
-            let newest = self.tail.head().revision;
-            if newest <= after {
-                return Ok(newest);
-            }
-            let step =
-                match Box::pin(self.read_step(after + 1, newest, &[&ranges], &|| false)).await {
-                    Ok(step) => step,
-                    Err(Error::Compacted) => return Ok(newest),
-                    Err(error) => {
-                        self.tail.outlast(error).await?;
-                        continue;
-                    }
-                };
-            let events = step.records.iter().flat_map(|record| record.events_in(&range));
-            match events.map(Event::revision).find(|revision| *revision > after) {
-                Some(revision) => return Ok(revision),
-                None => after = step.last_revision,
-            }
-        }
-    }
-}
 
 struct WatchStream<'a> {
     gateway: &'a Gateway,
@@ -449,12 +277,9 @@ impl WatchStream<'_> {
     async fn step(&mut self, revisions: &[i64], newest: i64) -> Result<Option<i64>> {
         let Some(&first) = revisions.first() else { return Ok(None) };
         let tail = &self.gateway.tail;
-        let groups: Vec<&Ranges> = revisions.iter().map(|next| &self.groups[next]).collect();
-        let wants_values = || self.watchers.values().any(|watcher| watcher.request.prev_kv);
-        let reading = Box::pin(self.gateway.read_step(first, newest, &groups, &wants_values));
-        let step = match reading.await {
+        let step = match Box::pin(self.read_step(revisions, newest)).await {
             Err(Error::Compacted) => {
-                for id in Vec::from_iter(groups[0].ids()) {
+                for id in Vec::from_iter(self.groups[&first].ids()) {
                     self.cancel(id, tail.head().compacted.max(first + 1)).await?;
                 }
                 return Ok(None);
@@ -468,12 +293,39 @@ impl WatchStream<'_> {
             self.advance(next, step.last_revision);
             for id in changed {
                 let watcher = self.watchers.get_mut(&id).expect("it is in a group");
-                for response in watcher.take(id, next, &step, tail.limits.part_bytes) {
+                for response in watcher.take(id, next, &step, tail.limits.part_bytes)? {
                     self.send(response).await?;
                 }
             }
         }
         Ok(Some(step.last_revision))
+    }
+
+    /// Reads all that a step sends, so that no group advances if a read fails.
+    async fn read_step(&self, revisions: &[i64], newest: i64) -> Result<Step> {
+        let groups: Vec<&Ranges> = revisions.iter().map(|next| &self.groups[next]).collect();
+        let wants_values = || self.watchers.values().any(|watcher| watcher.request.prev_kv);
+        let mut step = self.gateway.read_step(revisions[0], newest, &groups, &wants_values).await?;
+        if self.gateway.tail.head().may_have_blobs() {
+            let mut wanted = BTreeMap::new();
+            for &next in revisions.iter().take_while(|next| **next <= step.last_revision) {
+                self.add_wanted_blobs(next, &step, &mut wanted);
+            }
+            step.load(&self.gateway.tail, wanted).await?;
+        }
+        Ok(step)
+    }
+
+    /// Adds the blobs that a group is sent in a step, each with the revision of its event.
+    fn add_wanted_blobs(&self, next: i64, step: &Step, wanted: &mut BTreeMap<BlobId, i64>) {
+        for record in &step.records {
+            for id in BTreeSet::from_iter(self.groups[&next].changed_by(record)) {
+                for event in self.watchers[&id].events_to_send(record, next) {
+                    let blobs = event.versions().filter_map(|kv| kv.blob);
+                    wanted.extend(blobs.map(|blob| (blob, event.revision())));
+                }
+            }
+        }
     }
 
     /// Answers once all watchers have reached one revision. As in etcd, there is no answer without

@@ -1,0 +1,138 @@
+//! Makes rows and blobs agree again. They lie in different regions, so either may be behind.
+//!
+//! A key whose blob is lost gets the newest of its values that the log still has, as if the later
+//! puts had been lost. If there is none, its row keeps the mark [`BlobId::LOST`], and is set aside.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::claim::{Session, Unread};
+use super::log::{ROW_READS_MAX, read_part};
+use super::revision::Floor;
+use crate::core::error::Result;
+use crate::core::keys::{self, BLOB, FREED, LOG_END, LOG_START, Position};
+use crate::core::state::blobs::{into_requests, read_blobs};
+use crate::core::state::record::value_row;
+use crate::core::state::stored::{BlobId, StoredKv};
+use crate::core::state::view::key_value;
+
+/// Afterwards each row has its value or the mark of a loss, and each blob has its row.
+pub(super) async fn reconcile(session: &mut Session, floor: &mut Floor) -> Result {
+    let has_losses = mark_losses(session, floor).await?;
+    if has_losses {
+        restore_values(session).await?;
+    }
+    delete_unused(session).await
+}
+
+/// Marks the rows whose blobs are gone. Returns whether there are any.
+async fn mark_losses(session: &mut Session, floor: &mut Floor) -> Result<bool> {
+    let mut has_losses = false;
+    let mut unread = Unread::new(keys::all('k'));
+    while let Some(pairs) = session.next_page(&mut unread).await? {
+        // Damaged rows may name the same blob.
+        let mut by_blob: BTreeMap<BlobId, Vec<StoredKv>> = BTreeMap::new();
+        for (row, value) in pairs {
+            if let Ok(kv) = key_value(keys::key_of_value(&row), value)
+                && let Some(id) = kv.blob
+            {
+                floor.add_revision(kv.mod_revision);
+                by_blob.entry(id).or_default().push(kv);
+            }
+        }
+        let mut marked = Vec::new();
+        for ids in into_requests(by_blob.keys().copied()) {
+            let found = read_blobs(&*session.snapshot().await?, ids.clone()).await?;
+            for kv in ids.iter().flat_map(|id| &by_blob[id]) {
+                if found.value_of(kv).is_none() {
+                    marked.push(value_row(&kv.key, Some(&kv.with_blob(BlobId::LOST))));
+                }
+            }
+        }
+        has_losses |= !marked.is_empty();
+        session.write(marked).await?;
+    }
+    Ok(has_losses)
+}
+
+/// Gives each row the newest version whose value the log has, unless the row has a newer value.
+async fn restore_values(session: &mut Session) -> Result {
+    let mut unread = Unread::new((LOG_START, LOG_END));
+    while let Some(pairs) = session.next_page(&mut unread).await? {
+        let mut versions = Vec::new();
+        for (key, value) in pairs {
+            let Some((_, part)) = read_part(&key, &value)? else { continue };
+            for event in &part.events {
+                let has_value = |kv: &&StoredKv| kv.blob.is_none() && kv.is_valid();
+                versions.extend(event.versions().filter(has_value).cloned());
+            }
+            versions.extend(part.blobs.0.iter().map(|(id, blob)| blob.with_blob(*id)));
+        }
+        versions.sort_by_key(|version| version.mod_revision);
+        let stored = rows_of(session, &versions).await?;
+        let mut restored = BTreeMap::new();
+        for version in &versions {
+            let Some(row) = stored.get(&version.key) else { continue };
+            if row.blob == Some(BlobId::LOST) || row.mod_revision < version.mod_revision {
+                restored.extend([value_row(&version.key, Some(version))]);
+            }
+        }
+        session.write(restored.into_iter().collect()).await?;
+    }
+    Ok(())
+}
+
+/// Deletes the blobs that no row names. The lists of freed blobs go too, or the trim would delete
+/// a blob that a row has got back.
+async fn delete_unused(session: &mut Session) -> Result {
+    let mut unread = Unread::new((LOG_START, LOG_END));
+    while let Some(pairs) = session.next_page(&mut unread).await? {
+        let mut deletions = Vec::new();
+        let mut versions = Vec::new();
+        for (key, value) in pairs {
+            match Position::of(&key) {
+                Ok((_, FREED)) => deletions.push((key, None)),
+                Ok((_, BLOB)) => {
+                    let Some((_, part)) = read_part(&key, &value)? else { continue };
+                    versions.extend(part.blobs.0.iter().map(|(id, blob)| blob.with_blob(*id)));
+                }
+                _ => {}
+            }
+        }
+        let stored = rows_of(session, &versions).await?;
+        for version in &versions {
+            let is_used = stored.get(&version.key).is_some_and(|row| row.blob == version.blob);
+            if !is_used {
+                deletions.extend(version.blob.map(|id| (id.key(), None)));
+            }
+        }
+        session.write(deletions).await?;
+    }
+    Ok(())
+}
+
+/// What a repair compares of a key's row.
+struct RowVersion {
+    mod_revision: i64,
+    blob: Option<BlobId>,
+}
+
+/// Returns the readable rows that the keys of some versions have now.
+async fn rows_of(
+    session: &mut Session,
+    versions: &[StoredKv],
+) -> Result<BTreeMap<Bytes, RowVersion>> {
+    let mut rows = BTreeMap::new();
+    for group in versions.chunks(ROW_READS_MAX) {
+        let wanted = group.iter().map(|version| keys::value(&version.key)).collect();
+        for (row, value) in session.snapshot().await?.get(wanted).await? {
+            // The copy does not keep the buffer of the response alive.
+            let key = Bytes::copy_from_slice(&keys::key_of_value(&row));
+            if let Ok(StoredKv { key, mod_revision, blob, .. }) = key_value(key, value) {
+                rows.insert(key, RowVersion { mod_revision, blob });
+            }
+        }
+    }
+    Ok(rows)
+}

@@ -1,0 +1,153 @@
+//! One step of a watch: reads some records of the log, and the large values of their events.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::api::Event;
+use crate::core::error::{Error, Result, require};
+use crate::core::gateway::Gateway;
+use crate::core::keys::KeyRange;
+use crate::core::log::ranges::Ranges;
+use crate::core::log::subscriptions::Subscription;
+use crate::core::log::tail::Tail;
+use crate::core::state::record::Record;
+use crate::core::state::stored::{BlobId, Blobs, StoredEvent, StoredKv};
+
+/// Records that have all wanted events from some revision up to `last_revision`.
+pub(super) struct Step {
+    pub(super) records: Vec<Arc<Record>>,
+    pub(super) last_revision: i64,
+    blobs: Blobs,
+}
+
+impl Step {
+    fn new(records: Vec<Arc<Record>>, last_revision: i64) -> Step {
+        Step { records, last_revision, blobs: Blobs::default() }
+    }
+
+    /// Finds the blobs of the events that will be sent. `wanted` has the revision of such an event
+    /// for each of them.
+    pub(super) async fn load(&mut self, tail: &Tail, wanted: BTreeMap<BlobId, i64>) -> Result {
+        for record in &self.records {
+            let own = record.blobs.0.iter().filter(|(id, _)| wanted.contains_key(id));
+            self.blobs.0.extend(own.map(|(id, blob)| (*id, blob.clone())));
+        }
+        let earlier: Vec<BlobId> =
+            wanted.keys().filter(|id| !self.blobs.0.contains_key(id)).copied().collect();
+        if earlier.is_empty() {
+            return Ok(());
+        }
+        // Of many streams that want the same blob, the first ones bring it into the cache.
+        let view = tail.view();
+        let needs_request = earlier.iter().any(|id| view.known_blob(*id).is_none());
+        let permit = if needs_request { tail.log_reads.acquire().await.ok() } else { None };
+        let found = tail.hold_briefly(permit, Box::pin(view.blobs(earlier))).await?;
+        self.blobs.0.extend(found.0);
+
+        // A compacted event may still be in memory when the trim has freed its previous value.
+        let is_freed = |(id, revision): (&BlobId, &i64)| {
+            *revision <= view.head.compacted && !self.blobs.0.contains_key(id)
+        };
+        require(!wanted.iter().any(is_freed), Error::Compacted)
+    }
+
+    /// Returns an event as clients get it. Its blobs were [loaded](Step::load).
+    pub(super) fn with_values(&self, event: StoredEvent) -> Result<Event> {
+        let StoredEvent { is_delete, mut kv, mut prev_kv } = event;
+        self.blobs.load(&mut kv)?;
+        if let Some(previous) = &mut prev_kv {
+            self.blobs.load(previous)?;
+        }
+        let prev_kv = prev_kv.map(StoredKv::into_loaded);
+        Ok(Event { is_delete, kv: Some(kv.into_loaded()), prev_kv })
+    }
+}
+
+impl Gateway {
+    pub(super) fn is_only_stored(&self, revision: i64) -> bool {
+        !self.tail.view.borrow().remembers(revision)
+    }
+
+    /// Reads the log from `revision` on, at most up to `newest`, and keeps the records that have
+    /// events for the groups. `wants_values` is asked whether a large deletion needs its values.
+    pub(super) async fn read_step(
+        &self,
+        revision: i64,
+        newest: i64,
+        groups: &[&Ranges],
+        wants_values: &(dyn Fn() -> bool + Sync),
+    ) -> Result<Step> {
+        let Tail { log_reads, limits, .. } = &*self.tail;
+        let is_stored = self.is_only_stored(revision);
+        let _permit = if is_stored { log_reads.acquire().await.ok() } else { None };
+        let view = self.tail.view();
+        // A watcher that is only a moment behind survives a compaction, as it does in etcd.
+        if revision < view.head.compacted && !view.remembers(revision) {
+            return Err(Error::Compacted);
+        }
+        let mut history = view.history(revision).await?;
+        let mut records = Vec::new();
+        let mut read_weight = 0;
+        let mut kept_weight = 0;
+        while let Some(record) = history.next().await? {
+            if record.skips_revisions() && revision < record.head.revision {
+                return Err(Error::Compacted);
+            }
+            let last =
+                record.events.last().map(StoredEvent::revision).filter(|last| *last >= revision);
+            let Some(last_revision) = last else { continue };
+            if last_revision > newest {
+                break;
+            }
+            read_weight += record.events_weight;
+            let is_continued = record.is_continued;
+            if groups.iter().any(|group| group.is_changed_by(&record)) {
+                let drops_values = is_continued && !wants_values();
+                let record = if drops_values { Arc::new(record.without_values()) } else { record };
+                kept_weight += record.events_weight;
+                records.push(record);
+            }
+            // A revision is sent whole or not at all, because clients resume after their last one.
+            if is_continued {
+                require(kept_weight <= limits.watched_revision_weight_max, Error::Compacted)?;
+                continue;
+            }
+            // A client that reads slowly keeps the step alive.
+            if read_weight.max(8 * kept_weight) >= limits.watch_step_weight {
+                return Ok(Step::new(records, last_revision));
+            }
+        }
+        let last_revision = view.head.revision.clamp(revision - 1, newest);
+        Ok(Step::new(records, last_revision))
+    }
+
+    /// Waits for an event of some keys above the revision `after`. Returns its revision, or the
+    /// newest one if events were compacted or replaced before they were read.
+    pub(crate) async fn next_change(&self, range: KeyRange, mut after: i64) -> Result<i64> {
+        let ranges = Ranges::of(0, &range);
+        loop {
+            let mut subscription =
+                Subscription::new(&self.tail.subscriptions, after, vec![ranges.clone()]);
+            subscription.changed().await;
+            after = subscription.end();
+            let newest = self.tail.head().revision;
+            if newest <= after {
+                return Ok(newest);
+            }
+            let step =
+                match Box::pin(self.read_step(after + 1, newest, &[&ranges], &|| false)).await {
+                    Ok(step) => step,
+                    Err(Error::Compacted) => return Ok(newest),
+                    Err(error) => {
+                        self.tail.outlast(error).await?;
+                        continue;
+                    }
+                };
+            let events = step.records.iter().flat_map(|record| record.events_in(&range));
+            match events.map(StoredEvent::revision).find(|revision| *revision > after) {
+                Some(revision) => return Ok(revision),
+                None => after = step.last_revision,
+            }
+        }
+    }
+}
