@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use client::Database;
-use client::database::{ErrorKind, KeyRange, KeyValue};
+use client::database::{Batch, ErrorKind, KeyRange, KeyValue};
 use flotilla_test_cluster::Cluster;
 
 use crate::harness::binary;
@@ -95,4 +95,27 @@ async fn a_snapshot_may_lie_in_the_past_but_not_in_the_future() {
     db.transact(async |txn| txn.put("key", "value").await).await.unwrap();
     assert_eq!(db.snapshot_at(before).await.unwrap().get("key").await.unwrap(), None);
     assert_eq!(db.snapshot_at(u64::MAX).await.unwrap_err().kind(), ErrorKind::InvalidInput);
+}
+
+#[tokio::test]
+async fn a_batch_sets_each_expiry_and_a_replacement_keeps_it() {
+    const HOUR: Duration = Duration::from_secs(3_600);
+    let (_cluster, db) = start().await;
+    let raw = db.raw();
+    raw.put("gone", "value").await.unwrap();
+    let mut batch = Batch::new();
+    batch.put("late", "1");
+    batch.put_with_ttl("soon", "1", HOUR);
+    batch.delete("gone");
+    raw.with_ttl(2 * HOUR).write(batch).await.unwrap();
+    assert_eq!(raw.entry("gone").await.unwrap(), None);
+    let soon = raw.entry("soon").await.unwrap().unwrap();
+    let late = raw.entry("late").await.unwrap().unwrap();
+    assert!(soon.expires_at().unwrap() < late.expires_at().unwrap());
+
+    assert!(raw.replace(soon.clone(), "2").await.unwrap());
+    assert!(!raw.replace(soon.clone(), "3").await.unwrap());
+    let replaced = raw.entry("soon").await.unwrap().unwrap();
+    assert_eq!(replaced.value(), b"2");
+    assert_eq!(replaced.expires_at(), soon.expires_at());
 }

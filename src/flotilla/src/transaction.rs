@@ -163,7 +163,7 @@ pub(crate) async fn snapshot(db: &Database, at: TimestampArg) -> Result<Snapshot
     if matches!(at, TimestampArg::Now) {
         return Ok(db.snapshot().await?);
     }
-    let now = db.client().timestamp().await?;
+    let now = db.timestamp().await?;
     let timestamp = at.timestamp(now).map_err(|why| Failure::Usage(format!("--at: {why}")))?;
     Ok(db.snapshot_at(timestamp).await?)
 }

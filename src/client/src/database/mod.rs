@@ -5,6 +5,7 @@
 //!
 //! Tests: the examples here, `tests/library/database.rs` and `tests/processes/database.rs`.
 
+mod batch;
 mod error;
 mod keys;
 mod raw;
@@ -18,9 +19,10 @@ use std::time::Duration;
 
 use security::{Security, SecurityConfig};
 
+pub use self::batch::Batch;
 pub use self::error::{Error, ErrorKind, Result};
 pub use self::keys::{KeyRange, KeyValue};
-pub use self::raw::{Expiry, Raw, Swap};
+pub use self::raw::{Expiry, Raw, RawEntry, Swap};
 pub use self::results::Results;
 pub use self::scan::Scan;
 pub use self::snapshot::Snapshot;
@@ -117,6 +119,22 @@ impl Database {
     pub fn with_timeout(&self, timeout: Duration) -> Database {
         let settings = Settings { budget: timeout, ..self.client.settings() };
         Database::from(self.client.with_settings(settings))
+    }
+
+    /// The time that one call may take, with all its retries.
+    pub fn timeout(&self) -> Duration {
+        self.client.settings().budget
+    }
+
+    /// The id of the cluster. Keep it with a saved [cursor](Commits::cursor), which has no meaning
+    /// in another cluster.
+    pub fn cluster_id(&self) -> u64 {
+        self.client.cluster_id()
+    }
+
+    /// Gets a new timestamp of the cluster, for example to [watch](Database::watch) from now on.
+    pub async fn timestamp(&self) -> Result<u64> {
+        Ok(self.client.timestamp().await?)
     }
 
     /// The raw keys, which transactions do not see.

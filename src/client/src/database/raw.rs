@@ -1,9 +1,10 @@
 //! The calls for raw keys.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 
+use super::batch::{Batch, Write};
 use super::error::{Error, Result};
 use super::keys::{KeyRange, KeyValue, all_owned, named, owned};
 use super::results::Results;
@@ -11,6 +12,7 @@ use super::scan::{Scan, Source};
 use super::watch::{self, RawChange};
 use crate::client::Client;
 use crate::core::Mutation;
+use crate::entries::Entry;
 
 /// The raw keys of a cluster, which transactions do not see. Each key is linearizable, and a write
 /// that has to be retried takes effect once. A call with several keys is not atomic.
@@ -56,13 +58,33 @@ pub struct Expiry {
     pub remaining: Option<Duration>,
 }
 
+/// A raw value and its expiry, as [`Raw::entry`] has read them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RawEntry(Entry);
+
+impl RawEntry {
+    /// The value.
+    pub fn value(&self) -> &[u8] {
+        &self.0.value
+    }
+
+    /// The time at which the value expires, or `None` if it does not.
+    pub fn expires_at(&self) -> Option<SystemTime> {
+        match self.0.expires_at_ms {
+            0 => None,
+            unix_ms => Some(SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms)),
+        }
+    }
+}
+
 impl Raw {
     pub(super) fn new(client: Client) -> Raw {
         Raw { client, ttl: None }
     }
 
     /// Returns a handle whose puts and swaps write values that expire after `ttl`. The time is
-    /// rounded up to seconds, and must not be zero. It does not apply to [`Raw::append`].
+    /// rounded up to seconds, and must not be zero. It does not apply to [`Raw::append`] and
+    /// [`Raw::replace`].
     #[must_use]
     pub fn with_ttl(&self, ttl: Duration) -> Raw {
         Raw { client: self.client.clone(), ttl: Some(ttl) }
@@ -91,6 +113,11 @@ impl Raw {
         })
     }
 
+    /// Reads a value together with its expiry, for example to [replace](Raw::replace) it.
+    pub async fn entry(&self, key: impl AsRef<[u8]>) -> Result<Option<RawEntry>> {
+        Ok(self.client.get_entry(owned(key)).await?.map(RawEntry))
+    }
+
     /// Scans a range. Each page is read at one moment, but the whole scan is not a snapshot.
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan<'static> {
         Scan::new(Source::Raw(self.client.clone()), range.into())
@@ -98,7 +125,7 @@ impl Raw {
 
     /// Sets the value of a key.
     pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
-        let put = self.put_of(owned(key), owned(value))?;
+        let put = put_of(owned(key), owned(value), self.ttl)?;
         self.client.write_one(put).await?;
         Ok(())
     }
@@ -109,9 +136,22 @@ impl Raw {
         &self,
         pairs: impl IntoIterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
     ) -> impl Future<Output = Result<()>> + Send {
-        let puts = pairs.into_iter().map(|(key, value)| self.put_of(owned(key), owned(value)));
+        let puts = pairs.into_iter().map(|(key, value)| put_of(owned(key), owned(value), self.ttl));
         let puts: Result<Vec<Mutation>> = puts.collect();
         async { Ok(self.client.write(puts?).await?) }
+    }
+
+    /// Applies the puts and deletions of a batch. If only some were applied, the error is
+    /// [`Undetermined`](super::ErrorKind::Undetermined).
+    pub async fn write(&self, batch: Batch) -> Result<()> {
+        let mut mutations = Vec::with_capacity(batch.writes.len());
+        for write in batch.writes {
+            mutations.push(match write {
+                Write::Put { key, value, ttl } => put_of(key, value, ttl.or(self.ttl))?,
+                Write::Delete { key } => Mutation::Delete { key },
+            });
+        }
+        Ok(self.client.write(mutations).await?)
     }
 
     /// Sets the value of a key if the key does not exist.
@@ -131,6 +171,14 @@ impl Raw {
         value: impl AsRef<[u8]>,
     ) -> Result<Swap> {
         self.swap(owned(key), Some(owned(expected)), owned(value)).await
+    }
+
+    /// A compare-and-swap that keeps the expiry. It sets the value if the key still has that of
+    /// `entry` and does not expire sooner, and returns whether it has done so.
+    ///
+    /// If the same value has got a later expiry since `entry` was read, that change is undone.
+    pub async fn replace(&self, entry: RawEntry, value: impl AsRef<[u8]>) -> Result<bool> {
+        Ok(self.client.replace_entry(entry.0, owned(value)).await?)
     }
 
     /// Removes a key if its current value is `expected`.
@@ -177,25 +225,25 @@ impl Raw {
     }
 
     async fn swap(&self, key: Bytes, expected: Option<Bytes>, value: Bytes) -> Result<Swap> {
-        let ttl_seconds = self.ttl_seconds()?;
+        let ttl_seconds = ttl_seconds(self.ttl)?;
         let (swapped, previous) =
             self.client.compare_and_swap(key, expected, value, ttl_seconds).await?;
         Ok(Swap { swapped, previous })
     }
+}
 
-    fn put_of(&self, key: Bytes, value: Bytes) -> Result<Mutation> {
-        Ok(match self.ttl_seconds()? {
-            0 => Mutation::Put { key, value },
-            ttl_seconds => Mutation::PutFor { key, value, ttl_seconds },
-        })
-    }
+fn put_of(key: Bytes, value: Bytes, ttl: Option<Duration>) -> Result<Mutation> {
+    Ok(match ttl_seconds(ttl)? {
+        0 => Mutation::Put { key, value },
+        ttl_seconds => Mutation::PutFor { key, value, ttl_seconds },
+    })
+}
 
-    /// The time to live as the protocol has it, where 0 means that a value does not expire.
-    fn ttl_seconds(&self) -> Result<u64> {
-        match self.ttl {
-            None => Ok(0),
-            Some(Duration::ZERO) => Err(Error::invalid("time to live", "it must not be zero")),
-            Some(ttl) => Ok(ttl.as_secs().saturating_add(u64::from(ttl.subsec_nanos() > 0))),
-        }
+/// The time to live as the protocol has it, where 0 means that a value does not expire.
+fn ttl_seconds(ttl: Option<Duration>) -> Result<u64> {
+    match ttl {
+        None => Ok(0),
+        Some(Duration::ZERO) => Err(Error::invalid("time to live", "it must not be zero")),
+        Some(ttl) => Ok(ttl.as_secs().saturating_add(u64::from(ttl.subsec_nanos() > 0))),
     }
 }

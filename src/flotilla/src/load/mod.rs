@@ -16,11 +16,10 @@ mod progress;
 mod source;
 mod writer;
 
-use client::Settings;
 use input::records;
 use records::{Record, RecordError};
 
-use crate::context::{Context, settings};
+use crate::context::Context;
 use crate::failure::{Failure, is_interrupted};
 use crate::output::note;
 pub(crate) use generate::split_keys;
@@ -56,9 +55,7 @@ pub(crate) struct Args {
 /// Loads the records, and reports their number and the throughput.
 pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure> {
     let prefix = context.key(&args.key_prefix)?;
-    let budget = context.options.long_timeout();
-    let settings = Settings { budget, ..settings(&context.options) };
-    let client = context.client().await?.with_settings(settings);
+    let db = context.database().await?.with_timeout(context.options.long_timeout());
     let Source { progress, records, read_as } = match args.generate {
         Some(count) => Source {
             progress: Progress::for_records(count),
@@ -69,9 +66,9 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     };
     let writers = args.concurrency.into();
     let batch_records = args.batch as usize;
-    let limits = writer::Limits { budget, writers, batch_records };
+    let limits = writer::Limits { writers, batch_records };
     let writers =
-        writer::Writers::start(&client, context.space(None), &context.guard, &limits, &progress);
+        writer::Writers::start(&db, context.space(None), &context.guard, &limits, &progress);
     let source = args.input.name();
     let loading = writers.feed(records, prefix, args.skip_bad, source.to_owned());
     let outcome = tokio::select! {

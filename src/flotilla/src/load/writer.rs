@@ -1,10 +1,8 @@
 //! The writers of `load`. Each takes records from its queue and sends them in batches, one batch at
 //! a time. With `--txn` each batch is one transaction.
 
-use std::time::Duration;
-
 use bytes::Bytes;
-use client::{Class, Client, Mutation};
+use client::{Class, Database};
 use crc32fast::hash;
 use etcd::Guard;
 use tokio::sync::mpsc;
@@ -17,7 +15,7 @@ use super::records::{Record, RecordError};
 use crate::failure::Failure;
 use crate::output::note;
 use crate::space::Space;
-use crate::write_target::{NO_EXPIRY, WriteTarget};
+use crate::write_target::{NO_EXPIRY, Put, WriteTarget};
 
 /// Maximum size of a batch. It fits into one request even if all its keys are in one region.
 const BATCH_BYTES_MAX: usize = 512 << 10;
@@ -27,8 +25,6 @@ const QUEUE_RECORDS: usize = 512;
 
 #[derive(Clone, Copy)]
 pub(super) struct Limits {
-    /// Time for the attempts of one batch.
-    pub(super) budget: Duration,
     pub(super) writers: usize,
     /// Maximum number of records per batch.
     pub(super) batch_records: usize,
@@ -36,7 +32,7 @@ pub(super) struct Limits {
 
 /// The writers of one load. They stop when this is dropped.
 pub(super) struct Writers {
-    queues: Vec<mpsc::Sender<Mutation>>,
+    queues: Vec<mpsc::Sender<Put>>,
     tasks: JoinSet<Result<(), Failure>>,
     progress: Progress,
     space: Space,
@@ -44,7 +40,7 @@ pub(super) struct Writers {
 
 impl Writers {
     pub(super) fn start(
-        client: &Client,
+        db: &Database,
         space: Space,
         guard: &Guard,
         limits: &Limits,
@@ -56,8 +52,8 @@ impl Writers {
             let (queue, records) = mpsc::channel(QUEUE_RECORDS);
             queues.push(queue);
             let writer =
-                write_all(client.clone(), space, guard.clone(), records, *limits, progress.clone());
-            tasks.spawn(writer);
+                Writer { db: db.clone(), space, guard: guard.clone(), progress: progress.clone() };
+            tasks.spawn(writer.run(records, limits.batch_records));
         }
         Writers { queues, tasks, progress: progress.clone(), space }
     }
@@ -91,7 +87,7 @@ impl Writers {
 
 fn read_all(
     records: RecordSource,
-    queues: &[mpsc::Sender<Mutation>],
+    queues: &[mpsc::Sender<Put>],
     prefix: &[u8],
     space: Space,
     on_bad: impl Fn(&RecordError) -> Result<(), Failure>,
@@ -113,11 +109,7 @@ fn read_all(
             }
         };
         let queue = &queues[hash(&key) as usize % queues.len()];
-        let put = match ttl_seconds {
-            0 => Mutation::Put { key, value },
-            ttl_seconds => Mutation::PutFor { key, value, ttl_seconds },
-        };
-        if queue.blocking_send(put).is_err() {
+        if queue.blocking_send(Put { key, value, ttl_seconds }).is_err() {
             // The writer has failed, and returns the error.
             return Ok(());
         }
@@ -133,48 +125,61 @@ fn prefixed(prefix: &[u8], key: Bytes) -> Bytes {
     [prefix, &key].concat().into()
 }
 
-async fn write_all(
-    client: Client,
+/// The task that writes the records of one queue.
+struct Writer {
+    db: Database,
     space: Space,
     guard: Guard,
-    mut records: mpsc::Receiver<Mutation>,
-    Limits { batch_records: records_max, budget, .. }: Limits,
     progress: Progress,
-) -> Result<(), Failure> {
-    let mut waiting = Vec::with_capacity(records_max);
-    loop {
-        if waiting.is_empty() && records.recv_many(&mut waiting, records_max).await == 0 {
-            return Ok(());
+}
+
+impl Writer {
+    async fn run(self, mut queue: mpsc::Receiver<Put>, records_max: usize) -> Result<(), Failure> {
+        let mut waiting = Vec::with_capacity(records_max);
+        loop {
+            if waiting.is_empty() && queue.recv_many(&mut waiting, records_max).await == 0 {
+                return Ok(());
+            }
+            let batch = take_batch(&mut waiting);
+            self.write_batch(&batch).await?;
+            let bytes: usize = batch.iter().map(size_bytes).sum();
+            self.progress.written(batch.len() as u64, bytes as u64);
         }
-        let mut bytes = 0;
-        let batch_records = waiting.iter().take_while(|put: &&Mutation| {
-            let fits = bytes == 0 || bytes + put.size_bytes() <= BATCH_BYTES_MAX;
-            bytes += if fits { put.size_bytes() } else { 0 };
-            fits
-        });
-        let count = batch_records.count();
-        write_batch(&client, space, &guard, waiting.drain(..count).collect(), budget).await?;
-        progress.written(count as u64, bytes as u64);
+    }
+
+    /// The outcome of a batch is unknown if its region splits while a response is missing, or if
+    /// the response to its commit is lost. Writing the same values again does no harm.
+    async fn write_batch(&self, batch: &[Put]) -> Result<(), Failure> {
+        let started = tokio::time::Instant::now();
+        loop {
+            let target = WriteTarget::new(self.db.clone(), self.space, &self.guard);
+            let outcome = target.put_many(batch).await;
+            let has_time = started.elapsed() < self.db.timeout();
+            match outcome {
+                Err(Failure::Client(error)) if error.class() == Class::Undetermined && has_time => {
+                }
+                outcome => return outcome,
+            }
+        }
     }
 }
 
-/// The outcome of a batch is unknown if its region splits while a response is missing, or if the
-/// response to its commit is lost. Writing the same values again does no harm.
-async fn write_batch(
-    client: &Client,
-    space: Space,
-    guard: &Guard,
-    batch: Vec<Mutation>,
-    budget: Duration,
-) -> Result<(), Failure> {
-    let started = tokio::time::Instant::now();
-    loop {
-        match WriteTarget::new(client.clone().into(), space, guard).write(batch.clone()).await {
-            Err(Failure::Client(error))
-                if error.class() == Class::Undetermined && started.elapsed() < budget => {}
-            result => return result,
+/// Takes the first record, and as many further ones as fit into a batch.
+fn take_batch(waiting: &mut Vec<Put>) -> Vec<Put> {
+    let mut count = 0;
+    let mut bytes = 0;
+    for put in waiting.iter() {
+        bytes += size_bytes(put);
+        if count > 0 && bytes > BATCH_BYTES_MAX {
+            break;
         }
+        count += 1;
     }
+    waiting.drain(..count).collect()
+}
+
+fn size_bytes(put: &Put) -> usize {
+    put.key.len() + put.value.len()
 }
 
 #[cfg(test)]

@@ -3,12 +3,11 @@
 
 use std::time::Duration;
 
-use client::Mutation;
-
 use super::ttl;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::space::Wanted;
+use crate::write_target;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Put {
@@ -47,9 +46,11 @@ pub(crate) async fn mput(context: &mut Context, args: Mput) -> Result<(), Failur
         let [key, value] = pair else {
             return Err(Failure::Usage(format!("the key '{}' has no value", pair[0])));
         };
-        puts.push(Mutation::Put { key: context.key(key)?, value: context.value(value)? });
+        let key = context.key(key)?;
+        let value = context.value(value)?;
+        puts.push(write_target::Put { key, value, ttl_seconds: 0 });
     }
-    context.write_target().await?.write(puts).await
+    context.write_target().await?.put_many(&puts).await
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -64,8 +65,7 @@ pub(crate) async fn del(context: &mut Context, args: Del) -> Result<(), Failure>
     if context.options.etcd {
         context.etcd_keys().await?.delete(&keys).await?;
     } else {
-        let deletions = keys.iter().map(|key| Mutation::Delete { key: key.clone() }).collect();
-        context.write_target().await?.write(deletions).await?;
+        context.write_target().await?.delete_many(&keys).await?;
     }
     // A deletion does not tell whether it has missed. In a transaction it costs no request.
     if context.txn.is_none() {

@@ -4,9 +4,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, Entry};
+use client::Database;
+use client::database::{Raw, RawEntry};
 use tokio::time::Instant;
 
+use super::expiring;
 use crate::escape::show;
 use crate::failure::Failure;
 
@@ -37,21 +39,20 @@ pub(super) fn add(value: Option<&[u8]>, step: i64) -> Result<Bytes, Failure> {
 }
 
 pub(super) async fn increment(
-    client: &Client,
+    db: &Database,
     key: Bytes,
     step: i64,
     ttl_seconds: u64,
 ) -> Result<Bytes, Failure> {
+    let raw = expiring(db, ttl_seconds);
     let started = Instant::now();
-    while started.elapsed() < client.settings().budget {
-        let entry = client.get_entry(key.clone()).await?;
-        let sum = add(entry.as_ref().map(|entry| &entry.value[..]), step)?;
+    while started.elapsed() < db.timeout() {
+        let entry = raw.entry(&key).await?;
+        let sum = add(entry.as_ref().map(RawEntry::value), step)?;
         let swapped = match entry {
-            Some(entry) if ttl_seconds == 0 => client.replace_entry(entry, sum.clone()).await?,
-            entry => {
-                let old = entry.map(|entry| entry.value);
-                client.compare_and_swap(key.clone(), old, sum.clone(), ttl_seconds).await?.0
-            }
+            Some(old) if ttl_seconds == 0 => raw.replace(old, &sum).await?,
+            Some(old) => raw.compare_and_swap(&key, old.value(), &sum).await?.swapped,
+            None => raw.put_if_absent(&key, &sum).await?.swapped,
         };
         if swapped {
             return Ok(sum);
@@ -60,35 +61,34 @@ pub(super) async fn increment(
     Err(contended())
 }
 
-pub(super) async fn expire(client: &Client, key: Bytes, ttl_seconds: u64) -> Result<bool, Failure> {
+pub(super) async fn expire(db: &Database, key: Bytes, ttl_seconds: u64) -> Result<bool, Failure> {
+    let raw = expiring(db, ttl_seconds);
     let started = Instant::now();
-    while started.elapsed() < client.settings().budget {
-        let Some(old) = client.get_entry(key.clone()).await? else { return Ok(false) };
-        let expected = Some(old.value.clone());
-        let value = old.value.clone();
-        let (swapped, _) =
-            client.compare_and_swap(key.clone(), expected, value, ttl_seconds).await?;
-        if swapped && !is_undone(client, &old).await {
+    while started.elapsed() < db.timeout() {
+        let Some(old) = raw.entry(&key).await? else { return Ok(false) };
+        let swap = raw.compare_and_swap(&key, old.value(), old.value()).await?;
+        if swap.swapped && !is_undone(&raw, &key, &old).await {
             return Ok(true);
         }
     }
     Err(contended())
 }
 
-/// Whether an increment that had read `old` has restored its expiry: see [`Client::replace_entry`].
+/// Whether an increment that had read `old` has restored its expiry: see [`Raw::replace`].
 /// That is possible only while the key has the same value and a later expiry.
-async fn is_undone(client: &Client, old: &Entry) -> bool {
-    if old.expires_at_ms == 0 || parse(&old.value).is_none() {
+async fn is_undone(raw: &Raw, key: &[u8], old: &RawEntry) -> bool {
+    let Some(old_expiry) = old.expires_at() else { return false };
+    if parse(old.value()).is_none() {
         return false;
     }
     let started = Instant::now();
     // The expiry has been set, so an error of these reads is not one of the command.
-    while let Ok(Some(current)) = client.get_entry(old.key.clone()).await {
-        if current.expires_at_ms == old.expires_at_ms {
+    while let Ok(Some(current)) = raw.entry(key).await {
+        if current.expires_at() == Some(old_expiry) {
             return true;
         }
-        let is_sooner = (1..old.expires_at_ms).contains(&current.expires_at_ms);
-        if is_sooner || current.value != old.value || started.elapsed() >= WATCH_TIME {
+        let is_sooner = current.expires_at().is_some_and(|expiry| expiry < old_expiry);
+        if is_sooner || current.value() != old.value() || started.elapsed() >= WATCH_TIME {
             break;
         }
         tokio::time::sleep(WATCH_INTERVAL).await;

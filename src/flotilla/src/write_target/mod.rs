@@ -9,8 +9,8 @@ mod counter;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::database::{self, Mode, Raw, Transaction};
-use client::{Database, Mutation, ScanOptions};
+use client::database::{self, Batch, Mode, Raw, Transaction};
+use client::{Database, ScanOptions};
 use etcd::Guard;
 use futures::TryStreamExt;
 
@@ -24,6 +24,14 @@ pub(crate) const DELETED_KEYS_MAX: usize = 4_096;
 
 /// Why a time to live is refused.
 pub(crate) const NO_EXPIRY: &str = "transactional data does not expire";
+
+/// One of several values that are written together.
+pub(crate) struct Put {
+    pub(crate) key: Bytes,
+    pub(crate) value: Bytes,
+    /// With 0 the value does not expire.
+    pub(crate) ttl_seconds: u64,
+}
 
 pub(crate) enum WriteTarget<'a> {
     Raw(Database),
@@ -57,16 +65,30 @@ impl WriteTarget<'_> {
             WriteTarget::Raw(db) => Ok(expiring(&db, ttl_seconds).put(key, value).await?),
             WriteTarget::Transactional(target) => {
                 refuse_ttl(ttl_seconds > 0)?;
-                target.write(vec![Mutation::Put { key, value }]).await
+                target.write(vec![(key, Some(value))]).await
             }
         }
     }
 
-    /// Applies puts and deletions of keys. In raw data they are atomic only within each region.
-    pub(crate) async fn write(self, mutations: Vec<Mutation>) -> Result<(), Failure> {
+    /// Sets several values. In raw data that is atomic only within each region.
+    pub(crate) async fn put_many(self, puts: &[Put]) -> Result<(), Failure> {
         match self {
-            WriteTarget::Raw(db) => Ok(db.client().write(mutations).await?),
-            WriteTarget::Transactional(target) => target.write(mutations).await,
+            WriteTarget::Raw(db) => Ok(db.raw().write(batch_of(puts)).await?),
+            WriteTarget::Transactional(target) => {
+                refuse_ttl(puts.iter().any(|put| put.ttl_seconds > 0))?;
+                let changes = puts.iter().map(|put| (put.key.clone(), Some(put.value.clone())));
+                target.write(changes.collect()).await
+            }
+        }
+    }
+
+    /// Deletes several keys. In raw data that is atomic only within each region.
+    pub(crate) async fn delete_many(self, keys: &[Bytes]) -> Result<(), Failure> {
+        match self {
+            WriteTarget::Raw(db) => Ok(db.raw().delete_many(keys).await?),
+            WriteTarget::Transactional(target) => {
+                target.write(keys.iter().map(|key| (key.clone(), None)).collect()).await
+            }
         }
     }
 
@@ -113,7 +135,7 @@ impl WriteTarget<'_> {
         ttl_seconds: u64,
     ) -> Result<Bytes, Failure> {
         match self {
-            WriteTarget::Raw(db) => counter::increment(db.client(), key, step, ttl_seconds).await,
+            WriteTarget::Raw(db) => counter::increment(&db, key, step, ttl_seconds).await,
             WriteTarget::Transactional(target) => {
                 refuse_ttl(ttl_seconds > 0)?;
                 let sum = move |old: Option<Bytes>| counter::add(old.as_deref(), step).map(Some);
@@ -125,7 +147,7 @@ impl WriteTarget<'_> {
     /// Sets the time to live of a value; 0 means no limit. Returns whether the key exists.
     pub(crate) async fn expire(self, key: Bytes, ttl_seconds: u64) -> Result<bool, Failure> {
         match self {
-            WriteTarget::Raw(db) => counter::expire(db.client(), key, ttl_seconds).await,
+            WriteTarget::Raw(db) => counter::expire(&db, key, ttl_seconds).await,
             WriteTarget::Transactional(_) => Err(Failure::Usage(NO_EXPIRY.to_owned())),
         }
     }
@@ -137,6 +159,17 @@ fn expiring(db: &Database, ttl_seconds: u64) -> Raw {
         0 => db.raw().clone(),
         seconds => db.raw().with_ttl(Duration::from_secs(seconds)),
     }
+}
+
+fn batch_of(puts: &[Put]) -> Batch {
+    let mut batch = Batch::new();
+    for put in puts {
+        match put.ttl_seconds {
+            0 => batch.put(&put.key, &put.value),
+            seconds => batch.put_with_ttl(&put.key, &put.value, Duration::from_secs(seconds)),
+        }
+    }
+    batch
 }
 
 async fn swap_raw(
@@ -238,13 +271,8 @@ impl<'a> TxnTarget<'a> {
         self.run(keys, Mode::Optimistic, async |txn| txn.insert(&key, &value).await).await
     }
 
-    async fn write(self, mutations: Vec<Mutation>) -> Result<(), Failure> {
-        let change = |mutation| match mutation {
-            Mutation::Put { key, value } => Ok((key, Some(value))),
-            Mutation::Delete { key } => Ok((key, None)),
-            _ => Err(ttl_refused()),
-        };
-        let changes = mutations.into_iter().map(change).collect::<Result<Vec<_>, _>>()?;
+    /// Sets each key to its value, or deletes it if the value is `None`.
+    async fn write(self, changes: Vec<(Bytes, Option<Bytes>)>) -> Result<(), Failure> {
         let keys = changes.iter().map(|(key, _)| key.clone()).collect();
         self.run(keys, Mode::Optimistic, async |txn| set_all(txn, &changes).await).await
     }
@@ -288,9 +316,8 @@ async fn set(
 
 /// Refuses `--ttl` for a verb that uses transactional data.
 pub(crate) fn refuse_ttl(has_ttl: bool) -> Result<(), Failure> {
-    if has_ttl { Err(ttl_refused()) } else { Ok(()) }
-}
-
-fn ttl_refused() -> Failure {
-    Failure::Usage(format!("--ttl cannot be used: {NO_EXPIRY}"))
+    if has_ttl {
+        return Err(Failure::Usage(format!("--ttl cannot be used: {NO_EXPIRY}")));
+    }
+    Ok(())
 }

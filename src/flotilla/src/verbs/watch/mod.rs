@@ -12,12 +12,14 @@ use std::ffi::OsString;
 use std::num::NonZero;
 use std::time::Duration;
 
-use client::{Client, Error, ScanOptions, WatchRange};
+use client::database::{ErrorKind, RawChange, Results};
+use client::{Database, ScanOptions, WatchRange};
 
 use self::sink::{Cursor, Event, Sink};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;
+use crate::read_source::key_range;
 use crate::space::{Space, Wanted};
 use crate::timestamp_arg::{self, TimestampArg};
 
@@ -73,39 +75,39 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     if context.options.etcd {
         return etcd::run(context, range, &mut sink).await;
     }
-    let client = context.client().await?;
+    let db = context.database().await?;
+    let range = ScanOptions::range(range.start, range.end);
     let at = args.from.map(|_| TimestampArg::Now);
     if context.space(at) == Space::Raw {
-        return watch_raw(context, &client, range, &mut sink).await;
+        return watch_raw(context, &db, range, &mut sink).await;
     }
-    let after = first_cursor(&client, args.from.unwrap_or(Start::Time(TimestampArg::Now))).await?;
-    watch_history(&client, range, after, &mut sink).await
+    let after = first_cursor(&db, args.from.unwrap_or(Start::Time(TimestampArg::Now))).await?;
+    watch_history(&db, range, after, &mut sink).await
 }
 
-async fn first_cursor(client: &Client, start: Start) -> Result<u64, Failure> {
+async fn first_cursor(db: &Database, start: Start) -> Result<u64, Failure> {
     let invalid = |why| Failure::Usage(format!("--from: {why}"));
     match start {
-        Start::Time(time) => time.timestamp(client.timestamp().await?).map_err(invalid),
-        Start::Cursor(cursor) if cursor.cluster_id == client.cluster_id() => Ok(cursor.timestamp),
+        Start::Time(time) => time.timestamp(db.timestamp().await?).map_err(invalid),
+        Start::Cursor(cursor) if cursor.cluster_id == db.cluster_id() => Ok(cursor.timestamp),
         Start::Cursor(_) => {
-            Err(invalid(format!("the cursor is of another cluster than {}", client.cluster_id())))
+            Err(invalid(format!("the cursor is of another cluster than {}", db.cluster_id())))
         }
     }
 }
 
 async fn watch_history(
-    client: &Client,
-    range: WatchRange,
+    db: &Database,
+    range: ScanOptions,
     after: u64,
     sink: &mut Sink,
 ) -> Result<(), Failure> {
-    let cursor = |timestamp| Cursor { timestamp, cluster_id: client.cluster_id() };
-    let mut watch = client.watch(range, after);
+    let cursor = |timestamp| Cursor { timestamp, cluster_id: db.cluster_id() };
+    let mut watch = db.watch(key_range(&range), after);
     sink.reach(cursor(after), true)?;
     while !sink.is_done() {
-        let changes = with_retries(async || watch.next().await).await;
-        let changes = changes.inspect_err(|_| sink.forget_cursor())?;
-        for commit in changes.chunk_by(|a, b| a.commit_ts == b.commit_ts) {
+        let commits = next_with_retries(&mut watch).await.inspect_err(|_| sink.forget_cursor())?;
+        for commit in commits.changes.chunk_by(|a, b| a.commit_ts == b.commit_ts) {
             for change in commit {
                 let times = Some((change.start_ts, change.commit_ts));
                 sink.send(Event { key: &change.key, value: change.value.as_ref(), times }).await?;
@@ -115,43 +117,44 @@ async fn watch_history(
                 return Ok(());
             }
         }
-        sink.reach(cursor(watch.cursor()), true)?;
+        sink.reach(cursor(commits.cursor), true)?;
     }
     Ok(())
 }
 
 async fn watch_raw(
     context: &Context,
-    client: &Client,
-    range: WatchRange,
+    db: &Database,
+    range: ScanOptions,
     sink: &mut Sink,
 ) -> Result<(), Failure> {
     note(
         "note: raw data have no history, so this shows the present values and then the newest \
          ones, and may skip some in between. --txn shows every commit of transactional data",
     );
-    let mut watch = client.watch_raw(range.clone());
-    let mut changes = with_retries(async || watch.next().await).await?;
+    let mut watch = db.raw().watch(key_range(&range));
+    let mut changes = next_with_retries(&mut watch).await?;
     if changes.is_empty() {
-        let wanted = Wanted::Range(ScanOptions::range(range.start, range.end));
-        context.note_other_space(None, wanted).await;
+        context.note_other_space(None, Wanted::Range(range)).await;
     }
     loop {
-        for (key, value) in &changes {
+        for RawChange { key, value, .. } in &changes {
             sink.send(Event { key, value: value.as_ref(), times: None }).await?;
             if sink.is_done() {
                 return sink.flush();
             }
         }
         sink.flush()?;
-        changes = with_retries(async || watch.next().await).await?;
+        changes = next_with_retries(&mut watch).await?;
     }
 }
 
-async fn with_retries<T>(mut next: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Failure> {
+async fn next_with_retries<T>(watch: &mut Results<'_, T>) -> Result<T, Failure> {
     loop {
-        match next().await {
-            Err(error) if error.is_retryable() => note(&format!("warning: {error}")),
+        match watch.next().await.expect("a watch ends only after an error that is not retried") {
+            Err(error) if error.kind() == ErrorKind::Unavailable => {
+                note(&format!("warning: {error}"))
+            }
             outcome => return Ok(outcome?),
         }
         tokio::time::sleep(RETRY_PAUSE).await;
