@@ -114,6 +114,16 @@ def follower_stopped_in_outage(case: Case) -> None:
     case.start("backup", "verify", case.url).ends(1, "the storage is unavailable", STOP_SECONDS_MAX)
 
 
+def follower_started_in_outage(case: Case) -> None:
+    case.new_cluster()
+    case.relay.leave_after(0)
+    follower = case.start("backup", "follow", case.url)
+    wait_until("the follower waits", lambda: follower.has_said("waiting to start"))
+    case.relay.come_back()
+    wait_until("the follower has a base", lambda: follower.has_said("following"))
+    case.check_progress(follower)
+
+
 def lease_lost_in_upload(case: Case) -> None:
     case.new_cluster(LARGE_MIB)
     case.relay.leave_after(WITHIN_SECOND_PART)
@@ -213,6 +223,7 @@ CASES = [
     save_killed_in_upload,
     follower_killed_in_upload,
     follower_stopped_in_outage,
+    follower_started_in_outage,
     lease_lost_in_upload,
     upload_outlasts_outage,
     download_outlasts_outage,

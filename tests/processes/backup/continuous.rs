@@ -12,7 +12,7 @@ use crate::harness::background::Background;
 use crate::harness::bank::Bank;
 use crate::harness::operations::Operations;
 use crate::harness::random::SeededRng;
-use crate::harness::{Cluster, Commands, patient, wait_for};
+use crate::harness::{Cluster, Commands, Layout, patient, wait_for};
 
 struct Followed<'a> {
     cluster: &'a Cluster,
@@ -265,4 +265,19 @@ async fn raw_data_are_followed_from_their_first_key_and_across_a_restart() {
         cluster.run("put b unfollowed").ends(0);
     }
     assert_eq!(followed.files("base").len(), 1);
+}
+
+#[test]
+fn a_follower_waits_at_its_start_for_the_cluster() {
+    let mut cluster = Cluster::prepare(&Layout { stores: 1, ..Layout::default() });
+    let args = ["backup", "follow", &directory(&cluster)];
+    let mut follower = Background::start(&cluster, &args);
+    let mut stopped_early = Background::start(&cluster, &args);
+    stopped_early.prints("waiting to start", 1);
+    stopped_early.stop(Signal::SIGTERM).ends(0).says("stopped before");
+
+    follower.prints("waiting to start", 1);
+    cluster.restart_all();
+    follower.prints("following from", 1);
+    follower.stop(Signal::SIGTERM).ends(0);
 }

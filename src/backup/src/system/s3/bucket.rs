@@ -96,6 +96,10 @@ impl Bucket {
         self.is_stopping.send_replace(true);
     }
 
+    pub(super) fn is_stopping(&self) -> bool {
+        *self.is_stopping.borrow()
+    }
+
     /// Repeats `attempt` while the storage is unavailable. A failed attempt may have had an effect.
     pub(super) async fn call<T, F>(&self, limits: Limits, attempt: impl Fn() -> F) -> io::Result<T>
     where

@@ -147,6 +147,9 @@ impl Lease {
             if since.elapsed() >= self.takeover_time {
                 return Ok(found);
             }
+            if self.bucket.is_stopping() {
+                return Err(unavailable("the lease of an earlier follower has not expired yet"));
+            }
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -1,29 +1,25 @@
 //! `backup save|follow|list|verify|restore|end`: the verbs of the crate [`backup`].
 
 mod args;
+mod follow;
 mod report;
 
 use std::io::{self, BufWriter, IsTerminal};
-use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
-use admin::{SystemClock, text};
-use backup::continuous::follow::{self, Follower, Stopped};
+use admin::SystemClock;
 use backup::files::Files;
 use backup::restore::{self, Restore, Restored};
 use backup::save::{self, Save, Scope};
 use backup::system::{Connection, LocalFiles, S3Files};
 use backup::verify::{self, Selection, Source};
 use backup::{Cluster, Host};
-use tokio::task::JoinSet;
 
 use self::args::{EndArgs, FollowArgs, ListArgs, RestoreArgs, SaveArgs, SelectionArgs, is_pipe};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::interrupt::Stdin;
 use crate::output::note;
-use crate::shutdown;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
@@ -68,7 +64,7 @@ pub(super) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
     };
     match verb {
         Verb::Save(args) => save(context, host, args).await,
-        Verb::Follow(args) => follow(context, host, args).await,
+        Verb::Follow(args) => follow::run(context, host, args).await,
         Verb::List(args) => {
             let prefix = context.key(&args.prefix.unwrap_or_default())?;
             report::print_list(&context.output, &backup::list::list(host, args.path, prefix).await?)
@@ -106,53 +102,6 @@ async fn save(context: &mut Context, host: &Host, args: SaveArgs) -> Result<(), 
     let summary = save.to_stream(&mut BufWriter::new(io::stdout()), scope).await?;
     report::note_fields(&args.path, &summary);
     Ok(())
-}
-
-async fn follow(context: &mut Context, host: &Host, args: FollowArgs) -> Result<(), Failure> {
-    let cluster = &connect(context).await?;
-    let prefix = context.key(&args.prefix.unwrap_or_default())?;
-    if is_pipe(&args.directory) {
-        return Err(Failure::Usage("- is no directory".to_owned()));
-    }
-    let options = follow::Options { prefix, keep: args.keep, location: location(&args.directory) };
-    let mut follower = Follower::open(cluster, host, &args.directory, options).await?;
-    // While the follower is blocked in a call to its storage, only another task sees the signal.
-    let mut listener = JoinSet::new();
-    let files = Arc::clone(&host.files);
-    listener.spawn(async move { shutdown::requested(false).await.map(|_| files.stop_waiting()) });
-    tokio::select! {
-        biased;
-        signal = shutdown::requested(false) => signal?,
-        error = Box::pin(follower.run()) => return Err(error.into()),
-    };
-    let stopped = Box::pin(follower.stop()).await;
-    // The barrier of its watch would otherwise hold garbage collection back for a minute.
-    context.settle(Duration::from_secs(1)).await;
-    match stopped {
-        Stopped::At(last) => {
-            note(&format!("stopped; the backup reaches until {} ({last})", text::time(last)));
-        }
-        Stopped::WithoutChain => {
-            note("stopped without a last file; the next start saves a new base")
-        }
-        Stopped::WithoutLastFile => {
-            note("stopped without a last file; its barrier stays, for the next start");
-        }
-    }
-    Ok(())
-}
-
-/// Names a directory so that it can be found from another machine.
-fn location(directory: &Path) -> String {
-    if S3Files::is_url(directory) {
-        return text::path(directory).trim_end_matches('/').to_owned();
-    }
-    let absolute = std::path::absolute(directory).unwrap_or(directory.to_owned());
-    let path = text::path(absolute.components().as_path());
-    match std::fs::read_to_string("/proc/sys/kernel/hostname") {
-        Ok(host) => format!("{}:{path}", host.trim_end()),
-        Err(_) => path,
-    }
 }
 
 async fn restore(context: &mut Context, host: &Host, args: RestoreArgs) -> Result<(), Failure> {
