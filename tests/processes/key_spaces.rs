@@ -54,6 +54,30 @@ fn verbs_use_the_keys_of_a_gateway() {
 }
 
 #[test]
+fn a_descending_scan_in_pages_reads_one_revision() {
+    let cluster = Playground::new(&["--stores=1", "--etcd"]);
+    let value = "v".repeat(4 << 10);
+    let puts: Vec<_> = (0..1_100).map(|number| format!("put k{number:04} {value}")).collect();
+    cluster.feed("shell --etcd", &puts.join("\n")).ends(0);
+    let ascending = cluster.run("scan --etcd").stdout;
+    let expected: Vec<_> = ascending.lines().rev().collect();
+    assert_eq!(expected.len(), puts.len());
+    let limited = cluster.run("rscan --etcd --limit 1050").stdout;
+    assert!(Vec::from_iter(limited.lines()) == expected[..1_050]);
+    cluster.run("rscan --etcd --prefix none").is(0, "");
+
+    // The first page is larger than a pipe, so the scan waits while the keys change.
+    let mut command = cluster.command();
+    let mut scan = command.args(["rscan", "--etcd"]).stdout(Stdio::piped()).spawn().unwrap();
+    let mut output = BufReader::new(scan.stdout.take().unwrap());
+    output.fill_buf().unwrap();
+    cluster.feed("shell --etcd", "del k0000; put k0001 changed; put k0002a new").ends(0);
+    let found: Vec<_> = output.lines().map(Result::unwrap).collect();
+    assert!(scan.wait().unwrap().success());
+    assert!(found == expected);
+}
+
+#[test]
 fn a_watch_outlasts_its_gateway() {
     let cluster = Playground::new(&["--stores=1", "--etcd"]);
     let mut command = cluster.command();

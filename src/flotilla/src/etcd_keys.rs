@@ -32,6 +32,8 @@ const UNBOUNDED: Bytes = Bytes::from_static(b"\0");
 const TXN_OPS_MAX: usize = 128;
 /// Pings let a watch notice a gateway that has frozen.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
+/// A descending scan with at most this limit is one request, which transfers only its result.
+const SHORT_SCAN_PAIRS_MAX: u64 = 1_024;
 const PREFIX_VARIABLE: &str = "FLOTILLA_PREFIX";
 
 pub(crate) type Pages<'a> = BoxStream<'a, Result<Vec<Pair>>>;
@@ -116,7 +118,7 @@ impl EtcdKeys {
         Ok(futures::future::try_join_all(keys.into_iter().map(read)).await?.concat())
     }
 
-    /// Reads a range at one revision. The API streams only ascending ranges.
+    /// Reads a range at one revision.
     pub(crate) fn scan(&self, options: ScanOptions) -> Pages<'_> {
         // Both would mean "unlimited" to a gateway.
         if options.limit == Some(0) || options.end == UNBOUNDED {
@@ -129,15 +131,25 @@ impl EtcdKeys {
             keys_only: options.keys_only,
             ..Default::default()
         };
-        if options.reverse {
+        if !options.reverse {
+            return self.chunks(request).map_ok(pairs).boxed();
+        }
+        let limit = options.limit.unwrap_or(u64::MAX);
+        if limit <= SHORT_SCAN_PAIRS_MAX {
             request.set_sort_order(SortOrder::Descend);
             return stream::once(self.range(request)).boxed();
         }
+        let planning = DescendingScan::plan(self, request, limit);
+        stream::once(planning).map_ok(DescendingScan::into_pages).try_flatten().boxed()
+    }
+
+    /// Streams an ascending range. The last chunk has a header.
+    fn chunks(&self, request: RangeRequest) -> BoxStream<'_, Result<RangeResponse>> {
         let opening = async move {
             let chunks = self.read(self.kv().range_stream(request)).await?.into_inner();
             Ok::<_, Error>(stream::try_unfold(chunks, move |mut chunks| async move {
                 let chunk = self.read(chunks.message()).await?;
-                Ok::<_, Error>(chunk.map(|chunk| (pairs(chunk.part.unwrap_or_default()), chunks)))
+                Ok::<_, Error>(chunk.map(|chunk| (chunk.part.unwrap_or_default(), chunks)))
             }))
         };
         stream::once(opening).try_flatten().boxed()
@@ -176,6 +188,61 @@ impl EtcdKeys {
         let requests = stream::iter([request]).chain(stream::pending());
         let mut stub = WatchClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
         Ok(self.read(stub.watch(requests)).await?.into_inner())
+    }
+}
+
+/// A descending scan in pages.
+///
+/// The API streams only ascending ranges, and a gateway reads the whole range for each descending
+/// request, whatever its limit is. So this scan streams the range once to divide it into pages, and
+/// then reads those at the same revision, the last one first.
+struct DescendingScan<'a> {
+    keys: &'a EtcdKeys,
+    /// The request for the part of the range that has not been returned yet.
+    rest: RangeRequest,
+    /// The first key of each page of that part, in ascending order.
+    page_starts: Vec<Bytes>,
+    pairs_left: usize,
+}
+
+impl<'a> DescendingScan<'a> {
+    async fn plan(keys: &'a EtcdKeys, range: RangeRequest, limit: u64) -> Result<Self> {
+        let mut rest = RangeRequest { limit: 0, ..range };
+        let mut page_starts = Vec::new();
+        let mut chunks = keys.chunks(rest.clone());
+        while let Some(chunk) = chunks.try_next().await? {
+            if let Some(first) = chunk.kvs.first() {
+                // A clone of the key would keep its whole chunk in memory.
+                page_starts.push(Bytes::copy_from_slice(&first.key));
+            }
+            if let Some(header) = chunk.header {
+                rest.revision = header.revision;
+            }
+        }
+        let pairs_left = limit.try_into().unwrap_or(usize::MAX);
+        Ok(DescendingScan { keys, rest, page_starts, pairs_left })
+    }
+
+    async fn next_page(&mut self) -> Result<Option<Vec<Pair>>> {
+        if self.pairs_left == 0 {
+            return Ok(None);
+        }
+        let Some(start) = self.page_starts.pop() else { return Ok(None) };
+        let request = RangeRequest { key: start.clone(), ..self.rest.clone() };
+        let mut page = self.keys.range(request).await?;
+        page.reverse();
+        page.truncate(self.pairs_left);
+        self.pairs_left -= page.len();
+        self.rest.range_end = start;
+        Ok(Some(page))
+    }
+
+    fn into_pages(self) -> Pages<'a> {
+        let pages = stream::try_unfold(self, |mut scan| async move {
+            let page = scan.next_page().await?;
+            Ok(page.map(|page| (page, scan)))
+        });
+        pages.boxed()
     }
 }
 
