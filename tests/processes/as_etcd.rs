@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::harness::background::Background;
-use crate::harness::{Cluster, Commands, free_ports, wait_for};
+use crate::harness::{Cluster, Commands, free_ports, patient, wait_for};
 
 const PASSWORD: &str = "correct horse";
 /// This is `key` in base64.
@@ -77,6 +77,7 @@ fn login() -> Value {
 
 fn request(address: &str, method_and_path: &str, header: &str, body: &str) -> (u16, String) {
     let mut connection = TcpStream::connect(address).expect("a connection");
+    connection.set_read_timeout(Some(patient().budget)).expect("it is not zero");
     let head = format!("{method_and_path} HTTP/1.0\r\nHost: {address}\r\n{header}");
     let request = format!("{}\r\nContent-Length: {}\r\n\r\n{body}", head.trim_end(), body.len());
     connection.write_all(request.as_bytes()).expect("it is open");
@@ -139,4 +140,30 @@ async fn a_snapshot_brings_keys_and_passwords_to_another_cluster() {
     new.call("kv/range", &format!("Authorization: {}", old.log_in()), &key, 401);
     let found = new.call("kv/range", &format!("Authorization: {}", new.log_in()), &key, 200);
     assert!(found.contains(r#""mod_revision":"2""#), "{found}");
+}
+
+#[test]
+fn a_member_that_starts_without_a_majority_shows_its_metrics() {
+    let [for_clients, for_metrics, peer, second, third] =
+        [(); 5].map(|()| format!("127.0.0.1:{}", free_ports(1)[0]));
+    let dir = tempfile::tempdir().unwrap();
+    let line = format!(
+        "as-etcd --name a --data-dir {}/data --listen-client-urls http://{for_clients} \
+         --listen-metrics-urls http://{for_metrics} --listen-peer-urls http://{peer} \
+         --initial-advertise-peer-urls http://{peer} \
+         --initial-cluster a=http://{peer},b=http://{second},c=http://{third}",
+        dir.path().display()
+    );
+    let cluster = Cluster { schedulers: vec![], stores: vec![], endpoints: vec![peer], dir };
+    let mut member = Background::start(&cluster, &Vec::from_iter(line.split(' ')));
+    member.prints("a further port is open", 2);
+    for address in [&for_clients, &for_metrics] {
+        let page = wait_for("the metrics of the scheduler", || {
+            let (status, page) = request(address, "GET /metrics", "", "");
+            assert_eq!(status, 200, "{page}");
+            page.contains("\nflotilla_scheduler_has_leader 0\n").then_some(page)
+        });
+        assert!(page.contains("\netcd_server_has_leader 0\n"), "{page}");
+        assert_eq!(request(address, "GET /readyz", "", "").0, 503);
+    }
 }

@@ -26,6 +26,8 @@ const START_BYTES_MAX: usize = 4096;
 const FIRST_CALL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a refused caller may take to read the reason.
 const LINGER: Duration = Duration::from_millis(100);
+/// The time that a caller has to read a page of metrics.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the TLS handshake if the caller begins one. An invalid certificate is `InvalidData`.
 pub(super) async fn secure(
@@ -122,6 +124,18 @@ pub(super) async fn answer(socket: Socket, start: &[u8], status: &str, reason: &
         false => http_refusal(status, reason).into(),
     };
     close(socket, &reply).await;
+}
+
+/// Answers a request of HTTP/1 with a page of metrics, which may not fit the socket's buffer.
+pub(super) async fn send_metrics(mut socket: Socket, page: &str) {
+    let reply = format!(
+        "HTTP/1.0 200 OK\r\ncontent-type: {}\r\ncontent-length: {}\r\n\r\n{page}",
+        metrics::CONTENT_TYPE,
+        page.len()
+    );
+    // The length tells the caller if the page is incomplete.
+    let _ = tokio::time::timeout(PAGE_TIMEOUT, socket.stream().write_all(reply.as_bytes())).await;
+    close(socket, &[]).await;
 }
 
 /// Refuses a caller for lack of rights. gRPC's C library repeats a call until its deadline if the

@@ -1,7 +1,8 @@
 //! `/livez` and `/readyz`, the two pages that anybody may ask for, at any time.
 //!
 //! A probe has no client certificate, and a server that waits for a scheduler has no routes yet. In
-//! these cases the acceptor answers by itself, and tells no more than yes or no.
+//! these cases the acceptor answers by itself, and tells no more than yes or no. A server that
+//! starts may also answer a [`Scrape`] of its metrics, but only for callers that may connect.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -9,8 +10,10 @@ use std::sync::{Arc, OnceLock};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Uri};
 
-use super::Connection;
+use super::{Connection, handshake};
 
 /// Connections that wait for the start of a server. Beyond this, the oldest are closed.
 const WAITING_MAX: usize = 64;
@@ -27,8 +30,7 @@ pub(super) enum Probe {
 impl Probe {
     /// The probe that a connection with these first bytes asks for.
     pub(super) fn of(start: &[u8]) -> Option<Probe> {
-        let target = start.strip_prefix(b"GET ")?;
-        match target.split(|byte| b" ?".contains(byte)).next()? {
+        match requested_path(start)? {
             b"/livez" => Some(Probe::Liveness),
             b"/readyz" => Some(Probe::Readiness),
             _ => None,
@@ -48,6 +50,31 @@ impl Probe {
     }
 }
 
+/// The path that a connection with these first bytes asks for, if they are a `GET` of HTTP/1.
+fn requested_path(start: &[u8]) -> Option<&[u8]> {
+    let target = start.strip_prefix(b"GET ")?;
+    target.split(|byte| b" ?".contains(byte)).next()
+}
+
+/// A connection that asks for `/metrics` before its server has started.
+pub struct Scrape(Connection);
+
+impl Scrape {
+    /// The request as a server would pass it to its routes.
+    pub fn request(&self) -> Request<Body> {
+        let mut request = Request::new(Body::empty());
+        *request.uri_mut() = Uri::from_static("/metrics");
+        request.extensions_mut().insert(self.0.caller.clone());
+        request
+    }
+
+    /// Sends the page, and closes the connection.
+    pub async fn answer(self, page: &str) {
+        let Scrape(connection) = self;
+        handshake::send_metrics(connection.socket, page).await;
+    }
+}
+
 /// The port of a server that has not started yet.
 pub struct Listener {
     pub(super) connections: BoxStream<'static, Connection>,
@@ -63,11 +90,26 @@ impl Listener {
             tokio::select! {
                 biased;
                 outcome = &mut work => return outcome,
-                Some(connection) = self.connections.next() => self.waiting.push_back(connection),
+                Some(connection) = self.connections.next() => self.hold(connection),
             }
-            if self.waiting.len() > WAITING_MAX {
-                self.waiting.pop_front();
+        }
+    }
+
+    /// Like [`Listener::while_starting`], until a connection asks for the metrics.
+    pub async fn next_scrape(&mut self) -> Scrape {
+        loop {
+            let connection = self.connections.next().await.expect("a port accepts for ever");
+            match requested_path(&connection.unread) {
+                Some(b"/metrics") => return Scrape(connection),
+                _ => self.hold(connection),
             }
+        }
+    }
+
+    fn hold(&mut self, connection: Connection) {
+        self.waiting.push_back(connection);
+        if self.waiting.len() > WAITING_MAX {
+            self.waiting.pop_front();
         }
     }
 

@@ -80,7 +80,7 @@ async fn run(
     let memory = MemoryLimits::new(pool_bytes, config.message_bytes_max());
     let mut ports = Ports::open(port, &config, memory, &log).await?;
 
-    // Until the cluster is reached, the ports answer only probes.
+    // Until the cluster is reached, the ports answer only probes and scrapes of a node's metrics.
     let as_client = security_as_client(&config, ports.main_kind);
     let own = own_report(&config, ports.address);
     let opening = Box::pin(open(&config, &as_client, limits, ports.address, &own, &log));

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use admission::{Acceptor, SharedPort};
+use admission::{Acceptor, Scrape, SharedPort};
 use axum::Router;
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri, header};
@@ -24,6 +24,8 @@ const PROBES: [(&str, &[&str]); 2] = [
 /// A store's histogram of the syncs of its log, which a node also shows under etcd's name.
 const LOG_SYNCS: &str = "flotilla_log_sync_duration_seconds";
 const LOG_SYNCS_IN_ETCD: &str = "etcd_disk_wal_fsync_duration_seconds";
+/// The series by which etcd's alerts notice a member without a majority.
+const NO_LEADER: &str = "# TYPE etcd_server_has_leader gauge\netcd_server_has_leader 0\n";
 
 /// What `/metrics` shows on a port.
 #[derive(Clone)]
@@ -49,7 +51,7 @@ pub(super) fn add(mut router: Router, service: &Service, source: MetricsSource) 
     let metrics = async move |request: Request| {
         let page = match &source {
             MetricsSource::Gateway(acceptor) => gateway_metrics(&for_metrics, acceptor),
-            MetricsSource::Node(node) => node_metrics(node, request).await,
+            MetricsSource::Node(node) => node_metrics(node, request.map(Body::new)).await,
         };
         ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], page)
     };
@@ -124,8 +126,18 @@ fn check(service: &Service, name: &str) -> Result<(), String> {
     }
 }
 
-async fn node_metrics(node: &SharedPort, request: Request) -> String {
-    let response = node.metrics_page(request.map(Body::new)).await;
+/// Shows the metrics of a node whose gateway waits for the cluster.
+pub(super) async fn answer_while_starting(scrape: Scrape, node: SharedPort) {
+    let mut page = node_metrics(&node, scrape.request()).await;
+    // The gateway may have started meanwhile, and a series must not appear twice.
+    if !page.contains("\netcd_server_has_leader ") {
+        page.push_str(NO_LEADER);
+    }
+    scrape.answer(&page).await;
+}
+
+async fn node_metrics(node: &SharedPort, request: Request<Body>) -> String {
+    let response = node.metrics_page(request).await;
     let page = response.into_body().collect().await.unwrap_or_default().to_bytes();
     let page = String::from_utf8_lossy(&page);
     let syncs: String =

@@ -21,7 +21,7 @@ use tower::ServiceExt;
 
 use super::config::{Config, is_https};
 use super::link::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
-use super::pages::MetricsSource;
+use super::pages::{self, MetricsSource};
 use super::router::Router;
 use super::service::{PortKind, Service};
 use crate::api;
@@ -110,7 +110,7 @@ impl Ports {
 
     /// Answers probes while the gateway starts. Never ends.
     pub(super) async fn answer_probes(&mut self) {
-        join_all(self.all.iter_mut().map(|own| own.port.while_starting(pending::<()>()))).await;
+        join_all(self.all.iter_mut().map(ServedPort::answer_probes)).await;
     }
 
     /// Serves until the service has stopped, and the open calls have ended.
@@ -121,6 +121,17 @@ impl Ports {
 }
 
 impl ServedPort {
+    /// The further ports of a node also show its metrics, because its other roles run already.
+    async fn answer_probes(&mut self) {
+        match (&mut self.port, &self.metrics) {
+            (Port::Own(listener), MetricsSource::Node(node)) => loop {
+                let scrape = listener.next_scrape().await;
+                tokio::spawn(pages::answer_while_starting(scrape, node.clone()));
+            },
+            (port, _) => port.while_starting(pending()).await,
+        }
+    }
+
     async fn serve(self, service: &Service) -> Result<(), tonic::transport::Error> {
         let router = Router::new(service.on(self.kind), self.metrics);
         let probed = service.clone();
