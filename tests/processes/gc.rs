@@ -8,8 +8,9 @@ use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{RequestHeader, UpdateGcSafePointRequest};
 use serde_json::Value;
 
+use crate::harness::background::Background;
 use crate::harness::commands::number;
-use crate::harness::{Commands, Playground, wait_for};
+use crate::harness::{Cluster, Commands, Playground, wait_for};
 
 /// Writes 30 keys, `versions` times each.
 async fn write(client: &Client, versions: usize) {
@@ -99,4 +100,15 @@ async fn a_scan_into_a_full_pipe_and_a_client_that_collects_are_not_overtaken() 
     assert!(status["held_back_by"].as_str().unwrap().contains("collects by itself"), "{status}");
     playground.json(&["gc", "run", "--safe-point", "now"]);
     playground.run_args(&["get", "key0", "--at", &held.to_string()]).says("flotilla gc set-life");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn gc_run_says_why_it_waits_without_a_majority() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.run("put k v --txn").ends(0);
+    cluster.stores[1].kill();
+    cluster.stores[2].kill();
+    let mut run = Background::start(&cluster, &["gc", "run", "--safe-point", "now"]);
+    run.prints("has no leader", 1);
+    cluster.run("gc run --safe-point now --wait=1s").ends(5).says("has no leader");
 }

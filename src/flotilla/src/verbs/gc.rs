@@ -16,6 +16,7 @@ use proto::flotillapb::gc_request::{Change, SetBarrier};
 use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::{GcResponse, RaftRole};
 use serde_json::json;
+use tokio::time::Instant;
 
 use super::{format, wait};
 use crate::context::Context;
@@ -24,6 +25,9 @@ use crate::output::{Record, note};
 use crate::parse::duration;
 use crate::progress;
 use crate::timestamp_arg::{self, TimestampArg, parse, show as time};
+
+/// `gc run` does not warn during its first seconds, in which an election may still end.
+const WARNING_DELAY: Duration = Duration::from_secs(3);
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
@@ -213,26 +217,46 @@ async fn collect(
         note(&format!("the safe point is lower than requested: held back by {reason}"));
     }
     if let Some(timeout) = wait.timeout() {
-        let deadline = Deadline::after(&SystemClock, timeout);
-        let bar = progress::steps(0);
-        loop {
-            let gc = request(context, None).await?;
-            let regions = Regions::count(&context.client().await?.status().await?, &started);
-            let resolved = gc.progress.unwrap_or_default().resolved >= started.safe_point;
-            bar.set_length(regions.all as u64);
-            bar.set_position(regions.clean as u64);
-            bar.set_message(if resolved { "regions clean" } else { "resolving old locks" });
-            if resolved && regions.clean == regions.all {
-                break;
-            }
-            let Regions { clean, all } = regions;
-            let state =
-                || format!("{clean} of {all} regions are clean; it continues in the background");
-            deadline.next_poll(state).await?;
-        }
-        bar.finish_and_clear();
+        wait_until_clean(context, &started, timeout).await?;
     }
     status(context).await
+}
+
+/// Waits until no lock and no removable version is left below the safe point of `started`.
+async fn wait_until_clean(
+    context: &mut Context,
+    started: &GcResponse,
+    timeout: Duration,
+) -> Result<(), Failure> {
+    let deadline = Deadline::after(&SystemClock, timeout);
+    let began = Instant::now();
+    let bar = progress::steps(0);
+    let mut has_warned = false;
+    loop {
+        let progress = request(context, None).await?.progress.unwrap_or_default();
+        let cluster = context.client().await?.status().await?;
+        let Regions { clean, all } = Regions::count(&cluster, started);
+        let resolved = progress.resolved >= started.safe_point;
+        bar.set_length(all as u64);
+        bar.set_position(clean as u64);
+        bar.set_message(if resolved { "regions clean" } else { "resolving old locks" });
+        if resolved && clean == all {
+            bar.finish_and_clear();
+            return Ok(());
+        }
+
+        let mut state =
+            format!("{clean} of {all} regions are clean; it continues in the background");
+        if let Some(leaderless) = cluster.regions.iter().find(|region| !region.confirmed) {
+            let cause = format!("region {} has no leader: see `flotilla doctor`", leaderless.id());
+            state = format!("{state}, but {cause}");
+            if began.elapsed() >= WARNING_DELAY && !has_warned {
+                bar.suspend(|| note(&format!("warning: the collection waits, because {cause}")));
+                has_warned = true;
+            }
+        }
+        deadline.next_poll(|| state).await?;
+    }
 }
 
 async fn barriers(context: &mut Context, verb: BarrierVerb) -> Result<(), Failure> {
