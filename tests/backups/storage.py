@@ -117,7 +117,7 @@ def follower_stopped_in_outage(case: Case) -> None:
 def follower_started_in_outage(case: Case) -> None:
     case.new_cluster()
     case.relay.leave_after(0)
-    follower = case.start("backup", "follow", case.url)
+    follower = case.start("backup", "follow", case.url, "--wait")
     wait_until("the follower waits", lambda: follower.has_said("waiting to start"))
     case.relay.come_back()
     wait_until("the follower has a base", lambda: follower.has_said("following"))

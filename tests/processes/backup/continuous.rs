@@ -270,7 +270,7 @@ async fn raw_data_are_followed_from_their_first_key_and_across_a_restart() {
 #[test]
 fn a_follower_waits_at_its_start_for_the_cluster() {
     let mut cluster = Cluster::prepare(&Layout { stores: 1, ..Layout::default() });
-    let args = ["backup", "follow", &directory(&cluster)];
+    let args = ["backup", "follow", &directory(&cluster), "--wait"];
     let mut follower = Background::start(&cluster, &args);
     let mut stopped_early = Background::start(&cluster, &args);
     stopped_early.prints("waiting to start", 1);

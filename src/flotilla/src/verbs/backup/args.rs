@@ -39,6 +39,9 @@ pub(crate) struct FollowArgs {
     /// not covered does not count [default: keep all]
     #[arg(long, value_name = "DURATION", value_parser = parse_keep)]
     pub(super) keep: Option<Duration>,
+    /// If the cluster or the storage is unavailable at the start, wait for it instead of failing
+    #[arg(long)]
+    pub(super) wait: bool,
 }
 
 /// A backup, or a part of it.

@@ -1,4 +1,4 @@
-//! `backup follow`: waits for the cluster and the storage, and runs a follower until a signal.
+//! `backup follow`: starts a follower, and runs it until a signal.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -40,10 +40,12 @@ pub(super) async fn run(
     listener.spawn(async move { shutdown::requested(false).await.map(|_| files.stop_waiting()) });
 
     let connecting = async || connect(context).await;
-    let Some(cluster) = when_available(connecting, &mut stop).await? else { return Ok(()) };
+    let Some(cluster) = start_step(connecting, args.wait, &mut stop).await? else { return Ok(()) };
     let opening =
         async || Ok(Follower::open(&cluster, host, &args.directory, options.clone()).await?);
-    let Some(mut follower) = when_available(opening, &mut stop).await? else { return Ok(()) };
+    let Some(mut follower) = start_step(opening, args.wait, &mut stop).await? else {
+        return Ok(());
+    };
 
     tokio::select! {
         biased;
@@ -67,15 +69,17 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Repeats a step of the start until it succeeds. Returns `None` if `stop` resolves first.
-async fn when_available<T>(
-    step: impl AsyncFnMut() -> Result<T, Failure>,
+/// Takes a step of the start. Returns `None` if `stop` resolves first.
+async fn start_step<T>(
+    mut step: impl AsyncFnMut() -> Result<T, Failure>,
+    may_wait: bool,
     stop: impl Future<Output = Result<&'static str, serve::Error>>,
 ) -> Result<Option<T>, Failure> {
+    let attempts = async { if may_wait { repeat_during_outage(step).await } else { step().await } };
     tokio::select! {
         biased;
         signal = stop => signal?,
-        outcome = Box::pin(repeat_during_outage(step)) => return outcome.map(Some),
+        outcome = Box::pin(attempts) => return outcome.map(Some),
     };
     note("stopped before the follower has started");
     Ok(None)
