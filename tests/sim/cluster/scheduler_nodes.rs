@@ -202,6 +202,15 @@ impl Cluster {
         self.handle_msg(node, StoreMsg::Read(ReadRequest { header: journal::header(term), reply }));
     }
 
+    /// Sends an answer that has waited for a majority. Like any other timestamp, one in this answer
+    /// tells readers of the breaks before it.
+    pub(super) fn on_confirmed(&mut self, node: usize, attempt: u64, answer: ClientReply) {
+        if let ClientReply::Timestamps(last, _) = answer {
+            self.announce_breaks(node, last);
+        }
+        self.reply_to(attempt, answer);
+    }
+
     fn deliver_replies(&mut self, node: usize, replies: Vec<OutgoingReply>) {
         for reply in replies {
             self.check_reply(node, &reply);

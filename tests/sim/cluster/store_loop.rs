@@ -455,7 +455,9 @@ impl Cluster {
                 StoreReply::SchedulerCommit(term, result) => {
                     self.on_commit_result(store, term, &result)
                 }
-                StoreReply::SchedulerConfirmed(attempt, answer) => self.reply_to(attempt, answer),
+                StoreReply::SchedulerConfirmed(attempt, answer) => {
+                    self.on_confirmed(store, attempt, answer)
+                }
                 StoreReply::Txn(reply) => self.on_txn_store_reply(store, reply),
             }
         }
