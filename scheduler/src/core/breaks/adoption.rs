@@ -3,7 +3,8 @@
 //!
 //! Checkpoints come in any order, and the leader may have changed its old records meanwhile. So the
 //! records are united, not replaced. A checkpoint lacks the last second, which may have had a
-//! break: the recovery of the schedulers therefore counts as one.
+//! break: the recovery of the schedulers therefore counts as one. That break must end above every
+//! timestamp of the lost schedulers, and each further checkpoint may raise the bound on those.
 
 use std::collections::BTreeSet;
 
@@ -27,10 +28,12 @@ fn includes(later: &HistoryBreak, earlier: &HistoryBreak) -> bool {
 }
 
 impl Scheduler {
-    /// Adds what a checkpoint knows. Timestamps must have been raised above its window.
+    /// Adds what a checkpoint knows. The lost schedulers may have handed out timestamps up to
+    /// `used_until_ms`, and the caller must have skipped those.
     pub(in crate::core) fn adopt_history(
         &mut self,
         checkpoint: &SchedulerCheckpoint,
+        used_until_ms: u64,
         now_ms: u64,
         change: &mut Change,
     ) -> Result<(), Error> {
@@ -42,8 +45,10 @@ impl Scheduler {
         if let Some(registrations) = &checkpoint.registrations {
             draft.adopt_registrations(registrations);
         }
-        let window_end = checkpoint.timestamp_end_ms << LOGICAL_BITS;
-        let is_recorded = (draft.breaks.after(window_end, b"", b""))
+        if self.awaits_stores() {
+            draft.extend_recovery_after(checkpoint.timestamp_end_ms << LOGICAL_BITS);
+        }
+        let is_recorded = (draft.breaks.after(used_until_ms << LOGICAL_BITS, b"", b""))
             .any(|one| one.cause() == Cause::SchedulersRecovered);
         if !is_recorded {
             draft.record_closed(&over_all_keys(Cause::SchedulersRecovered, "schedulers"));
@@ -53,6 +58,17 @@ impl Scheduler {
 }
 
 impl Draft {
+    /// Extends the break that an earlier report has caused to the present, so that one recovery has
+    /// one break. No reader has seen it while the leader waits for the stores.
+    fn extend_recovery_after(&mut self, position: u64) {
+        let mut breaks = self.breaks.breaks.iter_mut();
+        if let Some(last) = breaks.rfind(|one| one.cause() == Cause::SchedulersRecovered)
+            && last.end > position
+        {
+            last.end = self.end;
+        }
+    }
+
     fn adopt_breaks(&mut self, theirs: &HistoryBreaks) {
         let restores_before = self.open_restores();
         let own = &mut self.breaks;

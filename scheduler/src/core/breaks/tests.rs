@@ -4,7 +4,9 @@ use proto::barriers::MARK_TIMESTAMP;
 use proto::flotillapb::change_store_request::{Change as StoreChange, Restore};
 use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::history_request::{BackupReport, GatewayReport, OpenBreak};
-use proto::flotillapb::{BackupRegistration, HistoryBreak, HistoryRequest, InventoryResponse};
+use proto::flotillapb::{
+    BackupRegistration, CheckpointReport, HistoryBreak, HistoryRequest, InventoryResponse,
+};
 use proto::kvrpcpb::KeyRange;
 
 use super::gateways::{PREFIXES_MAX, RUNNING_MS};
@@ -348,6 +350,52 @@ fn the_records_survive_a_copy_of_the_schedulers_and_their_loss() {
             assert_eq!(leader.barrier_names(), ["follow/7", "restore/1-2/0"]);
             assert_eq!(leader.core.registrations.backups, old.core.registrations.backups);
         }
+    }
+}
+
+#[test]
+fn the_break_of_a_copy_ends_above_the_timestamps_that_any_report_allows() {
+    let mut old = Leader::with_stores();
+    let copy = old.records.clone();
+    old.pass(4000);
+    old.timestamp().unwrap();
+    // The stores have the same checkpoint, but the one that has restarted does not know its age.
+    let restarted = old.report(1);
+    let running = CheckpointReport { age_ms: 60_000, ..old.report(2) };
+    let cut_off = old.report(3);
+    old.pass(60_000);
+    let position = old.timestamp().unwrap();
+
+    // The second report comes during the wait for the stores, or after it.
+    for (delay_seconds, breaks) in [(0, 1), (10, 2)] {
+        let mut copied = Leader::start(&copy, 2, NOW - HOUR_MS);
+        copied.merge(&restarted);
+        (0..delay_seconds).for_each(|_| copied.pass(1000));
+        let age_ms = running.age_ms + 1000 * delay_seconds;
+        copied.merge(&CheckpointReport { age_ms, ..running.clone() });
+        assert_eq!(copied.causes_after(position, "", ""), [Cause::SchedulersRecovered]);
+        assert_eq!(copied.core.breaks().breaks.len(), breaks);
+
+        (0..30).for_each(|_| copied.pass(1000));
+        let after_recovery = copied.timestamp().unwrap();
+        copied.merge(&CheckpointReport { age_ms: age_ms + 30_000, ..cut_off.clone() });
+        assert_eq!(copied.causes_after(after_recovery, "", ""), [], "the report has no news");
+    }
+}
+
+#[test]
+fn each_of_two_recoveries_in_a_row_is_a_break() {
+    let mut leader = Leader::with_stores();
+    for term in [2, 3] {
+        let entries = leader.core.regions.entries_from(&[], usize::MAX);
+        let regions = entries.map(|info| info.meta.clone()).collect();
+        let inventory = InventoryResponse { report: Some(leader.report(1)), regions };
+        let request = plan_recovery(&[inventory]).unwrap().request;
+        leader.pass(1000);
+        let position = leader.timestamp().unwrap();
+        leader = Leader::start(&Records::new(), term, NOW - HOUR_MS);
+        leader.decide(|core, now_ms| core.recover(request, now_ms));
+        assert_eq!(leader.causes_after(position, "", ""), [Cause::SchedulersRecovered]);
     }
 }
 

@@ -55,6 +55,8 @@ struct WindowEnds {
 #[derive(Debug, Default)]
 pub(crate) struct StoreReports {
     term: u64,
+    /// When this leadership began, in monotonic time.
+    began_ms: u64,
     /// The last term whose leader had the reports.
     recorded_term: Option<u64>,
     /// When the wait ends at the latest, in monotonic time; `None` if this leader does not wait.
@@ -92,6 +94,7 @@ impl Scheduler {
     /// which this process has seen a leader; `opening` is the change of [`Self::open`].
     pub(crate) fn begin_term(&mut self, term: u64, first_term: u64, opening: &mut Change) {
         self.reports.term = term;
+        self.reports.began_ms = self.time.now_ms();
         self.reports.loaded_ends = self.window_ends();
         match self.reports.recorded_term {
             None => {}
@@ -150,26 +153,28 @@ impl Scheduler {
         // Later reports contain the windows of this leader.
         let own = if is_first { self.reports.loaded_ends } else { self.window_ends() };
         let is_ahead = theirs.id_end > own.id || theirs.timestamp_end_ms > own.timestamp_ms;
+        let are_records_old = is_ahead || self.lacks_history_of(&theirs);
 
         // Skip the ids and timestamps that may have been handed out.
         if is_ahead || report.id_max >= self.ids.durable_end() {
             self.ids.skip_used(theirs.id_end.max(report.id_max) + ID_MARGIN);
         }
         self.ids.skip_used(report.id_max);
-        if is_ahead {
+        if are_records_old {
             self.timestamps.skip_to(theirs.timestamp_end_ms + report.age_ms + TIMESTAMP_MARGIN_MS);
         }
 
         // Write the new windows, and the records that are later in the checkpoint.
         let mut change = Change { has_revisions: true, ..Change::default() };
-        if is_ahead || !self.has_confirmed_records() {
+        if are_records_old || !self.has_confirmed_records() {
             self.timestamps.maintain(now_ms, &mut change)?;
         }
         self.ids.maintain(&mut change);
         self.add_missing_revisions(&mut change);
         let adds_stores = theirs.stores.iter().any(|store| self.store(store.id.into()).is_none());
-        if is_ahead || self.lacks_history_of(&theirs) {
-            self.adopt_history(&theirs, now_ms, &mut change)?;
+        if are_records_old {
+            let used_until_ms = self.used_until_ms(&theirs, report.age_ms, now_ms);
+            self.adopt_history(&theirs, used_until_ms, now_ms, &mut change)?;
         }
         self.merge_records(theirs, is_ahead, &mut change);
 
@@ -180,6 +185,13 @@ impl Scheduler {
             self.check_wait(now_ms, &mut change);
         }
         Ok((change, is_ahead))
+    }
+
+    /// A bound on the timestamps of the schedulers that have made a checkpoint. They had stopped
+    /// when this leadership began, so a store that only reports late causes no further break.
+    fn used_until_ms(&self, checkpoint: &SchedulerCheckpoint, age_ms: u64, now_ms: u64) -> u64 {
+        let led_ms = self.time.at(now_ms) - self.reports.began_ms;
+        checkpoint.timestamp_end_ms + age_ms.saturating_sub(led_ms) + TIMESTAMP_MARGIN_MS
     }
 
     /// Whether a checkpoint has a later revision of the breaks or the registrations.

@@ -237,7 +237,7 @@ impl Scheduler {
         self.timestamps.maintain(now_ms, &mut change)?;
         self.ids.skip_used(checkpoint.id_end);
         self.ids.maintain(&mut change);
-        self.adopt_history(&checkpoint, now_ms, &mut change)?;
+        self.adopt_history(&checkpoint, checkpoint.timestamp_end_ms, now_ms, &mut change)?;
         self.reports.note_recovery(&checkpoint);
         self.schedule.restart_preparation(self.time.observe(now_ms));
         change.put(Record::ClusterId(cluster_id));
