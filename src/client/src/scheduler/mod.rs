@@ -105,7 +105,7 @@ impl Scheduler {
     pub async fn members(&self, timeout: Duration) -> Result<GetMembersResponse, CallError> {
         let is_final = |error: &CallError| matches!(error, CallError::Refused(_));
         security::await_any_name(&self.addresses()).await;
-        let members = self.try_each(timeout, is_final, &get_members).await?;
+        let (_, members) = self.try_each(timeout, is_final, &get_members).await?;
         self.endpoints.lock().learn(&members);
         Ok(members)
     }
@@ -155,6 +155,17 @@ impl Scheduler {
         timeout: Duration,
         rpc: impl Fn(Channel) -> F,
     ) -> Result<R, CallError> {
+        let (_, response) = self.first_response(timeout, rpc).await?;
+        Ok(response)
+    }
+
+    /// Like [`Scheduler::call_any`], but also returns the member that has responded. That need not
+    /// be the one in use, because a search may have found the leader during the call.
+    async fn first_response<R: HasHeader, F: Rpc<R>>(
+        &self,
+        timeout: Duration,
+        rpc: impl Fn(Channel) -> F,
+    ) -> Result<(Arc<Connection>, R), CallError> {
         let is_final = |error: &CallError| match error {
             CallError::Refused(_) => true,
             error => {
@@ -205,7 +216,7 @@ impl Scheduler {
         timeout: Duration,
         is_final: fn(&CallError) -> bool,
         rpc: &impl Fn(Channel) -> F,
-    ) -> Result<R, CallError> {
+    ) -> Result<(Arc<Connection>, R), CallError> {
         let mut failures = Vec::new();
         let mut tried = Vec::new();
         // The order changes when a leader is found meanwhile.
@@ -218,7 +229,7 @@ impl Scheduler {
                     if !failures.is_empty() {
                         self.endpoints.lock().switch_to(&member.address);
                     }
-                    return outcome;
+                    return Ok((member, outcome?));
                 }
             }
         }

@@ -131,14 +131,12 @@ impl Scheduler {
     }
 
     /// Opens a stream for timestamps.
-    pub(crate) async fn timestamps(&self) -> Result<TimestampStream, String> {
+    pub(crate) async fn timestamps(&self) -> Result<TimestampStream, CallError> {
         let rpc = |channel| async move {
             let (requests, sent) = mpsc::unbounded();
             Ok(pd(channel).tso(sent).await?.map(|responses| (requests, responses)))
         };
-        let (requests, responses) = self.call(rpc).await?;
-        // A call leaves the member that has answered in use.
-        let member = self.endpoints.lock().in_use();
+        let (member, (requests, responses)) = self.first_response(REQUEST_TIMEOUT, rpc).await?;
         Ok(TimestampStream { member, requests, responses })
     }
 

@@ -261,6 +261,19 @@ async fn a_client_talks_to_the_leader_only_if_it_reaches_it() {
 }
 
 #[tokio::test]
+async fn a_stream_that_opens_while_the_leader_is_found_leaves_its_follower() {
+    let members = Members::start(3).await;
+    members.set_leader(1);
+    let scheduler = members.connect(0).await;
+    let mut opening = Box::pin(scheduler.timestamps());
+    assert!(opening.as_mut().now_or_never().is_none());
+    assert!(scheduler.find_leader().await);
+    let stream = opening.await.unwrap();
+    assert_eq!(stream.member.address, members.address(0));
+    assert!(scheduler.has_left(&stream.member));
+}
+
+#[tokio::test]
 async fn endpoints_are_used_in_turn_while_none_responds() {
     let scheduler = lazy(&["not valid", "nor this", "http://not valid"].map(String::from), CLUSTER);
     for expected in ["nor this", "not valid", "nor this"] {
