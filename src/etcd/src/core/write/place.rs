@@ -83,8 +83,9 @@ impl PlaceFinder {
         let contact_time = tail.contact_time();
         let end = tail.read_end(&Slots::keys()).await?;
         let timestamp = end.txn.timestamp();
-        let slots = Slots::new(&end.rows, end.head.turns);
-        match self.turns.decide(&slots, tail.writer, timestamp, tail.store.now()) {
+        let slots = Slots::new(&end.rows, &end.head);
+        let has_rival = end.head.writer != tail.writer && !tail.is_following();
+        match self.turns.decide(&slots, tail.writer, timestamp, has_rival, tail.store.now()) {
             Decision::Write { bits, has_turn } => {
                 return Ok(Some(Place {
                     previous: end.head,

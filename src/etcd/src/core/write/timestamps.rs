@@ -76,6 +76,6 @@ async fn fetch(tail: &Tail) -> Result<Option<Block>> {
     let unused = tail.store.reserve_timestamps().await?;
     let (_, position) = tail.position()?;
     let ((), slots) = try_join(tail.sync(), tail.store.get_newest(position, Slots::keys())).await?;
-    let is_free = Slots::new(&slots, tail.head().turns).waiting().is_empty();
+    let is_free = Slots::new(&slots, &tail.head()).waiting().is_empty();
     Ok(is_free.then_some(Block { unused, asked_at }))
 }

@@ -3,8 +3,11 @@
 //! Three kinds of gateways need it: one that takes over, one that cannot reach the writer, and one
 //! of version 0.1.0 or 0.1.1, which never forwards. Each would lose every race for the next record.
 //! So after some losses it asks for a *turn*. While any gateway waits for one, all others ask too,
-//! and the oldest request goes first. A turn ends with a record of its gateway, or lapses after the
-//! time that it has asked for.
+//! and the oldest request goes first. A turn ends with a record of its gateway, or lapses when the
+//! log has stood still for the time that it has asked for.
+//!
+//! A turn serves one batch. A gateway that has just needed one asks for the next without losing
+//! again, or a queued request would wait for those losses once for each batch ahead of it.
 //!
 //! Requests are written to several keys, the *slots*, because a race for one key would be as
 //! unfair. The head has a bit for each slot. A request waits while its own bit differs from that.
@@ -16,6 +19,7 @@ use client::Pair;
 use prost::Message;
 
 use crate::core::keys;
+use crate::core::state::record::Head;
 use crate::core::store::Row;
 
 const SLOTS: usize = 8;
@@ -27,6 +31,8 @@ const TIME_MIN: Duration = Duration::from_millis(50);
 const TIME_MAX: Duration = Duration::from_secs(10);
 /// For this long after another gateway's request, the slots are read before each record.
 const CONTEST_TIME: Duration = Duration::from_secs(1);
+/// For this long after a turn that followed a loss, a gateway does not race against a rival.
+const OUTPACED_TIME: Duration = Duration::from_secs(1);
 
 /// The value of a slot.
 #[derive(Clone, Copy, Message)]
@@ -53,6 +59,8 @@ fn mask_of(slot: usize) -> u64 {
 pub(crate) struct Slots {
     turns: [Turn; SLOTS],
     bits: u64,
+    /// The sequence number of the head.
+    sequence: u64,
 }
 
 impl Slots {
@@ -61,13 +69,14 @@ impl Slots {
     }
 
     /// A slot that is missing or unreadable counts as unused.
-    pub(super) fn new(rows: &[Pair], bits: u64) -> Slots {
+    pub(super) fn new(rows: &[Pair], head: &Head) -> Slots {
         let read = |slot| {
             let key = keys::turn(slot);
             let (_, value) = rows.iter().find(|row| row.0 == key)?;
             Turn::decode(value.clone()).ok()
         };
-        Slots { turns: std::array::from_fn(|slot| read(slot).unwrap_or_default()), bits }
+        let turns = std::array::from_fn(|slot| read(slot).unwrap_or_default());
+        Slots { turns, bits: head.turns, sequence: head.sequence }
     }
 
     fn is_waiting(&self, slot: usize) -> bool {
@@ -100,6 +109,14 @@ pub(super) enum Decision {
     Wait,
 }
 
+/// Since when a request has been the first in line, with the same record at the end of the log.
+#[derive(Clone, Copy, Default)]
+struct FirstInLine {
+    id: u64,
+    sequence: u64,
+    since: Duration,
+}
+
 /// The state of one gateway.
 #[derive(Default)]
 pub(super) struct Turns {
@@ -108,12 +125,13 @@ pub(super) struct Turns {
     /// Whether it may have a turn that it has not taken.
     has_asked: bool,
     contested_until: Duration,
+    outpaced_until: Duration,
     /// The time that the next attempt is expected to take.
     attempt_time: Duration,
     /// The part of the last attempt that was not the execution of its requests.
     overhead: Duration,
-    /// For each slot the last request that was first in line, and since when.
-    first_since: [(u64, Duration); SLOTS],
+    /// For each slot the last request that was first in line.
+    first_in_line: [FirstInLine; SLOTS],
 }
 
 impl Turns {
@@ -143,12 +161,14 @@ impl Turns {
         self.attempt_time = execution + earlier.min(self.overhead);
     }
 
-    /// `writer` is this gateway, and `id` is a new timestamp.
+    /// `writer` is this gateway, and `id` is a new timestamp. `has_rival` says that the last record
+    /// is of another gateway, to which this one cannot forward.
     pub(super) fn decide(
         &mut self,
         slots: &Slots,
         writer: u64,
         id: u64,
+        has_rival: bool,
         now: Duration,
     ) -> Decision {
         let waiting = slots.waiting();
@@ -158,10 +178,13 @@ impl Turns {
             // The next record ends this gateway's turn, and all lapsed turns before it.
             bits ^= mask_of(slot);
             if turn.writer == writer {
+                if self.losses > 0 {
+                    self.outpaced_until = now + OUTPACED_TIME;
+                }
                 return Decision::Write { bits, has_turn: true };
             }
             self.contested_until = now + CONTEST_TIME;
-            if !self.has_lapsed(slot, turn, now) {
+            if !self.has_lapsed(slots, slot, now) {
                 let is_in_line = waiting.iter().any(|slot| slots.turns[*slot].writer == writer);
                 if is_in_line {
                     return Decision::Wait;
@@ -170,7 +193,8 @@ impl Turns {
             }
         }
         let losses_max = if self.attempt_time < LONG_ATTEMPT { LOSSES_MAX } else { 1 };
-        if self.losses >= losses_max
+        let is_outpaced = has_rival && now < self.outpaced_until;
+        if (self.losses >= losses_max || is_outpaced)
             && let Some(request) = self.ask(slots, writer, id)
         {
             return request;
@@ -178,14 +202,15 @@ impl Turns {
         Decision::Write { bits, has_turn: false }
     }
 
-    /// Whether a request has been the first in line for all of its time.
-    fn has_lapsed(&mut self, slot: usize, turn: Turn, now: Duration) -> bool {
-        let (id, since) = &mut self.first_since[slot];
-        if *id != turn.id {
-            *id = turn.id;
-            *since = now;
+    /// Whether a request has been the first in line for all of its time. A new record starts that
+    /// time again: its writer has not seen the request yet, so the turn could not be used.
+    fn has_lapsed(&mut self, slots: &Slots, slot: usize, now: Duration) -> bool {
+        let turn = slots.turns[slot];
+        let first = &mut self.first_in_line[slot];
+        if first.id != turn.id || first.sequence != slots.sequence {
+            *first = FirstInLine { id: turn.id, sequence: slots.sequence, since: now };
         }
-        now - *since >= Duration::from_millis(turn.time_ms).min(TIME_MAX)
+        now - first.since >= Duration::from_millis(turn.time_ms).min(TIME_MAX)
     }
 
     /// Returns `None` if no slot is free.
@@ -200,5 +225,46 @@ impl Turns {
         self.has_asked = true;
         let turn = Turn { id, writer, time_ms, bit: !last.bit };
         Some(Decision::Ask((keys::turn(slot), Some(turn.encode_to_vec().into()))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SLOW: u64 = 1;
+    const OTHER: u64 = 2;
+
+    /// The slots in which only the gateway `SLOW` waits.
+    fn with_request(sequence: u64) -> Slots {
+        let mut turns = [Turn::default(); SLOTS];
+        turns[0] = Turn { id: 1, writer: SLOW, time_ms: 100, bit: true };
+        Slots { turns, bits: 0, sequence }
+    }
+
+    #[test]
+    fn a_turn_lapses_only_while_the_log_stands_still() {
+        let mut turns = Turns::default();
+        for (sequence, now_ms, may_write) in [(1, 0, false), (9, 150, false), (9, 250, true)] {
+            let now = Duration::from_millis(now_ms);
+            let decision = turns.decide(&with_request(sequence), OTHER, 2, true, now);
+            assert_eq!(matches!(decision, Decision::Write { .. }), may_write, "at {now:?}");
+        }
+    }
+
+    #[test]
+    fn a_gateway_that_has_just_needed_a_turn_asks_without_another_loss() {
+        let soon = OUTPACED_TIME / 2;
+        for (has_rival, now, asks) in
+            [(true, soon, true), (false, soon, false), (true, OUTPACED_TIME, false)]
+        {
+            let mut turns = Turns::default();
+            turns.note_loss();
+            turns.decide(&with_request(1), SLOW, 2, true, Duration::ZERO);
+            turns.end_race();
+            let after_turn = Slots { bits: mask_of(0), ..with_request(3) };
+            let decision = turns.decide(&after_turn, SLOW, 3, has_rival, now);
+            assert_eq!(matches!(decision, Decision::Ask(_)), asks);
+        }
     }
 }
