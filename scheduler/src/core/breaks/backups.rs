@@ -39,7 +39,13 @@ impl Draft {
             ));
         }
         self.barriers.check_room(&of_backup(backup.id), self.wall_ms)?;
-        self.register_backup(backup, report.held);
+        // A follower that was paused and replaced may report once more. If that lowered `read`, its
+        // successor would take the cluster for an older copy.
+        let read = match known {
+            Some(known) if report.continues > 0 => known.read.max(backup.read),
+            _ => backup.read,
+        };
+        self.register_backup(&BackupRegistration { read, ..backup.clone() }, report.held);
         Ok(())
     }
 

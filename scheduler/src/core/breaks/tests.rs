@@ -452,3 +452,16 @@ fn requests_are_checked_and_bounded() {
     assert!(prost::Message::encoded_len(leader.core.breaks()) < OPEN_MAX * 600);
     leader.open(&operation(Cause::Recovery, "r", "", "")).unwrap();
 }
+
+#[test]
+fn a_replaced_follower_does_not_make_the_cluster_look_copied_back() {
+    let mut leader = Leader::with_stores();
+    let paused = leader.backup(7);
+    leader.report_backup(&paused, 0);
+    let successor = leader.backup(7);
+    leader.report_backup(&successor, paused.read);
+
+    let resumed = BackupRegistration { read: paused.read, ..leader.backup(7) };
+    leader.report_backup(&resumed, paused.read);
+    assert_eq!(leader.core.registrations.backups[0].read, successor.read);
+}
