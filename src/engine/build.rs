@@ -1,6 +1,7 @@
 //! Compiles the extensions of RocksDB against the headers of the one that is linked.
 
-const EXTENSIONS: [&str; 2] = ["src/rocks/partitioner.cc", "src/rocks/wal_zeros.cc"];
+const EXTENSIONS: [&str; 3] =
+    ["src/rocks/compression.cc", "src/rocks/partitioner.cc", "src/rocks/wal_zeros.cc"];
 
 fn main() {
     for file in EXTENSIONS {

@@ -49,4 +49,4 @@ pub use batch::{Op, WriteBatch};
 pub use cf::{Cf, VERSION_BYTES};
 pub use error::{Error, Result};
 pub use range::KeyRange;
-pub use traits::{Counters, Engine, FileWrites, Iter, Snapshot};
+pub use traits::{Counters, Engine, FileWrites, Iter, MemoryPressure, Sample, Snapshot};

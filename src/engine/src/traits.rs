@@ -3,6 +3,7 @@
 
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -70,6 +71,39 @@ pub trait Engine: Send + Sync + Debug {
     fn file_writes(&self, _cf: Cf) -> FileWrites {
         FileWrites::default()
     }
+
+    /// The signs that the engine has too little memory. May wait for the engine's other threads.
+    fn memory_pressure(&self) -> MemoryPressure {
+        MemoryPressure::default()
+    }
+}
+
+/// The signs that an engine has too little memory. The sums count since it was opened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemoryPressure {
+    /// The memory that the engine may use.
+    pub budget_bytes: usize,
+    /// Whether new blocks displace others from the cache.
+    pub is_cache_full: bool,
+    /// The point reads that have read a file, because the cache lacked a block.
+    pub uncached_gets: u64,
+    /// The time for which writes have waited for flushes and compactions.
+    pub write_stalls: Duration,
+}
+
+/// The estimated amount of data near a key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Sample {
+    /// The key of one of the rows.
+    pub key: Bytes,
+    /// The size of the keys and values, without compression.
+    pub bytes: u64,
+    /// The number of rows.
+    pub rows: u64,
+    /// The size of the largest row that was read.
+    pub row_bytes_max: u64,
 }
 
 /// The bytes that were written to data files, after compression.
@@ -118,6 +152,20 @@ pub trait Snapshot: Send + Sync {
     /// Between two versions of a key there must be no other key, and no end of a deleted range.
     fn iter_versions(&self, range: KeyRange, deleted_max: u64) -> Box<dyn Iter + '_> {
         self.iter_interruptible(Cf::Write, range, deleted_max)
+    }
+
+    /// Estimates the rows of `range` without reading most of them. The samples ascend, and each
+    /// stands for about `step_bytes` and `step_rows` at most. Later writes may affect the amounts.
+    ///
+    /// Returns `None` if the caller should read the range instead, for example a small one.
+    fn sample(
+        &self,
+        _cf: Cf,
+        _range: &KeyRange,
+        _step_bytes: u64,
+        _step_rows: u64,
+    ) -> Result<Option<Vec<Sample>>> {
+        Ok(None)
     }
 }
 

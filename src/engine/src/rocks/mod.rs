@@ -44,7 +44,9 @@ mod open_databases;
 mod options;
 mod recovery;
 mod reports;
+mod sampling;
 mod snapshot;
+mod stalls;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -53,9 +55,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use rocksdb::{ColumnFamilyDescriptor, DB, Range, ReadOptions, WriteOptions};
+use rocksdb::{ColumnFamilyDescriptor, DB, Range, ReadOptions, WriteOptions, properties};
 
-use crate::{Cf, Counters, Engine, Error, FileWrites, KeyRange, Result, Snapshot, WriteBatch};
+use crate::{
+    Cf, Counters, Engine, Error, FileWrites, KeyRange, MemoryPressure, Result, Snapshot, WriteBatch,
+};
 pub use open_databases::wait_until_closed;
 
 use cleaner::CleanerThread;
@@ -269,10 +273,7 @@ impl Engine for RocksEngine {
     }
 
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>> {
-        let family = cf_handle(&self.db, cf);
-        let found = self.db.get_pinned_cf_opt(family, key, &self.read_options.0);
-        let value = found.map_err(|error| classify("read a key", error))?;
-        Ok(value.map(|pinned| Bytes::copy_from_slice(&pinned)))
+        self.db.read_key(cf, key, &self.read_options.0)
     }
 
     fn snapshot(&self) -> Arc<dyn Snapshot> {
@@ -304,6 +305,18 @@ impl Engine for RocksEngine {
 
     fn file_writes(&self, cf: Cf) -> FileWrites {
         file_writes::read(&self.db, cf).unwrap_or_default()
+    }
+
+    fn memory_pressure(&self) -> MemoryPressure {
+        let capacity = compact::int_property(&self.db, Cf::Raw, properties::BLOCK_CACHE_CAPACITY);
+        // Each shard of the cache evicts blocks before the whole is full.
+        let is_cache_full = capacity.is_ok_and(|bytes| self.memory_bytes() as u64 > bytes / 4 * 3);
+        MemoryPressure {
+            budget_bytes: self.options.memory_budget_bytes,
+            is_cache_full,
+            uncached_gets: self.db.uncached_gets.load(Ordering::Relaxed),
+            write_stalls: stalls::write_stalls(&self.db).unwrap_or_default(),
+        }
     }
 
     fn counters(&self) -> Counters {

@@ -5,13 +5,16 @@
 //! snapshots are shared, so any thread may be the last user. [`wait_until_closed`] waits for it.
 
 use std::ops::Deref;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use rocksdb::DB;
+use bytes::Bytes;
+use rocksdb::{DB, ReadOptions};
 
-use super::reports::Reports;
-use crate::Cf;
+use super::errors::classify;
+use super::reports::{Reports, block_reads};
+use crate::{Cf, Result};
 
 static OPEN: OpenCount = OpenCount::new();
 
@@ -27,12 +30,34 @@ pub fn wait_until_closed(timeout: Duration) -> bool {
 pub(super) struct Database {
     db: DB,
     pub(super) reports: Reports,
+    /// The point reads that have read a block from a file.
+    pub(super) uncached_gets: AtomicU64,
     _entry: Entry<'static>,
 }
 
 impl Database {
     pub(super) fn new(db: DB) -> Database {
-        Database { db, reports: Reports::default(), _entry: OPEN.add() }
+        Database {
+            db,
+            reports: Reports::default(),
+            uncached_gets: AtomicU64::new(0),
+            _entry: OPEN.add(),
+        }
+    }
+
+    pub(super) fn read_key(
+        &self,
+        cf: Cf,
+        key: &[u8],
+        options: &ReadOptions,
+    ) -> Result<Option<Bytes>> {
+        let block_reads_before = block_reads();
+        let found = self.get_pinned_cf_opt(cf_handle(self, cf), key, options);
+        if block_reads() > block_reads_before {
+            self.uncached_gets.fetch_add(1, Ordering::Relaxed);
+        }
+        let value = found.map_err(|error| classify("read a key", error))?;
+        Ok(value.map(|pinned| Bytes::copy_from_slice(&pinned)))
     }
 }
 

@@ -22,9 +22,17 @@
 //! data. The sizes of their levels follow their memtables. Twice as large ones save a sixth of the
 //! compactions, but make each put 6 % more expensive.
 //!
+//! **Background work.** One thread flushes. The number of compactions follows the budget and the
+//! cores ([`compactions_max`]). With more of them, files are a smaller part of the budget, so that
+//! they need about the same free disk space together.
+//!
 //! **Options that stay off.** The row cache cannot be used together with range deletions. Universal
 //! compaction loads data faster than leveled compaction, but may need twice the disk space. Direct
-//! reads bypass the page cache, and make point reads slower.
+//! reads bypass the page cache, and make point reads slower. Blob files save most compactions of
+//! large values, but compress each value alone, so similar documents take more than twice the
+//! space. More files in level 0 save compactions too, but slow down scans and keep more garbage.
+
+use std::num::NonZero;
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LogLevel,
@@ -75,6 +83,12 @@ pub(super) const BOTTOMMOST_DELAY: (&str, &str) = ("bottommost_file_compaction_d
 /// The column families that use [`BOTTOMMOST_DELAY`] and the partitioner.
 pub(super) const DATA_FAMILIES: [Cf; 3] = [Cf::Raw, Cf::Default, Cf::Write];
 
+/// Blocks are not compressed while those before them did not shrink (`compression.cc`).
+const COMPRESSION_BACKOFF: &str = "compression_manager=FlotillaCompressionBackoff";
+
+/// The buffers of a compaction are outside the cache, so there is one for this much of the budget.
+const BUDGET_BYTES_PER_COMPACTION: usize = 128 << 20;
+
 /// The manifest grows with each flush and compaction. It is rewritten at this size or, if that is
 /// more, at six times the size of its live records. RocksDB's default is 1 GiB.
 const MANIFEST_BYTES_MAX: usize = 4 << 20;
@@ -105,10 +119,19 @@ fn memtables_max(cf: Cf) -> i32 {
     }
 }
 
+/// The compactions that may run at once; RocksDB starts more than one only when it falls behind.
+/// They leave half of the cores to requests. With fewer than two, level 0 fills up during a long
+/// compaction of lower levels. With more than six, RocksDB would make one job a second flush.
+fn compactions_max(budget_bytes: usize, cores: usize) -> u8 {
+    let affordable = budget_bytes / BUDGET_BYTES_PER_COMPACTION;
+    affordable.min(cores / 2).clamp(2, 6) as u8
+}
+
 /// Creates the options of the database and its column families, which share a cache and a write
 /// buffer manager.
 pub(super) struct OptionsFactory {
-    memory_budget_bytes: usize,
+    pub(super) memory_budget_bytes: usize,
+    compactions_max: u8,
     open_files_max: usize,
     cache: Cache,
     write_buffers: WriteBufferManager,
@@ -136,7 +159,9 @@ impl OptionsFactory {
             allow_stall,
             cache.clone(),
         );
-        Self { memory_budget_bytes, open_files_max, cache, write_buffers }
+        let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+        let compactions_max = compactions_max(memory_budget_bytes, cores);
+        Self { memory_budget_bytes, compactions_max, open_files_max, cache, write_buffers }
     }
 
     /// Memory in use. Includes the memtables, because they are charged to the cache.
@@ -181,9 +206,9 @@ impl OptionsFactory {
         // There are two writers (log writer and apply worker). In measurements, serial memtable
         // writes were 50 % faster than concurrent ones.
         options.set_allow_concurrent_memtable_write(false);
-        // One flush and two compactions; RocksDB starts the second only when it falls behind. With
-        // one, level 0 fills up during a long compaction of lower levels, and writes are delayed.
-        options.set_max_background_jobs(3);
+        options.set_max_background_jobs(1 + i32::from(self.compactions_max));
+        // Only one compaction at a time can empty level 0, so threads divide its keys among them.
+        options.set_max_subcompactions(u32::from(self.compactions_max / 2));
         // Sync files gradually while they are written, so that a WAL sync does not have to wait for
         // the whole output of a compaction.
         options.set_bytes_per_sync(1 << 20);
@@ -207,7 +232,8 @@ impl OptionsFactory {
             Cf::Write => budget_bytes / 16,
             Cf::Lock => budget_bytes / 32,
         };
-        let file_bytes = memtable_bytes.min(budget_bytes / 8).max(4 << 20);
+        let file_bytes_max = budget_bytes / 4 / usize::from(self.compactions_max);
+        let file_bytes = memtable_bytes.min(file_bytes_max).max(4 << 20);
         // The C API allows setting these options only by name.
         let by_name = if DATA_FAMILIES.contains(&cf) {
             let (delay, seconds) = BOTTOMMOST_DELAY;
@@ -221,6 +247,7 @@ impl OptionsFactory {
         } else {
             format!("memtable_max_range_deletions={RANGE_TOMBSTONES_MAX}")
         };
+        let by_name = format!("{by_name};{COMPRESSION_BACKOFF}");
         let options = Options::default().get_options_from_string(by_name);
         let mut options = options.expect("RocksDB knows its own options");
         options.set_block_based_table_factory(&self.table_options(cf));
@@ -261,5 +288,19 @@ impl OptionsFactory {
         table.set_block_size(BLOCK_BYTES);
         table.set_format_version(5);
         table
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compactions_need_both_memory_and_cores() {
+        assert_eq!(compactions_max(128 << 20, 64), 2);
+        assert_eq!(compactions_max(3 << 30, 1), 2);
+        assert_eq!(compactions_max(3 << 30, 8), 4);
+        assert_eq!(compactions_max(400 << 20, 64), 3);
+        assert_eq!(compactions_max(3 << 30, 64), 6);
     }
 }

@@ -34,6 +34,11 @@ pub(super) fn comparisons() -> u64 {
     PERF_CONTEXT.with(|context| context.metric(PerfMetric::UserKeyComparisonCount))
 }
 
+/// The blocks that this thread has read from files.
+pub(super) fn block_reads() -> u64 {
+    PERF_CONTEXT.with(|context| context.metric(PerfMetric::BlockReadCount))
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Reports {
     written_bytes: AtomicU64,

@@ -16,7 +16,8 @@ use super::errors::classify;
 use super::files::successor;
 use super::open_databases::{Database, cf_handle};
 use super::reports::{SLOW_MOVEMENT_COMPARISONS, comparisons};
-use crate::{Cf, Iter, KeyRange, Result, Snapshot};
+use super::sampling::Sampler;
+use crate::{Cf, Iter, KeyRange, Result, Sample, Snapshot};
 
 /// A RocksDB snapshot and the read options for it.
 struct SnapshotAndOptions<'db> {
@@ -63,11 +64,7 @@ impl RocksSnapshot {
 
 impl Snapshot for RocksSnapshot {
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>> {
-        let db = self.borrow_owner();
-        let options = &self.borrow_dependent().options;
-        let found = db.get_pinned_cf_opt(cf_handle(db, cf), key, options);
-        let value = found.map_err(|error| classify("read a key", error))?;
-        Ok(value.map(|pinned| Bytes::copy_from_slice(&pinned)))
+        self.borrow_owner().read_key(cf, key, &self.borrow_dependent().options)
     }
 
     fn iter(&self, cf: Cf, range: KeyRange) -> Box<dyn Iter + '_> {
@@ -80,6 +77,19 @@ impl Snapshot for RocksSnapshot {
 
     fn iter_versions(&self, range: KeyRange, deleted_max: u64) -> Box<dyn Iter + '_> {
         self.open(Cf::Write, range, deleted_max, Scope::Versions)
+    }
+
+    fn sample(
+        &self,
+        cf: Cf,
+        range: &KeyRange,
+        step_bytes: u64,
+        step_rows: u64,
+    ) -> Result<Option<Vec<Sample>>> {
+        let Some(end) = &range.upper else { return Ok(None) };
+        let db = self.borrow_owner();
+        let iter = self.iter(cf, range.clone());
+        Sampler { db, cf, iter, end, step_bytes, step_rows }.run(&range.lower)
     }
 }
 

@@ -1,6 +1,8 @@
 //! Tests of both engines. They are one test binary, because linking RocksDB takes longer than
 //! running the tests.
 
+#[cfg(feature = "rocksdb")]
+mod compression;
 mod golden;
 mod model;
 #[cfg(feature = "rocksdb")]
@@ -8,6 +10,8 @@ mod power_cuts;
 mod published_names;
 #[cfg(feature = "rocksdb")]
 mod rocks;
+#[cfg(feature = "rocksdb")]
+mod sampling;
 mod test_engine;
 #[cfg(feature = "rocksdb")]
 mod versions;

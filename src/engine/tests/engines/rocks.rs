@@ -389,6 +389,29 @@ fn the_cache_lends_half_of_its_memory_and_takes_it_back() {
     assert!(used_after_reads() > half);
 }
 
+#[test]
+fn gets_beyond_the_cache_count_as_memory_pressure() {
+    let directory = TempDir::new().unwrap();
+    let engine = open(directory.path()).unwrap();
+    let keys = || (0..512_u64).map(|number| number.to_be_bytes().to_vec());
+    let mut pairs = keys().map(|key| Ok((key.into(), vec![7; 64 << 10].into())));
+    engine.ingest(Cf::Raw, &mut pairs).unwrap();
+    let read_twice = |count| {
+        for key in keys().take(count) {
+            engine.get(Cf::Raw, &key).unwrap();
+        }
+        for key in keys().take(count) {
+            engine.snapshot().get(Cf::Raw, &key).unwrap();
+        }
+        engine.memory_pressure()
+    };
+
+    let few = read_twice(10);
+    assert!(!few.is_cache_full && few.uncached_gets <= 10, "{few:?}");
+    let all = read_twice(512);
+    assert!(all.is_cache_full && all.uncached_gets > 700, "{all:?}");
+}
+
 /// A scan of deleted keys returns nothing and may take long, so its caller can limit it.
 #[test]
 fn an_iterator_is_interrupted_among_deleted_keys() {
