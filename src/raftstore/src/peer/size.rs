@@ -1,10 +1,10 @@
 //! The estimated size of a region, and the split that follows when it is too large.
 //!
 //! Every peer adds up what is applied. When enough has changed since the last measurement, the
-//! leader has the region read through (a *size check*, [`crate::scan`]) and knows its size exactly
-//! again. A check that finds the region too large yields split keys; the request for the ids of the
-//! new regions is repeated until the region has changed, because a request or its response may be
-//! lost.
+//! leader has the region measured again, a large one by samples (a *size check*,
+//! [`crate::scan`]). A check that finds the region too large yields split keys; the request for the
+//! ids of the new regions is repeated until the region has changed, because a request or its
+//! response may be lost.
 //!
 //! Growth is overestimated: an overwritten key counts as a new one. So checks come too early rather
 //! than too late. Region heartbeats say which part of the size is such growth.

@@ -14,6 +14,7 @@
 
 mod expired;
 mod hash;
+mod source;
 mod split_keys;
 #[cfg(test)]
 mod tests;

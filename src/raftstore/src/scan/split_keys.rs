@@ -6,6 +6,8 @@
 //! chosen. Encodings are recorded apart from other boundaries, and are chosen if they are near
 //! enough.
 //!
+//! Of a large family, the engine supplies samples instead of all rows ([`Source`]).
+//!
 //! # Boundaries
 //! Any byte string can be a boundary, but memcomparable encodings are preferred: every caller sees
 //! them alike ([`proto::boundary`]), and servers of earlier releases know them. There is one before
@@ -13,35 +15,50 @@
 //! eight bytes, because an encoding has a marker after every eight bytes.
 
 use bytes::Bytes;
-use engine::{Cf, Iter, Snapshot};
+use engine::Snapshot;
 use proto::boundary::{BOUNDARY_BYTES_MAX, first_key_from};
 use proto::{codec, metapb};
 
-use crate::keys;
+use super::source::Source;
 use crate::msg::{Amount, SplitCheck, SplitChecked};
 
-/// Reads all data of a region.
+/// The engine takes at least this many samples for each part of a split.
+const SAMPLES_PER_PART: u64 = 12;
+
+/// Measures a region. The result is exact for a small one, and for one that is to be halved.
 pub fn measure(check: SplitCheck, engine: &dyn Snapshot) -> engine::Result<SplitChecked> {
-    let mut finder = SplitKeyFinder::default();
-    // The column families are read side by side in key order, because a split key divides all of
-    // them.
-    let ranges = keys::data_ranges(&check.region).into_iter();
-    let mut open: Vec<Open<'_>> = Vec::new();
-    for (cf, range) in ranges {
-        let mut iter = engine.iter(cf, range);
-        if iter.seek_to_first()? {
-            open.push((cf, iter));
-        }
+    let step = Amount {
+        bytes: check.part_bytes / SAMPLES_PER_PART,
+        keys: check.part_keys / SAMPLES_PER_PART,
+    };
+    let sources = Source::open_all(engine, &check.region, Some(step))?;
+    let is_estimate = sources.iter().any(Source::is_sampled);
+    let checked = measure_sources(check, sources)?;
+
+    // If one key has nearly all the data in its versions, the samples may miss its neighbours.
+    let check = &checked.check;
+    let has_parts = checked.bytes > check.part_bytes || checked.keys > check.part_keys;
+    if is_estimate && has_parts && checked.split_keys.is_empty() {
+        let sources = Source::open_all(engine, &check.region, None)?;
+        return measure_sources(checked.check, sources);
     }
+    Ok(checked)
+}
+
+/// Reads the families side by side in key order, because a split key divides all of them.
+fn measure_sources(
+    check: SplitCheck,
+    mut sources: Vec<Source<'_>>,
+) -> engine::Result<SplitChecked> {
+    let mut finder = SplitKeyFinder::default();
     let mut row_bytes_max = 0;
-    while let Some(at) = least(&open) {
-        let (cf, iter) = &mut open[at];
-        let key = keys::region_key(*cf, iter.key());
-        let row_bytes = (key.len() + iter.value().len()) as u64;
+    while let Some(at) = least(&sources) {
+        let source = &mut sources[at];
+        let (amount, row_bytes) = source.amount_and_largest_row();
         row_bytes_max = row_bytes_max.max(row_bytes);
-        finder.add(keys::position(*cf, iter.key()), row_bytes);
-        if !iter.next()? {
-            open.swap_remove(at);
+        finder.add(source.position(), amount);
+        if !source.advance()? {
+            sources.swap_remove(at);
         }
     }
     let Amount { bytes, keys } = finder.total();
@@ -51,15 +68,9 @@ pub fn measure(check: SplitCheck, engine: &dyn Snapshot) -> engine::Result<Split
     Ok(SplitChecked { check, bytes, keys, row_bytes_max, split_keys, amounts_before })
 }
 
-/// A column family that is being read.
-type Open<'a> = (Cf, Box<dyn Iter + 'a>);
-
-/// Returns the iterator with the lowest key.
-fn least(open: &[Open<'_>]) -> Option<usize> {
-    fn key<'a>((cf, iter): &'a Open<'_>) -> &'a [u8] {
-        keys::position(*cf, iter.key())
-    }
-    (0..open.len()).min_by(|a, b| key(&open[*a]).cmp(key(&open[*b])))
+/// Returns the source with the lowest position.
+fn least(sources: &[Source<'_>]) -> Option<usize> {
+    (0..sources.len()).min_by(|a, b| sources[*a].position().cmp(sources[*b].position()))
 }
 
 /// Returns a split key that divides requests for these keys about equally, or `None` if the middle
@@ -145,15 +156,15 @@ pub(super) struct SplitKeyFinder {
 }
 
 impl SplitKeyFinder {
-    /// Adds the position of the next key, with the size of key and value. Positions ascend; the
+    /// Adds the position of the next row or sample, with its amount. Positions ascend; the
     /// records of one transactional key have the same.
-    pub(super) fn add(&mut self, key: &[u8], bytes: u64) {
+    pub(super) fn add(&mut self, key: &[u8], amount: Amount) {
         if self.total.keys > 0 {
             self.encodings.offer(self.total, || encoding_between(&self.previous, key));
             self.all.offer(self.total, || boundary_between(&self.previous, key));
         }
-        self.total.bytes += bytes;
-        self.total.keys += 1;
+        self.total.bytes += amount.bytes;
+        self.total.keys += amount.keys;
         self.previous.clear();
         self.previous.extend_from_slice(key);
     }

@@ -312,3 +312,58 @@ proptest! {
         prop_assert!(split_keys.next().is_none() && (part > 0 || checked.keys == 0));
     }
 }
+
+/// A snapshot whose default raw family has a sample of 100 rows of 10 bytes at each of `keys`.
+struct Sampled {
+    rows: Arc<dyn engine::Snapshot>,
+    keys: &'static [&'static str],
+}
+
+impl engine::Snapshot for Sampled {
+    fn get(&self, cf: Cf, key: &[u8]) -> engine::Result<Option<Bytes>> {
+        self.rows.get(cf, key)
+    }
+
+    fn iter(&self, cf: Cf, range: engine::KeyRange) -> Box<dyn engine::Iter + '_> {
+        self.rows.iter(cf, range)
+    }
+
+    fn sample(
+        &self,
+        cf: Cf,
+        range: &engine::KeyRange,
+        _: u64,
+        _: u64,
+    ) -> engine::Result<Option<Vec<engine::Sample>>> {
+        let sample_at = |key: &&str| {
+            let mut sample = engine::Sample::default();
+            sample.key = keys::raw(RawCf::Default, key.as_bytes());
+            sample.rows = 100;
+            sample.row_bytes_max = 11;
+            sample.bytes = 1100;
+            sample
+        };
+        let is_sampled = cf == Cf::Raw && range.contains(&[RawCf::Default.tag()]);
+        Ok(is_sampled.then(|| self.keys.iter().map(sample_at).collect()))
+    }
+}
+
+fn check_sampled(engine: &MemEngine, keys: &'static [&str], part_bytes: u64) -> SplitChecked {
+    let check = SplitCheck { region: Arc::new(region(b"", b"")), part_bytes, part_keys: 1000 };
+    measure(check, &Sampled { rows: engine.snapshot(), keys }).expect("measure")
+}
+
+#[test]
+fn samples_of_one_family_count_beside_the_rows_of_another() {
+    let engine = engine_with([(RawCf::Lock, &b"z"[..], 1999)]);
+    let checked = check_sampled(&engine, &["a", "b", "c", "d"], 3000);
+    assert_eq!((checked.bytes, checked.keys), (6000, 401));
+    assert_eq!(checked.split_keys, [boundary_between(b"c", b"d").unwrap()]);
+}
+
+#[test]
+fn a_large_region_is_read_if_its_samples_have_no_split_key() {
+    let engine = engine_with([(RawCf::Default, &b"a"[..], 999), (RawCf::Default, b"b", 9)]);
+    let checked = check_sampled(&engine, &["a"], 600);
+    assert_eq!(checked.split_keys, [boundary_between(b"a", b"b").unwrap()]);
+}
