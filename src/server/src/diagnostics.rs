@@ -32,6 +32,7 @@ use crate::counters::Counters;
 use crate::disk_space::{Reserve, disk_problem};
 use crate::gc_failures::GcFailures;
 use crate::kv::service::METHODS;
+use crate::memory_watch::MemoryWatch;
 use crate::scheduler_client::SchedulerClient;
 
 /// Garbage collection progress of the regions led here.
@@ -60,6 +61,7 @@ pub(crate) struct ProcessInfo {
     pub(crate) gc_regions: SharedGcRegions,
     pub(crate) gc_failures: GcFailures,
     pub(crate) disk_reserve: Arc<Reserve>,
+    pub(crate) memory_watch: MemoryWatch,
 }
 
 impl DiagnosticsService {
@@ -117,6 +119,7 @@ impl DiagnosticsService {
         }
         all.extend(self.info.acceptor.metrics());
         all.extend(self.info.disk_reserve.gauges());
+        all.extend(self.info.memory_watch.gauges());
         all
     }
 

@@ -28,6 +28,7 @@ mod gc_failures;
 mod kv;
 mod limits;
 mod lock_count;
+mod memory_watch;
 mod node;
 mod readiness;
 mod scheduler_client;

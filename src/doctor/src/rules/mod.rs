@@ -5,6 +5,7 @@ mod clocks;
 mod history;
 mod hosts;
 mod machines;
+mod memory;
 mod nodes;
 mod notes;
 mod progress;

@@ -8,6 +8,7 @@ use security::{Opening, PLAINTEXT_REMEDY};
 
 use super::history::open_break_notes;
 use super::hosts::shared_host_notes;
+use super::memory::budget_note;
 use crate::backups::backup_lags;
 use crate::facts::{Cluster, Facts, Server};
 use crate::finding::joined;
@@ -31,6 +32,7 @@ pub(crate) fn notes(facts: &Facts) -> Vec<String> {
         notes.extend(open_break_notes(cluster));
         notes.extend(bypassed_passwords(facts, cluster));
     }
+    notes.extend(facts.stores().filter_map(budget_note));
     notes.extend(plaintext(facts.gateways()));
     notes.extend(certificates(facts));
     notes.extend(Opening::ALL.into_iter().filter_map(|opening| {

@@ -447,3 +447,23 @@ fn a_shared_host_is_named_if_a_majority_depends_on_it() {
     assert!(notes(["a", "b", "a"], 5).is_empty());
     assert!(notes(["a", "b", "a"], 1).is_empty());
 }
+
+#[test]
+fn a_store_that_is_short_of_memory_gets_a_note() {
+    let notes = |stalled_percent, misses, capped| {
+        let metrics = [
+            ("engine_budget_bytes", 128 << 20),
+            ("engine_budget_capped", capped),
+            ("engine_stalled_percent", stalled_percent),
+            ("engine_cache_misses_per_second", misses),
+        ];
+        let metrics = metrics.map(|(name, value)| (name.to_owned(), value));
+        let facts = facts(|cluster| cluster.stores[0].answer.as_mut().unwrap().extend(metrics));
+        assert_eq!(found(&facts), []);
+        super::notes(&facts).concat()
+    };
+    assert_eq!(notes(9, 1999, 1), "");
+    assert!(notes(10, 0, 0).contains("compactions 10 % of the time"));
+    assert!(notes(0, 2000, 0).contains("Raise `memory_budget_bytes`"));
+    assert!(notes(0, 2000, 1).contains("Enlarge its disk"));
+}

@@ -72,6 +72,7 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
         scheduler: None,
         gc_regions: Arc::default(),
         gc_failures: Default::default(),
+        memory_watch: Default::default(),
         disk_reserve: disk_space.reserve.clone(),
     };
     let diagnostics = DiagnosticsService { info: Arc::new(info), store: None };
@@ -98,6 +99,7 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
     tokio::select! {
         () = shutdown => {}
         () = cache_loan::run(&*info.engine, &info.acceptor, config.memory()) => {}
+        () = info.memory_watch.run(&info.engine, config.memory().engine) => {}
         () = disk_reserve.watch(&disk_space, &info.engine, &log) => {}
     }
 

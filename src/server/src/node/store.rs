@@ -384,6 +384,9 @@ impl Node {
             () = cache_loan::run(&*info.engine, &info.acceptor, config.memory()) => {
                 RunError::Stopped("the watch on the memory has ended".to_owned())
             }
+            () = info.memory_watch.run(&info.engine, config.memory().engine) => {
+                RunError::Stopped("the watch on the engine's memory has ended".to_owned())
+            }
             () = self.checkpoints.run(&self.scheduler, period, on_exchange) => {
                 RunError::Stopped("the exchange of checkpoints has ended".to_owned())
             }
@@ -544,6 +547,7 @@ fn process_info(
         scheduler: Some(scheduler.clone()),
         gc_regions: Arc::default(),
         gc_failures: Default::default(),
+        memory_watch: Default::default(),
         disk_reserve: connections.disk_space.reserve.clone(),
     }
 }
