@@ -58,7 +58,7 @@ fn a_descending_scan_in_pages_reads_one_revision() {
     let cluster = Playground::new(&["--stores=1", "--etcd"]);
     let value = "v".repeat(4 << 10);
     let puts: Vec<_> = (0..1_100).map(|number| format!("put k{number:04} {value}")).collect();
-    cluster.feed("shell --etcd", &puts.join("\n")).ends(0);
+    cluster.feed("shell --etcd", puts.join("\n")).ends(0);
     let ascending = cluster.run("scan --etcd").stdout;
     let expected: Vec<_> = ascending.lines().rev().collect();
     assert_eq!(expected.len(), puts.len());

@@ -200,6 +200,8 @@ pub struct SplitCheck {
     pub part_bytes: u64,
     /// Target number of keys of each part.
     pub part_keys: u64,
+    /// If samples show fewer bytes than this, all rows are read.
+    pub plausible_bytes_min: u64,
 }
 
 /// An amount of data.

@@ -180,7 +180,7 @@ function segmentFacts({ id, start, end, regions, leaders, peers }) {
     ["Led by", led.map(([store, n]) => (one ? store : `${store} (${n})`)).join(", ")],
     one ? ["Copies on", peers.join(", ") + (regions.lacking_copies ? " (too few work)" : "")]
       : ["Short of copies", number(regions.lacking_copies)],
-    ["Size", `${bytes(regions.bytes)}, ${count(regions.keys, "key")}`],
+    ["Size", `${bytes(regions.bytes)}, about ${count(regions.keys, "key")}`],
     ["Keys read", rate(regions.keys_read_per_second)],
     ["Written", rate(regions.keys_written_per_second)],
     ...rangeFacts(start, end),

@@ -77,7 +77,10 @@ impl Fixture {
         iter.seek_to_first().expect("readable");
         while iter.valid() {
             if let Some(sample) = ahead.next_if(|sample| sample.key == iter.key()) {
-                assert!(estimate.bytes.abs_diff(actual.bytes) <= STEP_BYTES + actual.bytes / 10);
+                assert!(
+                    estimate.bytes.abs_diff(actual.bytes) <= STEP_BYTES + actual.bytes / 10,
+                    "{figures}"
+                );
                 estimate.bytes += sample.bytes;
                 estimate.rows += sample.rows;
             }
@@ -86,9 +89,9 @@ impl Fixture {
             iter.next().expect("readable");
         }
         assert_eq!(ahead.next(), None, "the keys of samples exist and ascend");
-        println!("read {read_bytes} bytes, estimated {estimate:?}, found {actual:?}");
-        assert!(estimate.bytes.abs_diff(actual.bytes) <= actual.bytes / 10);
-        assert!(estimate.rows.abs_diff(actual.rows) <= actual.rows / 10);
+        let figures = format!("estimated {estimate:?}, found {actual:?}");
+        assert!(estimate.bytes.abs_diff(actual.bytes) <= actual.bytes / 10, "{figures}");
+        assert!(estimate.rows.abs_diff(actual.rows) <= actual.rows / 10, "{figures}");
         100 * read_bytes / actual.bytes.max(1)
     }
 }

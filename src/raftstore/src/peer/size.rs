@@ -118,6 +118,12 @@ impl RegionSize {
         self.approximate().bytes.saturating_sub(self.measured.unwrap_or_default().bytes)
     }
 
+    /// Samples can miss rows that compress far better than their neighbours. So they must show the
+    /// data of the last check and half of the growth, or the region might grow without a split.
+    fn plausible_bytes_min(&self) -> u64 {
+        self.approximate().bytes - self.unmeasured_bytes() / 2
+    }
+
     /// Whether the estimate may be off by any amount: followers make no size checks, and a split
     /// or merge invalidates the last one.
     pub(super) fn is_unknown(&self, config: &Config) -> bool {
@@ -295,7 +301,9 @@ impl RegionSize {
         let region = region.clone();
         match due {
             Due::Check { part_bytes, part_keys } => {
-                Some(SizeRequest::Check(SplitCheck { region, part_bytes, part_keys }))
+                let plausible_bytes_min = self.plausible_bytes_min();
+                let check = SplitCheck { region, part_bytes, part_keys, plausible_bytes_min };
+                Some(SizeRequest::Check(check))
             }
             Due::SplitIds => {
                 let keys = self.split.as_ref()?.keys.clone();

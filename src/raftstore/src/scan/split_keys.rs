@@ -38,7 +38,8 @@ pub fn measure(check: SplitCheck, engine: &dyn Snapshot) -> engine::Result<Split
     // If one key has nearly all the data in its versions, the samples may miss its neighbours.
     let check = &checked.check;
     let has_parts = checked.bytes > check.part_bytes || checked.keys > check.part_keys;
-    if is_estimate && has_parts && checked.split_keys.is_empty() {
+    let lacks_split_key = has_parts && checked.split_keys.is_empty();
+    if is_estimate && (lacks_split_key || checked.bytes < check.plausible_bytes_min) {
         let sources = Source::open_all(engine, &check.region, None)?;
         return measure_sources(checked.check, sources);
     }

@@ -35,7 +35,8 @@ fn engine_with<'a>(pairs: impl IntoIterator<Item = (RawCf, &'a [u8], usize)>) ->
 }
 
 fn check(region: metapb::Region, part_bytes: u64, engine: &MemEngine) -> SplitChecked {
-    let check = SplitCheck { region: Arc::new(region), part_bytes, part_keys: 0 };
+    let check =
+        SplitCheck { region: Arc::new(region), part_bytes, part_keys: 0, plausible_bytes_min: 0 };
     measure(check, engine.snapshot().as_ref()).expect("measure")
 }
 
@@ -349,7 +350,12 @@ impl engine::Snapshot for Sampled {
 }
 
 fn check_sampled(engine: &MemEngine, keys: &'static [&str], part_bytes: u64) -> SplitChecked {
-    let check = SplitCheck { region: Arc::new(region(b"", b"")), part_bytes, part_keys: 1000 };
+    let check = SplitCheck {
+        region: Arc::new(region(b"", b"")),
+        part_bytes,
+        part_keys: 1000,
+        plausible_bytes_min: 0,
+    };
     measure(check, &Sampled { rows: engine.snapshot(), keys }).expect("measure")
 }
 
@@ -366,4 +372,14 @@ fn a_large_region_is_read_if_its_samples_have_no_split_key() {
     let engine = engine_with([(RawCf::Default, &b"a"[..], 999), (RawCf::Default, b"b", 9)]);
     let checked = check_sampled(&engine, &["a"], 600);
     assert_eq!(checked.split_keys, [boundary_between(b"a", b"b").unwrap()]);
+}
+
+#[test]
+fn a_region_is_read_if_its_samples_lack_what_was_written() {
+    let engine = engine_with([(RawCf::Default, &b"a"[..], 999), (RawCf::Default, b"b", 3999)]);
+    let estimated = check_sampled(&engine, &["a"], 9000);
+    assert_eq!(estimated.bytes, 1000);
+    let check = SplitCheck { plausible_bytes_min: 3000, ..estimated.check };
+    let checked = measure(check, &Sampled { rows: engine.snapshot(), keys: &["a"] }).unwrap();
+    assert_eq!(checked.bytes, 5000);
 }

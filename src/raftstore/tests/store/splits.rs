@@ -451,7 +451,7 @@ fn a_split_command_without_keys_halves_the_data() {
 fn a_size_check_from_before_a_split_has_no_effect_after_it() {
     let mut cluster = Cluster::led_by(1);
     let region = std::sync::Arc::new(super::cluster::region());
-    let check = SplitCheck { region, part_bytes: 0, part_keys: 0 };
+    let check = SplitCheck { region, part_bytes: 0, part_keys: 0, plausible_bytes_min: 0 };
     let checked = SplitChecked {
         check,
         bytes: 10,
