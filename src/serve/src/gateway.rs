@@ -43,8 +43,15 @@ impl Options {
     }
 }
 
+/// Does `work` on a new runtime for a gateway.
+pub fn on_own_threads<T>(work: impl Future<Output = T>) -> Result<T, Error> {
+    let mut outcome = None;
+    etcd::server::block_on(&runtime()?, Box::pin(async { outcome = Some(work.await) }));
+    Ok(outcome.expect("the work has ended"))
+}
+
 /// Creates a runtime with the number of threads that suits a gateway.
-pub fn runtime() -> Result<Runtime, Error> {
+fn runtime() -> Result<Runtime, Error> {
     // A gateway often shares its machine with a store, and tasks that change threads are dear.
     let threads = (std::thread::available_parallelism().map_or(1, NonZero::get) / 2).max(1);
     let mut runtime = match threads {

@@ -32,10 +32,11 @@ use std::time::Duration;
 
 use admission::{MemoryLimits, Port};
 use client::{Client, Settings, WatchRange};
-use futures::future::{BoxFuture, join};
+use futures::future::{BoxFuture, LocalBoxFuture, join};
 use proto::flotillapb::history_request::GatewayReport;
 use security::{Principal, Security};
 use slog::{Logger, info, warn};
+use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
 pub use self::config::{Config, REQUEST_BYTES_MAX};
@@ -67,6 +68,13 @@ pub fn serve(
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), String>> {
     Box::pin(run(config, port, log, shutdown))
+}
+
+/// Runs a gateway's runtime until `work` ends. On one thread, every request passes the loop of
+/// [`Runtime::block_on`], so that is compiled here too and not in the caller's crate.
+#[inline(never)]
+pub fn block_on(runtime: &Runtime, work: LocalBoxFuture<'_, ()>) {
+    runtime.block_on(work);
 }
 
 async fn run(

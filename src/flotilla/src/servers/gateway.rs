@@ -51,8 +51,8 @@ pub(crate) fn run(
     }
     let (logger, _guard) = logging::start(&logging);
     let stop = shutdown::logged(options.with_parent, logger.clone());
-    gateway::runtime()?.block_on(async {
+    gateway::on_own_threads(async {
         shutdown::ignore_hangup()?;
         Ok(gateway::run(gateway, logger, stop).await?)
-    })
+    })?
 }

@@ -152,7 +152,7 @@ pub(super) async fn gateway(
         let shared = Port::Shared(port.clone());
         let serving =
             etcd::server::serve(options.gateway, shared, log.clone(), stop.clone().boxed());
-        let on_own_threads = move || crate::gateway::runtime().map(|own| own.block_on(serving));
+        let on_own_threads = move || crate::gateway::on_own_threads(serving);
         let ended = tokio::task::spawn_blocking(on_own_threads).await.map_err(Error::failed)??;
         if !is_on_demand {
             return ended.map_err(Error::Failed);
