@@ -164,7 +164,13 @@ async fn log_refusals(tail: &Tail, log: &Logger) {
     let mut refusals = tail.refusal.subscribe();
     while let Ok(Some(reason)) = refusals.wait_for(Option::is_some).await.map(|own| own.clone()) {
         warn!(log, "the gateway refuses requests"; "reason" => %reason);
+        let lost_before = tail.counters.lost_values.get();
         drop(refusals.wait_for(Option::is_none).await);
+        let lost = tail.counters.lost_values.get() - lost_before;
+        if lost > 0 {
+            warn!(log, "large values were lost with the log, so keys have older ones or are gone";
+                "keys" => lost);
+        }
         let head = tail.head();
         info!(log, "the gateway serves again";
             "revision" => head.revision, "keys" => head.keys, "leases" => head.leases);

@@ -60,7 +60,8 @@ impl Drill {
         }
     }
 
-    /// Takes only the log back. Keys may lose their last puts with it, but none may vanish.
+    /// Takes only the log back. Keys may lose their last puts with it, but none may vanish, or
+    /// get a value that was replaced or deleted before.
     async fn lose_end_of_log(&self) {
         let world = &self.world;
         let before = self.await_service().await;
@@ -76,6 +77,9 @@ impl Drill {
             let found = after.kvs.iter().find(|kv| kv.key == old.key);
             let has_survived = found.is_some_and(|kv| kv.mod_revision >= old.mod_revision);
             world.require(has_survived, || format!("{old:?} is {found:?} after a repair"));
+        }
+        for kv in after.kvs.iter().filter(|kv| kv.mod_revision <= before.revision) {
+            world.require(before.kvs.contains(kv), || format!("a repair has revived {kv:?}"));
         }
     }
 

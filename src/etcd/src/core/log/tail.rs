@@ -59,6 +59,8 @@ metrics::counters! {
         writer_changes,
         /// Repairs after breaks in history that this gateway has completed.
         repairs,
+        /// Keys whose newest value those repairs have found lost.
+        lost_values,
     }
 }
 

@@ -11,7 +11,7 @@ use prost::Message;
 
 use super::tail::Tail;
 use crate::core::error::Result;
-use crate::core::keys::{BLOB, EVENTS, FREED, LOG_START, Position, TRIMMED};
+use crate::core::keys::{BLOB, EVENTS, FREED, LOG_START, Position, ROWS, SUMMARY, TRIMMED};
 use crate::core::state::record::{Head, freed_blobs, position_of};
 use crate::core::state::view::Base;
 use crate::core::store::{Row, Scanner, Transaction, read};
@@ -80,13 +80,21 @@ impl Trimmer {
         let mut rows = Vec::new();
 
         let end = position_of(&*txn, compacted.max(0)).await?.min(applied).start();
-        after.compacted = self.delete(&txn, (after.compacted, end), &[BLOB], &mut rows).await?;
+        after.compacted =
+            self.delete(&txn, (after.compacted, end.clone()), &[BLOB], &mut rows).await?;
+
+        // The events of the compacted revision itself stay, but nobody gets their previous values.
+        // So a deletion frees its blobs although no write follows it, as on a full disk.
+        if stored.may_have_blobs() {
+            let next = position_of(&*txn, compacted.max(0) + 1).await?.min(applied).start();
+            self.delete(&txn, (end, next), &[BLOB, EVENTS, ROWS, SUMMARY], &mut rows).await?;
+        }
 
         // The applied records after them keep their events, for watches and old revisions.
         let range = (after.applied.max(after.compacted.clone()), applied.start());
         after.applied = self.delete(&txn, range, &[BLOB, EVENTS, FREED], &mut rows).await?;
 
-        if after == before {
+        if after == before && rows.is_empty() {
             return Ok(false);
         }
         rows.insert(0, (TRIMMED, Some(after.encode_to_vec().into())));

@@ -17,18 +17,20 @@ use crate::core::state::record::value_row;
 use crate::core::state::stored::{BlobId, StoredKv};
 use crate::core::state::view::key_value;
 
-/// Afterwards each row has its value or the mark of a loss, and each blob has its row.
-pub(super) async fn reconcile(session: &mut Session, floor: &mut Floor) -> Result {
-    let has_losses = mark_losses(session, floor).await?;
-    if has_losses {
+/// Afterwards each row has its value or the mark of a loss, and each blob has its row. Returns the
+/// number of keys that have lost their newest value.
+pub(super) async fn reconcile(session: &mut Session, floor: &mut Floor) -> Result<u64> {
+    let losses = mark_losses(session, floor).await?;
+    if losses > 0 {
         restore_values(session).await?;
     }
-    delete_unused(session).await
+    delete_unused(session).await?;
+    Ok(losses)
 }
 
-/// Marks the rows whose blobs are gone. Returns whether there are any.
-async fn mark_losses(session: &mut Session, floor: &mut Floor) -> Result<bool> {
-    let mut has_losses = false;
+/// Marks the rows whose blobs are gone. Returns their number.
+async fn mark_losses(session: &mut Session, floor: &mut Floor) -> Result<u64> {
+    let mut losses = 0;
     let mut unread = Unread::new(keys::all('k'));
     while let Some(pairs) = session.next_page(&mut unread).await? {
         // Damaged rows may name the same blob.
@@ -50,10 +52,10 @@ async fn mark_losses(session: &mut Session, floor: &mut Floor) -> Result<bool> {
                 }
             }
         }
-        has_losses |= !marked.is_empty();
+        losses += marked.len() as u64;
         session.write(marked).await?;
     }
-    Ok(has_losses)
+    Ok(losses)
 }
 
 /// Gives each row the newest version whose value the log has, unless the row has a newer value.
@@ -66,6 +68,15 @@ async fn restore_values(session: &mut Session) -> Result {
             for event in &part.events {
                 let has_value = |kv: &&StoredKv| kv.blob.is_none() && kv.is_valid();
                 versions.extend(event.versions().filter(has_value).cloned());
+                // A value from before a deletion must not come back.
+                if event.is_delete {
+                    let lost = event.kv.with_blob(BlobId::LOST);
+                    versions.push(StoredKv {
+                        create_revision: event.revision(),
+                        version: 1,
+                        ..lost
+                    });
+                }
             }
             versions.extend(part.blobs.0.iter().map(|(id, blob)| blob.with_blob(*id)));
         }

@@ -65,6 +65,7 @@ pub(super) async fn resume_after_breaks(tail: &Tail) {
         let refusal = match outcome {
             Ok(Some(_)) => {
                 tail.counters.repairs.increment();
+                tail.counters.lost_values.add(repairer.lost_values);
                 continue;
             }
             Ok(None) => Error::Repairing,
@@ -142,6 +143,8 @@ struct Repairer {
     foreign_claim_since: Duration,
     /// The users and roles that the process has seen last.
     accounts: Arc<Accounts>,
+    /// The keys whose newest value the last attempt has found lost.
+    lost_values: u64,
 }
 
 impl Repairer {
@@ -153,6 +156,7 @@ impl Repairer {
             foreign_claim: Claim::default(),
             foreign_claim_since: Duration::ZERO,
             accounts: Arc::default(),
+            lost_values: 0,
         }
     }
 
@@ -196,11 +200,16 @@ impl Repairer {
         self.store.now() - self.foreign_claim_since < claim.takeover_time()
     }
 
-    async fn repair(&self, mut session: Session, known: Head, follows_break: bool) -> Result<Head> {
+    async fn repair(
+        &mut self,
+        mut session: Session,
+        known: Head,
+        follows_break: bool,
+    ) -> Result<Head> {
         let mut floor = Floor::default();
         floor.add_head(&known);
         let last = log::salvage(&mut session, &mut floor).await?;
-        blobs::reconcile(&mut session, &mut floor).await?;
+        self.lost_values = blobs::reconcile(&mut session, &mut floor).await?;
         let totals = rows::rebuild(&mut session, &mut floor).await?;
 
         let txn = session.begin().await?;

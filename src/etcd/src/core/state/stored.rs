@@ -5,8 +5,8 @@
 //!
 //! # Invariants
 //! 1. A blob never changes, and belongs to one version of one key.
-//! 2. It outlives its record. The trim deletes it together with the record that has replaced or
-//!    deleted its version. So every snapshot has the blobs of all revisions that are not compacted.
+//! 2. It outlives its record. The trim deletes it once the event that has replaced or deleted its
+//!    version is compacted. So every snapshot has the blobs of all revisions that are not compacted.
 
 use std::collections::BTreeMap;
 
