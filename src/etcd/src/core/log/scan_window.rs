@@ -22,6 +22,9 @@ use crate::core::store::{Page, Row, Space, Transaction};
 const LARGEST_PAGES: u32 = 8;
 /// A page is small, and never waits, if the window has room for more than this many.
 const SMALL_PAGES: u32 = 512;
+/// A page is often smaller than expected, but blobs never are. They count this many times, so that
+/// the gateway's own requests wait no longer behind them than behind pages.
+const BLOB_FACTOR: u64 = 2;
 /// A scan leaves the window after this time, so that a region without a majority cannot fill it.
 const STAY_MAX: Duration = Duration::from_secs(1);
 
@@ -66,14 +69,16 @@ impl WindowedScans {
         if options.keys_only {
             return 0;
         }
-        options.limit.unwrap_or(u64::MAX).saturating_mul(self.pair_bytes.load(Relaxed))
+        let pairs = options.limit.unwrap_or(u64::MAX);
+        let largest_page_bytes = self.tail.limits.scan_window_bytes / LARGEST_PAGES;
+        pairs.saturating_mul(self.pair_bytes.load(Relaxed)).min(largest_page_bytes.into())
     }
 
     /// Starts a read once the window has room for its response. A small one starts at once.
     async fn in_window<T>(&self, expected_bytes: u64, read: BoxFuture<'_, T>) -> T {
         let window_bytes = self.tail.limits.scan_window_bytes;
         let expected_bytes = u32::try_from(expected_bytes).unwrap_or(u32::MAX);
-        let bytes = expected_bytes.min(window_bytes / LARGEST_PAGES);
+        let bytes = expected_bytes.min(window_bytes);
         if bytes < window_bytes / SMALL_PAGES {
             return read.await;
         }
@@ -92,7 +97,7 @@ impl Transaction for WindowedScans {
     }
 
     fn get_large(&self, keys: Vec<Bytes>, bytes: usize) -> BoxFuture<'_, Result<Vec<Pair>>> {
-        Box::pin(self.in_window(bytes as u64, self.txn.get(keys)))
+        Box::pin(self.in_window(BLOB_FACTOR * bytes as u64, self.txn.get(keys)))
     }
 
     fn scan(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>> {

@@ -6,7 +6,7 @@
 //! # Invariants
 //! 1. A blob never changes, and belongs to one version of one key.
 //! 2. It outlives its record. The trim deletes it once the event that has replaced or deleted its
-//!    version is compacted. So every snapshot has the blobs of all revisions that are not compacted.
+//!    version is compacted. So every snapshot has the blobs of the revisions that it can read.
 
 use std::collections::BTreeMap;
 
