@@ -250,10 +250,12 @@ func checkHistories(ctx context.Context, t *testing.T, c *cluster, inject func(a
 	first := dial(t, c.Gateways[0], nil)
 	for n := range registers - 1 {
 		ballast := &pb.TxnRequest{}
-		for part := range 4 {
-			value := make([]byte, 200<<10)
+		// The keys are long, because a large value would be stored in the log and not in their rows.
+		for part := range 120 {
+			value := make([]byte, 1900)
+			key := fmt.Appendf(registerKey(n), "/%03d/%02000d", part, 0)
 			rand.NewChaCha8([32]byte{byte(n), byte(part)}).Read(value)
-			ballast.Success = append(ballast.Success, putOp(&pb.PutRequest{Key: fmt.Appendf(registerKey(n), "/%d", part), Value: value}))
+			ballast.Success = append(ballast.Success, putOp(&pb.PutRequest{Key: key, Value: value}))
 		}
 		must(first.Txn(ctx, ballast))
 	}
