@@ -16,6 +16,8 @@ struct Part {
     events: Vec<StoredEvent>,
     #[prost(message, optional, tag = 4)]
     blob: Option<KeyValue>,
+    #[prost(message, repeated, tag = 5)]
+    freed: Vec<BlobId>,
 }
 
 #[derive(Message)]
@@ -71,6 +73,12 @@ pub(super) fn events_of(part: Bytes, read: impl Fn(&Bytes) -> Option<Bytes>) -> 
         events.push(Event { is_delete, kv: kv.map(load), prev_kv: prev_kv.map(load) });
     }
     events
+}
+
+/// The part of a record that would have replaced the values of these rows.
+pub(super) fn part_that_frees(rows: impl Iterator<Item = Bytes>) -> Bytes {
+    let freed = rows.filter_map(|row| Reference::decode(row).ok()?.blob).collect();
+    Part { freed, ..Part::default() }.encode_to_vec().into()
 }
 
 /// The blobs that nothing will ever free: no row names them, and no event has replaced them.

@@ -72,6 +72,9 @@ pub(super) struct State {
     pub(super) version_life: Duration,
     /// The number of commits, and of requests for timestamps.
     pub(super) durable_calls: u64,
+    /// The parts of records that have continued a lost log after its repair had begun. No gateway
+    /// knows of them, so they may stay until the next repair.
+    late_parts: BTreeSet<Bytes>,
     last_ts: u64,
     /// The highest timestamp at which a transaction has read.
     read_ts: u64,
@@ -109,6 +112,7 @@ impl Cluster {
             is_steady: false,
             version_life: Duration::from_secs(40),
             durable_calls: 0,
+            late_parts: BTreeSet::new(),
             last_ts: 0,
             read_ts: 0,
             record_ts: 0,
@@ -179,6 +183,9 @@ impl Cluster {
             let is_in_order = commit_ts >= state.record_ts || state.breaks.revision > 0;
             assert!(is_in_order, "a snapshot has a record without an earlier one");
             state.record_ts = commit_ts;
+            if state.is_of_replaced_log(&rows[0].0) {
+                state.late_parts.extend(rows.iter().map(|(key, _)| key.clone()));
+            }
         }
         for (key, value) in rows.into_iter().collect::<BTreeMap<_, _>>() {
             if let (Some(b'e'), Some(value)) = (kind_of_part(&key), value.clone()) {
@@ -194,7 +201,7 @@ impl Cluster {
 
     pub(super) fn leaked_blobs(&self) -> Vec<Bytes> {
         let state = lock(&self.state);
-        let versions = state.versions.iter();
+        let versions = state.versions.iter().filter(|(key, _)| !state.late_parts.contains(*key));
         blobs::leaked(versions.filter_map(|(key, all)| Some((key, visible(all, u64::MAX)?))))
     }
 
@@ -220,6 +227,13 @@ fn visible(versions: &[(u64, Option<Bytes>)], timestamp: u64) -> Option<Bytes> {
 }
 
 impl State {
+    /// Whether a repair is under way, or has begun a log after this summary.
+    fn is_of_replaced_log(&self, summary: &Bytes) -> bool {
+        let applied = self.value(&"applied".into(), u64::MAX).unwrap_or_default();
+        let mut later = self.versions.range(summary.clone().."l/g".into());
+        applied.starts_with(b"\0repair") || later.any(|(_, all)| visible(all, u64::MAX).is_some())
+    }
+
     fn value(&self, key: &Bytes, timestamp: u64) -> Option<Bytes> {
         visible(self.versions.get(key)?, timestamp)
     }

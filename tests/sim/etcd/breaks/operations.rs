@@ -12,6 +12,7 @@ use proto::flotillapb::history_break::Cause;
 
 use super::clients::LASTING_KEYS;
 use super::{BASE_INTERVAL, Drill};
+use crate::etcd::blobs::part_that_frees;
 use crate::etcd::clients::key;
 use crate::etcd::store::{Connection, Distances, PREFIX, Versions};
 use crate::executor::lock;
@@ -81,6 +82,15 @@ impl Drill {
         for kv in after.kvs.iter().filter(|kv| kv.mod_revision <= before.revision) {
             world.require(before.kvs.contains(kv), || format!("a repair has revived {kv:?}"));
         }
+        self.commit_late(before.revision);
+    }
+
+    /// A commit that was under way arrives in the log that a repair has replaced.
+    fn commit_late(&self, first_revision: i64) {
+        let copy = self.copy();
+        let rows = copy.range(range("k/", "l/")).filter_map(|(_, all)| all.last()?.1.clone());
+        let key = format!("l/{first_revision:016x}/{:016x}/f0000", u32::MAX);
+        self.write_row(key.into(), Some(part_that_frees(rows)));
     }
 
     /// Runs `etcd raise-revision`.

@@ -23,6 +23,16 @@ struct Trimmed {
     compacted: Bytes,
     #[prost(bytes = "bytes", tag = 2)]
     applied: Bytes,
+    /// The last repair has begun a new log at this key. Earlier records free no blob: a row may
+    /// have got it back, or the record is a late commit that never became a part of the history.
+    #[prost(bytes = "bytes", tag = 3)]
+    repaired: Bytes,
+}
+
+/// The row with which the trim starts anew after the repair that has written `head`.
+pub(crate) fn row_after_repair(head: &Head) -> Row {
+    let trimmed = Trimmed { repaired: head.position().start(), ..Trimmed::default() };
+    (TRIMMED, Some(trimmed.encode_to_vec().into()))
 }
 
 pub(crate) struct Trimmer {
@@ -77,23 +87,24 @@ impl Trimmer {
         let compacted = compacted.min(stored.revision);
         let before: Trimmed = read(&*txn, TRIMMED).await?;
         let mut after = before.clone();
-        let mut rows = Vec::new();
+        let keys_max = self.tail.limits.trim_keys;
+        let mut sweep = Sweep { txn: &txn, keys_max, repaired: &before.repaired, rows: Vec::new() };
 
         let end = position_of(&*txn, compacted.max(0)).await?.min(applied).start();
-        after.compacted =
-            self.delete(&txn, (after.compacted, end.clone()), &[BLOB], &mut rows).await?;
+        after.compacted = sweep.delete((after.compacted, end.clone()), &[BLOB]).await?;
 
         // The events of the compacted revision itself stay, but nobody gets their previous values.
         // So a deletion frees its blobs although no write follows it, as on a full disk.
         if stored.may_have_blobs() {
             let next = position_of(&*txn, compacted.max(0) + 1).await?.min(applied).start();
-            self.delete(&txn, (end, next), &[BLOB, EVENTS, ROWS, SUMMARY], &mut rows).await?;
+            sweep.delete((end, next), &[BLOB, EVENTS, ROWS, SUMMARY]).await?;
         }
 
         // The applied records after them keep their events, for watches and old revisions.
         let range = (after.applied.max(after.compacted.clone()), applied.start());
-        after.applied = self.delete(&txn, range, &[BLOB, EVENTS, FREED], &mut rows).await?;
+        after.applied = sweep.delete(range, &[BLOB, EVENTS, FREED]).await?;
 
+        let mut rows = sweep.rows;
         if after == before && rows.is_empty() {
             return Ok(false);
         }
@@ -101,18 +112,23 @@ impl Trimmer {
         self.tail.space.commit_upkeep(&*txn, rows).await?;
         Ok(true)
     }
+}
 
+/// Collects the deletions of one transaction.
+struct Sweep<'a> {
+    txn: &'a Arc<dyn Transaction>,
+    keys_max: usize,
+    /// See [`Trimmed::repaired`].
+    repaired: &'a Bytes,
+    rows: Vec<Row>,
+}
+
+impl Sweep<'_> {
     /// Deletes the first parts of a range but for some kinds, and the blobs that they free. Returns
     /// where the rest begins.
-    async fn delete(
-        &self,
-        txn: &Arc<dyn Transaction>,
-        (start, end): (Bytes, Bytes),
-        kept_kinds: &[u8],
-        rows: &mut Vec<Row>,
-    ) -> Result<Bytes> {
+    async fn delete(&mut self, (start, end): (Bytes, Bytes), kept_kinds: &[u8]) -> Result<Bytes> {
         let start = start.max(LOG_START);
-        let keys_max = self.tail.limits.trim_keys;
+        let Sweep { txn, keys_max, repaired, ref mut rows } = *self;
         let mut scanner = Scanner::new(txn, (start.clone(), end.clone()), keys_max as u64);
         scanner.omit_values();
         let mut parts = Vec::new();
@@ -123,7 +139,7 @@ impl Trimmer {
             if kept_kinds.contains(&kind) {
                 continue;
             }
-            if kind == FREED {
+            if kind == FREED && key >= *repaired {
                 lists.push(key.clone());
             }
             parts.push(key);

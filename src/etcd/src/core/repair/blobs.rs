@@ -11,7 +11,7 @@ use super::claim::{Session, Unread};
 use super::log::{ROW_READS_MAX, read_part};
 use super::revision::Floor;
 use crate::core::error::Result;
-use crate::core::keys::{self, BLOB, FREED, LOG_END, LOG_START, Position};
+use crate::core::keys::{self, LOG_END, LOG_START};
 use crate::core::state::blobs::{into_requests, read_blobs};
 use crate::core::state::record::value_row;
 use crate::core::state::stored::{BlobId, StoredKv};
@@ -94,22 +94,15 @@ async fn restore_values(session: &mut Session) -> Result {
     Ok(())
 }
 
-/// Deletes the blobs that no row names. The lists of freed blobs go too, or the trim would delete
-/// a blob that a row has got back.
+/// Deletes the blobs that no row names.
 async fn delete_unused(session: &mut Session) -> Result {
     let mut unread = Unread::new((LOG_START, LOG_END));
     while let Some(pairs) = session.next_page(&mut unread).await? {
         let mut deletions = Vec::new();
         let mut versions = Vec::new();
         for (key, value) in pairs {
-            match Position::of(&key) {
-                Ok((_, FREED)) => deletions.push((key, None)),
-                Ok((_, BLOB)) => {
-                    let Some((_, part)) = read_part(&key, &value)? else { continue };
-                    versions.extend(part.blobs.0.iter().map(|(id, blob)| blob.with_blob(*id)));
-                }
-                _ => {}
-            }
+            let Some((_, part)) = read_part(&key, &value)? else { continue };
+            versions.extend(part.blobs.0.iter().map(|(id, blob)| blob.with_blob(*id)));
         }
         let stored = rows_of(session, &versions).await?;
         for version in &versions {

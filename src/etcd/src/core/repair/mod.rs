@@ -29,6 +29,7 @@ use super::error::{Error, Result, require};
 use super::keys::{self, APPLIED};
 use super::limits::Limits;
 use super::log::tail::Tail;
+use super::log::trim;
 use super::state::accounts::Accounts;
 use super::state::record::Head;
 use super::state::view::{View, key_value};
@@ -232,6 +233,7 @@ impl Repairer {
         let value = Some(head.encode_to_vec().into());
         let mut rows = vec![(APPLIED, value.clone()), (head.position().summary(), value)];
         rows.push(self.store.position_row(timestamp));
+        rows.push(trim::row_after_repair(&head));
         rows.extend(accounts);
         rows.extend(Slots::keys().into_iter().map(|key| (key, None)));
         txn.commit(rows, Space::LastReserve).await?;
