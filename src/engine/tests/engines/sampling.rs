@@ -77,10 +77,7 @@ impl Fixture {
         iter.seek_to_first().expect("readable");
         while iter.valid() {
             if let Some(sample) = ahead.next_if(|sample| sample.key == iter.key()) {
-                assert!(
-                    estimate.bytes.abs_diff(actual.bytes) <= STEP_BYTES + actual.bytes / 10,
-                    "{figures}"
-                );
+                assert!(estimate.bytes.abs_diff(actual.bytes) <= STEP_BYTES + actual.bytes / 10);
                 estimate.bytes += sample.bytes;
                 estimate.rows += sample.rows;
             }
