@@ -1,6 +1,7 @@
 //! Tests of the simulator itself, and seeds that once failed.
 
 use simulator::config::{Profile, SimConfig};
+use simulator::run::run_gateways;
 use simulator::trace::Timeline;
 use simulator::{backups, run, run_with};
 
@@ -12,6 +13,14 @@ fn a_seed_runs_the_same_way_twice() {
         let second = run_with(seed, Timeline::last(50));
         assert_eq!(first.hash, second.hash, "seed {seed}");
         assert_eq!(first.events, second.events, "seed {seed}");
+    }
+}
+
+/// Gateways are futures, so a library that wakes them in a random order changes some of their runs.
+#[test]
+fn gateways_run_the_same_way_twice() {
+    for seed in 4..24 {
+        assert_eq!(run_gateways(seed).hash, run_gateways(seed).hash, "seed {seed}");
     }
 }
 

@@ -22,6 +22,7 @@ use super::link::{Links, Network};
 use super::log::follow::run_links;
 use super::log::subscriptions::Subscriptions;
 use super::log::tail::{Counters, Tail};
+use super::observed::Observed;
 use super::repair;
 use super::state::clock::Contact;
 use super::state::draft::Draft;
@@ -78,8 +79,8 @@ impl Gateway {
             limits,
             writer,
             subscriptions: Subscriptions::new(view.head.revision).into(),
-            view: tokio::sync::watch::Sender::new(view),
-            refusal: tokio::sync::watch::Sender::new(refusal),
+            view: Observed::new(view),
+            refusal: Observed::new(refusal),
             checks,
             catch_ups,
             links: Links::new(address, links),

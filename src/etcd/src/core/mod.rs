@@ -40,6 +40,7 @@ mod limits;
 mod link;
 mod log;
 mod members;
+mod observed;
 mod repair;
 mod roster;
 mod routing;

@@ -1,13 +1,11 @@
-//! Runs a few futures side by side. They are polled in a fixed order, so the simulator's runs do
-//! not depend on the order in which they were woken.
+//! Runs futures side by side in one task.
 
-use std::future::poll_fn;
-use std::task::Poll;
-
+use futures::StreamExt;
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 
 #[derive(Default)]
-pub(crate) struct Tasks<'a>(Vec<BoxFuture<'a, ()>>);
+pub(crate) struct Tasks<'a>(FuturesUnordered<BoxFuture<'a, ()>>);
 
 impl<'a> Tasks<'a> {
     pub(crate) fn start(&mut self, task: impl Future<Output = ()> + Send + 'a) {
@@ -20,12 +18,9 @@ impl<'a> Tasks<'a> {
 
     /// Runs the tasks until one has ended. Without tasks, it never ends.
     pub(crate) async fn next_end(&mut self) {
-        poll_fn(|context| {
-            let before = self.0.len();
-            self.0.retain_mut(|task| task.as_mut().poll(context).is_pending());
-            if self.0.len() < before { Poll::Ready(()) } else { Poll::Pending }
-        })
-        .await;
+        if self.0.next().await.is_none() {
+            std::future::pending().await
+        }
     }
 
     /// Runs the tasks until `other` has ended.

@@ -161,11 +161,11 @@ async fn store_positions(tail: &Tail, log: &Logger) {
 
 /// Logs when the gateway stops serving, and when it serves again.
 async fn log_refusals(tail: &Tail, log: &Logger) {
-    let mut refusals = tail.refusal.subscribe();
-    while let Ok(Some(reason)) = refusals.wait_for(Option::is_some).await.map(|own| own.clone()) {
+    loop {
+        let reason = tail.refusal.wait_for(Option::clone).await;
         warn!(log, "the gateway refuses requests"; "reason" => %reason);
         let lost_before = tail.counters.lost_values.get();
-        drop(refusals.wait_for(Option::is_none).await);
+        tail.refusal.wait_until(Option::is_none).await;
         let lost = tail.counters.lost_values.get() - lost_before;
         if lost > 0 {
             warn!(log, "large values were lost with the log, so keys have older ones or are gone";

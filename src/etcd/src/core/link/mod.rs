@@ -21,11 +21,12 @@ use bytes::Bytes;
 use futures::channel::mpsc::UnboundedReceiver;
 use futures::stream::BoxStream;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use self::distance::LogCalls;
 use self::forward::{Link, State};
 use crate::api::link::{FromWriter, ToWriter};
+use crate::core::observed::Observed;
 
 /// A follower reads more than this weight of records from the cluster.
 pub(crate) const PUSH_WEIGHT_MAX: u64 = 32 << 20;
@@ -50,7 +51,7 @@ pub(crate) struct Links {
     /// Takes the links that need a task. It is closed if the gateway has no network.
     created: mpsc::UnboundedSender<Arc<Link>>,
     /// The number of channels that this gateway serves.
-    pub(crate) incoming: watch::Sender<usize>,
+    pub(crate) incoming: Observed<usize>,
     pub(crate) is_leaving: AtomicBool,
     pub(crate) log_calls: Mutex<LogCalls>,
 }
@@ -61,7 +62,7 @@ impl Links {
             own_address: own_address.into(),
             outgoing: Mutex::default(),
             created,
-            incoming: watch::Sender::new(0),
+            incoming: Observed::new(0),
             is_leaving: AtomicBool::new(false),
             log_calls: Mutex::default(),
         }

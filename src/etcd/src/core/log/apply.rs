@@ -129,16 +129,15 @@ impl Applier {
     async fn pause(&self) {
         let Tail { store, limits, view, .. } = &*self.tail;
         store.sleep(PAUSE_MIN).await;
-        let mut views = view.subscribe();
         tokio::select! {
             biased;
-            _ = views.wait_for(|view| view.head != view.base.applied) => {}
+            () = view.wait_until(|view| view.head != view.base.applied) => {}
             () = store.sleep(IDLE_PAUSE) => return,
         }
         // After one transaction of another gateway, the oldest record may be of this one.
         let is_piling_up = async {
             let weight = self.applied.log_weight + STEP_FACTOR * self.apply_weight();
-            drop(view.subscribe().wait_for(|view| view.head.log_weight > weight).await);
+            view.wait_until(|view| view.head.log_weight > weight).await;
             store.sleep(BACKLOG_PAUSE).await;
         };
         let is_urgent = |view: &View| {
@@ -148,7 +147,7 @@ impl Applier {
         };
         tokio::select! {
             biased;
-            _ = views.wait_for(is_urgent) => {}
+            () = view.wait_until(is_urgent) => {}
             () = is_piling_up => {}
             () = store.sleep(PAUSE_MAX) => {}
         }

@@ -2,12 +2,13 @@
 //! pass, which costs far less than waking a task for each of them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
 use super::ranges::Ranges;
 use crate::core::keys::KeyRange;
+use crate::core::observed::Observed;
 use crate::core::state::record::Record;
 
 pub(crate) struct Subscriptions {
@@ -17,10 +18,12 @@ pub(crate) struct Subscriptions {
     waiting: BTreeMap<u64, Subscriber>,
 }
 
+/// The last revision before the event that has ended a wait, or `None` while the wait lasts.
+type LastUnchanged = Arc<Observed<Option<i64>>>;
+
 struct Subscriber {
     ranges: Vec<Ranges>,
-    /// It is sent the last revision before the event that ends the wait.
-    unchanged_up_to: watch::Sender<i64>,
+    unchanged_up_to: LastUnchanged,
 }
 
 /// The keys that may differ between two views.
@@ -73,7 +76,7 @@ impl Subscriptions {
 
     fn end(&mut self, id: u64, revision: i64) {
         if let Some(subscriber) = self.waiting.remove(&id) {
-            subscriber.unchanged_up_to.send_replace(revision);
+            subscriber.unchanged_up_to.set(Some(revision));
         }
     }
 }
@@ -81,7 +84,7 @@ impl Subscriptions {
 pub(crate) struct Subscription<'a> {
     all: &'a Mutex<Subscriptions>,
     id: u64,
-    unchanged_up_to: watch::Receiver<i64>,
+    unchanged_up_to: LastUnchanged,
 }
 
 impl Subscription<'_> {
@@ -91,27 +94,29 @@ impl Subscription<'_> {
         after: i64,
         ranges: Vec<Ranges>,
     ) -> Subscription<'_> {
-        let (sender, unchanged_up_to) = watch::channel(after);
+        let unchanged_up_to = LastUnchanged::default();
         let mut locked = all.lock();
         locked.last_id += 1;
         let id = locked.last_id;
         if locked.revision == after {
-            locked.waiting.insert(id, Subscriber { ranges, unchanged_up_to: sender });
+            let subscriber = Subscriber { ranges, unchanged_up_to: Arc::clone(&unchanged_up_to) };
+            locked.waiting.insert(id, subscriber);
+        } else {
+            unchanged_up_to.set(Some(after));
         }
         Subscription { all, id, unchanged_up_to }
     }
 
     /// Ends when the ranges may have an event.
     pub(crate) async fn changed(&mut self) {
-        // A sender that is gone means the same as one that has sent.
-        let _ = self.unchanged_up_to.changed().await;
+        self.unchanged_up_to.wait_until(Option::is_some).await;
     }
 
     /// Returns the revision up to which the ranges have had no event.
     pub(crate) fn end(self) -> i64 {
-        let unchanged_up_to = self.unchanged_up_to.clone();
+        let unchanged_up_to = Arc::clone(&self.unchanged_up_to);
         drop(self);
-        *unchanged_up_to.borrow()
+        unchanged_up_to.borrow().expect("dropping a subscription ends its wait")
     }
 }
 

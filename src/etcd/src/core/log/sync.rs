@@ -111,13 +111,12 @@ impl Tail {
     /// Returns whether a committed record has reached the view by itself.
     async fn await_record(&self, head: &Head) -> bool {
         let has_arrived = |view: &View| view.head.position() >= head.position();
-        let mut views = self.view.subscribe();
         let began = self.store.now();
         while !has_arrived(&self.view.borrow()) {
             if self.store.now() - began >= self.arrival_timeout(head.writer) {
                 return false;
             }
-            let arrival = pin!(async { drop(views.wait_for(has_arrived).await) });
+            let arrival = pin!(self.view.wait_until(has_arrived));
             select(arrival, self.store.sleep(WAIT_STEP)).await;
         }
         true

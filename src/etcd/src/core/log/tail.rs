@@ -10,7 +10,7 @@ use bytes::Bytes;
 use client::Pair;
 use futures::future::select;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::space::SpaceAlarm;
 use super::subscriptions::Subscriptions;
@@ -19,6 +19,7 @@ use crate::core::error::{Error, Result};
 use crate::core::keys::LOG_END;
 use crate::core::limits::Limits;
 use crate::core::link::Links;
+use crate::core::observed::Observed;
 use crate::core::state::accounts::Accounts;
 use crate::core::state::clock::Contact;
 use crate::core::state::record::{Head, LogReader, Record};
@@ -70,9 +71,9 @@ pub(crate) struct Tail {
     pub(crate) limits: Limits,
     /// The random number that identifies this gateway in the records that it writes.
     pub(crate) writer: u64,
-    pub(crate) view: watch::Sender<View>,
+    pub(crate) view: Observed<View>,
     /// Why the view must not be used. Only [`Tail::resume`] ends a refusal.
-    pub(crate) refusal: watch::Sender<Option<Error>>,
+    pub(crate) refusal: Observed<Option<Error>>,
     /// The subscriptions advance while the view is locked, so they are never seen ahead of it.
     pub(crate) subscriptions: Mutex<Subscriptions>,
     pub(crate) checks: mpsc::UnboundedSender<SyncRequest>,
@@ -108,7 +109,7 @@ impl Tail {
 
     /// Waits while a large deletion is under way.
     pub(crate) async fn await_deletion(&self) {
-        drop(self.view.subscribe().wait_for(|view| !view.head.is_deleting).await);
+        self.view.wait_until(|view| !view.head.is_deleting).await;
     }
 
     pub(crate) fn contact_time(&self) -> Duration {
@@ -155,7 +156,7 @@ impl Tail {
     fn note_failure(&self, position: HistoryPosition, error: &Error) {
         let view = self.view.borrow();
         if error.stops_gateway() && view.loaded <= position.timestamp {
-            self.refusal.send_modify(|refusal| {
+            self.refusal.modify(|refusal| {
                 if refusal.is_none() {
                     *refusal = Some(error.clone());
                 }
@@ -165,9 +166,9 @@ impl Tail {
 
     /// Serves again. The new view shares neither records nor its cache with the old one.
     pub(crate) fn resume(&self, loaded: View) {
-        self.view.send_modify(|view| self.replace(view, loaded));
+        self.view.modify(|view| self.replace(view, loaded));
         self.note_contact();
-        self.refusal.send_replace(None);
+        self.refusal.set(None);
     }
 
     fn replace(&self, view: &mut View, loaded: View) {
@@ -178,8 +179,7 @@ impl Tail {
 
     /// Waits while a repair is under way.
     pub(crate) async fn await_repair(&self) {
-        let mut refusals = self.refusal.subscribe();
-        drop(refusals.wait_for(|refusal| *refusal != Some(Error::Repairing)).await);
+        self.refusal.wait_until(|refusal| *refusal != Some(Error::Repairing)).await;
     }
 
     /// Begins a transaction, and adds to the view the records of its snapshot.
@@ -250,7 +250,7 @@ impl Tail {
     async fn reload(&self) -> Result {
         let (known, position) = self.position()?;
         let loaded = Box::pin(View::load(&self.store, position, &self.limits)).await?;
-        self.view.send_if_modified(|view| {
+        self.view.maybe_modify(|view| {
             let is_replaced = view.head == known && loaded.head != known;
             let is_newer = loaded.head.position() > view.head.position() || is_replaced;
             if is_newer {
@@ -263,7 +263,7 @@ impl Tail {
 
     /// Adds the record that follows `previous`, unless another task has done so.
     pub(crate) fn append(&self, previous: &Head, record: Arc<Record>, stamped_by: Duration) {
-        self.view.send_if_modified(|view| {
+        self.view.maybe_modify(|view| {
             let is_next = view.head == *previous;
             if is_next {
                 self.subscriptions.lock().advance(record.head.revision, Some(&record));
@@ -298,7 +298,7 @@ impl Tail {
 
     /// Moves the view to a newer base. Its content stays the same, so nobody is woken.
     pub(crate) fn rebase(&self, base: Arc<Base>) {
-        self.view.send_if_modified(|view| {
+        self.view.maybe_modify(|view| {
             view.rebase(base, self.limits.history_weight);
             false
         });

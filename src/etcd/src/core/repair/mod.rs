@@ -49,15 +49,15 @@ pub(super) async fn load(store: &Arc<CheckedStore>, limits: &Limits) -> Result<V
 /// Brings a gateway back whenever it has stopped serving. Never ends.
 pub(super) async fn resume_after_breaks(tail: &Tail) {
     let mut repairer = Repairer::new(Arc::clone(&tail.store), tail.limits, tail.writer);
-    let mut refusals = tail.refusal.subscribe();
-    while refusals.wait_for(Option::is_some).await.is_ok() {
+    loop {
+        tail.refusal.wait_until(Option::is_some).await;
         let outcome = match load(&tail.store, &tail.limits).await {
             Ok(view) => {
                 tail.resume(view);
                 continue;
             }
             Err(Error::Repairing) => {
-                tail.refusal.send_replace(Some(Error::Repairing));
+                tail.refusal.set(Some(Error::Repairing));
                 repairer.accounts = tail.accounts();
                 repairer.attempt(tail.head(), Occasion::Break).await
             }
@@ -73,7 +73,7 @@ pub(super) async fn resume_after_breaks(tail: &Tail) {
             Err(error) if error.stops_gateway() => error,
             Err(error) => Error::Break(format!("the gateway cannot repair its data yet: {error}")),
         };
-        tail.refusal.send_replace(Some(refusal));
+        tail.refusal.set(Some(refusal));
         tail.store.sleep(POLL_INTERVAL).await;
     }
 }

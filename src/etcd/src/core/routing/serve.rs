@@ -32,7 +32,7 @@ impl Gateway {
     /// Asks the followers to go on without this gateway, and waits until they have their responses.
     pub async fn release_followers(&self) {
         self.tail.links.is_leaving.store(true, Relaxed);
-        drop(self.tail.links.incoming.subscribe().wait_for(|channels| *channels == 0).await);
+        self.tail.links.incoming.wait_until(|channels| *channels == 0).await;
     }
 
     /// The request with which another gateway is asked to become the writer.
@@ -102,7 +102,7 @@ pub async fn serve_channel(
 ) -> Result {
     gateway.require_rights_of_gateway(rights)?;
     let mut requests = pin!(requests.ready_chunks(REQUESTS_AT_ONCE));
-    let mut views = gateway.tail.view.subscribe();
+    let mut new_view = gateway.tail.view.next_change();
     let mut channel = ServedChannel::new(gateway);
     loop {
         tokio::select! {
@@ -112,12 +112,12 @@ pub async fn serve_channel(
                 None => return Ok(()),
             },
             Some(response) = channel.calls.next() => channel.on_response(response),
-            _ = views.changed(), if channel.pushed.is_some() => {}
+            () = new_view, if channel.pushed.is_some() => {}
         }
         while let Some(response) = poll_immediate(channel.calls.next()).await.flatten() {
             channel.on_response(response);
         }
-        views.mark_unchanged();
+        new_view = gateway.tail.view.next_change();
         channel.add_records();
         let message = std::mem::take(&mut channel.unsent);
         if message != FromWriter::default() {
@@ -138,7 +138,7 @@ struct ServedChannel<'a> {
 
 impl<'a> ServedChannel<'a> {
     fn new(gateway: &'a Gateway) -> ServedChannel<'a> {
-        gateway.tail.links.incoming.send_modify(|channels| *channels += 1);
+        gateway.tail.links.incoming.modify(|channels| *channels += 1);
         ServedChannel {
             gateway,
             is_greeted: false,
@@ -221,6 +221,6 @@ impl<'a> ServedChannel<'a> {
 
 impl Drop for ServedChannel<'_> {
     fn drop(&mut self) {
-        self.gateway.tail.links.incoming.send_modify(|channels| *channels -= 1);
+        self.gateway.tail.links.incoming.modify(|channels| *channels -= 1);
     }
 }
