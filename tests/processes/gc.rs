@@ -53,10 +53,12 @@ async fn gc_run_removes_old_versions_and_respects_barriers() {
         .run_args(&["gc", "barriers", "set", "late", "--at", &before])
         .ends(1)
         .says("too late");
+    // Otherwise the safe point could move on by itself between the run and its report.
+    playground.json(&["gc", "set-life", "1h"]);
     assert_eq!(playground.json(&["gc", "barriers", "rm", "dump"]), Value::Array(Vec::new()));
     playground.run_args(&["gc", "barriers", "rm", "dump"]).ends(3);
     let status = playground.json(&["gc", "run", "--safe-point", &now]);
-    assert!(number(&status["safe_point"]) >= now.parse().unwrap(), "{status}");
+    assert_eq!(status["safe_point"], now.as_str(), "{status}");
     assert_eq!(status["regions_clean"], status["regions"]);
 }
 
