@@ -29,10 +29,8 @@
 //! **Options that stay off.** The row cache cannot be used together with range deletions. Universal
 //! compaction loads data faster than leveled compaction, but may need twice the disk space. Direct
 //! reads bypass the page cache, and make point reads slower. Blob files save most compactions of
-//! large values, but compress each value alone, so documents take more than twice the space. Blob
-//! files save most compactions of large values, but compress each value alone, so similar documents
-//! take more than twice the space. More files in level 0 save compactions too, but slow down scans
-//! and keep more garbage.
+//! large values, but compress each value alone, so similar documents take more than twice the
+//! space. More files in level 0 save compactions too, but slow down scans and keep more garbage.
 
 use std::num::NonZero;
 
