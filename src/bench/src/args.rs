@@ -53,9 +53,15 @@ pub struct Args {
     #[arg(long, default_value_t = 10_000_000)]
     #[arg(value_parser = value_parser!(u64).range(1_000..=1_000_000_000))]
     pub(crate) records: u64,
-    /// Gigabytes of values; each replica needs about as much disk (case etcd-api-large)
-    #[arg(long, default_value = "12", value_parser = factor, value_name = "GB")]
+    /// Gigabytes of values; both systems together need seven times as much disk (case
+    /// etcd-api-large)
+    #[arg(long, default_value = "6", value_parser = factor, value_name = "GB")]
     pub(crate) etcd_gb: f64,
+    /// Limit of memory for all servers of each system together, with their page cache; it needs
+    /// root [default: none]
+    #[arg(long, value_name = "MIB", value_parser = value_parser!(u32).range(256..))]
+    #[arg(conflicts_with = "cluster")]
+    pub(crate) total_memory_mib: Option<u32>,
     /// Size of a value (cases values and etcd-values)
     #[arg(long, default_value_t = 4096, value_name = "BYTES")]
     #[arg(value_parser = value_parser!(u32).range(16..=1 << 20))]

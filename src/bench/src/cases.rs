@@ -229,10 +229,10 @@ pub(crate) const GROUPS: &[&[Goal]] = &[
       goal("etcd-api", "etcd's API, gateway kill -9, longest write gap / etcd",
            Gap, GATEWAY_KILL.with(GatewayKill), Some(ETCD_KILL), [3.0, 1.5, 0.5])],
 
-    &[goal("etcd-api-large", "etcd's API, get of 4 KiB, 256 clients, --etcd-gb / 100 MB",
-           Rate, GET.on(GatewayLarge), Some(GET.on(GatewaySmall)), [0.4, 0.7, 0.9]),
-      goal("etcd-api-large", "etcd's API, put of 4 KiB, 256 clients, --etcd-gb / 100 MB",
-           Rate, PUT.on(GatewayLarge), Some(PUT.on(GatewaySmall)), [0.4, 0.7, 0.9])],
+    &[goal("etcd-api-large", "etcd's API, get of 4 KiB, 256 clients, on --etcd-gb / etcd",
+           Rate, GET.on(GatewayLarge), Some(GET.on(EtcdLarge)), [0.5, 1.0, 1.5]),
+      goal("etcd-api-large", "etcd's API, put of 4 KiB, 256 clients, on --etcd-gb / etcd",
+           Rate, PUT.on(GatewayLarge), Some(PUT.on(EtcdLarge)), [0.5, 1.0, 1.5])],
 
     &[goal("values", "raw insert / etcd",
            Rate, INSERT.on(Defaults), Some(INSERT), [1.0, 1.8, 2.5]),

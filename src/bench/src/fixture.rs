@@ -108,11 +108,6 @@ impl<'a> Fixture<'a> {
             };
             self.servers.insert(host, server);
         }
-        // The log of a gateway is collected early while it is loaded, to save disk space.
-        let collects_early = matches!(host, System::GatewaySmall | System::GatewayLarge);
-        if collects_early {
-            self.servers[&host].cluster()?.configure("gc_life_ms", 10_000).await?;
-        }
         let versions = versions_to_load(scenario);
         if versions > 0 {
             note(&format!("{host:?}: loading {} keys", keys.count));
@@ -120,9 +115,6 @@ impl<'a> Fixture<'a> {
             for _ in 0..versions {
                 keys.fill(&*drivers[0], 0..keys.count, LOADERS).await?;
             }
-        }
-        if collects_early {
-            self.servers[&host].cluster()?.configure("gc_life_ms", 600_000).await?;
         }
         if let Some(regions) = host.regions().filter(|_| is_new) {
             note(&format!("{host:?}: splitting into {regions} regions"));
@@ -154,8 +146,7 @@ impl<'a> Fixture<'a> {
         };
         match (scenario.procedure, scenario.system, scenario.op) {
             (Procedure::LeaderKill | Procedure::GatewayKill, ..) => named("", 10_000),
-            (_, System::GatewaySmall, _) => large(1e8),
-            (_, System::GatewayLarge, _) => large(self.args.etcd_gb * 1e9),
+            (_, System::GatewayLarge | System::EtcdLarge, _) => large(self.args.etcd_gb * 1e9),
             (Procedure::Loading, ..) => Keys::spread(self.args.records),
             (Procedure::CatchUp | Procedure::FullScan, ..) => Keys::spread(10 * self.args.keys),
             // The work that follows a large load would be most of the 99th percentile.

@@ -27,6 +27,7 @@ mod error;
 mod fixture;
 mod interval;
 mod load;
+mod memory_limit;
 mod paired;
 mod procedure;
 mod report;

@@ -25,10 +25,9 @@ use crate::workload::{BATCH_PAIRS, Keys, Op, count, value};
 
 /// Longest wait for regions to move or to hibernate.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Servers are quiet if they use fewer cores for this time. It covers the delays after which
-/// history is compacted, trimmed and collected.
+/// Servers are quiet if they use fewer cores for this time.
 const QUIET_CORES: f64 = 0.3;
-const QUIET_TIME: Duration = Duration::from_secs(40);
+const QUIET_TIME: Duration = Duration::from_secs(3);
 const QUIET_TIMEOUT: Duration = Duration::from_secs(1_200);
 /// For how long requests are watched after a kill.
 const FAILOVER_WATCH: Duration = Duration::from_secs(15);
@@ -47,7 +46,7 @@ pub(crate) struct Run<'a> {
 
 impl Run<'_> {
     pub(crate) async fn measure(self) -> Result<Measurement> {
-        if matches!(self.scenario.system, System::GatewaySmall | System::GatewayLarge) {
+        if matches!(self.scenario.system, System::GatewayLarge | System::EtcdLarge) {
             self.await_quiet().await;
         }
         match self.scenario.procedure {

@@ -59,9 +59,10 @@ pub(crate) enum System {
     OneEtcd,
     /// This number of gateways, under etcd's client. Its connections are spread over them.
     Gateways(usize),
-    /// One gateway with values of 4 KiB: 100 MB of them, or `--etcd-gb`.
-    GatewaySmall,
+    /// One gateway with `--etcd-gb` of values of 4 KiB.
     GatewayLarge,
+    /// etcd with the same values.
+    EtcdLarge,
 }
 
 impl System {
@@ -101,14 +102,14 @@ impl System {
     }
 
     pub(crate) fn is_etcd(self) -> bool {
-        matches!(self, Self::Etcd | Self::OneEtcd)
+        matches!(self, Self::Etcd | Self::OneEtcd | Self::EtcdLarge)
     }
 
     /// The number of processes that serve etcd's API from a Flotilla cluster.
     pub(crate) fn gateways(self) -> Option<usize> {
         match self {
             Self::Gateways(count) => Some(count),
-            Self::GatewaySmall | Self::GatewayLarge => Some(1),
+            Self::GatewayLarge => Some(1),
             _ => None,
         }
     }

@@ -23,10 +23,13 @@ use crate::driver::flotilla::Transactions;
 use crate::driver::storage::Storage;
 use crate::driver::{Driver, Drivers, etcd};
 use crate::error::{Result, failed, note};
+use crate::memory_limit::MemoryLimit;
 use crate::scenario::{System, VERSION_LIFE};
 
 /// Memory of RocksDB alone where it is not meant to be the limit.
 const STORAGE_BYTES: usize = 512 << 20;
+/// With 6 GB of values, the file of etcd exceeds the 8 GiB that its manual suggests as a limit.
+const ETCD_QUOTA_BYTES: u64 = 64 << 30;
 
 /// How clients reach the servers.
 #[derive(Clone)]
@@ -61,6 +64,7 @@ pub(crate) struct Server {
     /// The servers that a playground has started.
     members: Vec<Member>,
     directory: Option<TempDir>,
+    memory_limit: Option<MemoryLimit>,
 }
 
 #[derive(Deserialize)]
@@ -85,7 +89,7 @@ impl Member {
 
 impl Server {
     pub(crate) fn new(access: Access, children: Vec<Child>) -> Self {
-        Self { access, children, members: Vec::new(), directory: None }
+        Self { access, children, members: Vec::new(), directory: None, memory_limit: None }
     }
 
     /// `flotilla` is the binary that runs a playground. The data get a directory in `parent`.
@@ -97,13 +101,22 @@ impl Server {
     ) -> Result<Self> {
         let directory = TempDir::new_in(parent)?;
         let path = directory.path();
+        let limit_to = |mib| MemoryLimit::new(&format!("{system:?}"), u64::from(mib) << 20);
+        let memory_limit = args.total_memory_mib.map(limit_to).transpose()?;
+        let command = |program: &Path| match &memory_limit {
+            Some(limit) => limit.command(program),
+            None => Command::new(program),
+        };
         let server = match system {
-            _ if system.is_etcd() => start_etcd(system, &find_etcd(args)?, path).await?,
+            _ if system.is_etcd() => {
+                let etcd = find_etcd(args)?;
+                start_etcd(system, || command(&etcd), path).await?
+            }
             System::EchoStream => start_echo().await?,
             _ if system.is_rocksdb() => open_storage(system, args, path)?,
-            _ => start_playground(flotilla, &playground_flags(system, args), path).await?,
+            _ => start_playground(command(flotilla), &playground_flags(system, args), path).await?,
         };
-        Ok(Self { directory: Some(directory), ..server })
+        Ok(Self { directory: Some(directory), memory_limit, ..server })
     }
 
     pub(crate) fn cluster(&self) -> Result<&Cluster> {
@@ -188,7 +201,7 @@ impl Server {
             let _ = kill(pid, signal);
             let _ = tokio::time::timeout(2 * CALL_TIMEOUT, child.wait()).await;
         }
-        drop((self.access, self.children, self.directory));
+        drop((self.access, self.children, self.directory, self.memory_limit));
     }
 }
 
@@ -225,10 +238,7 @@ fn playground_flags(system: System, args: &Args) -> Vec<String> {
     match system {
         System::Tls => vec!["--tls".to_owned()],
         System::Gateways(count) => vec![format!("--etcd={count}")],
-        // Without compaction, the history would take as much disk as the values.
-        System::GatewaySmall | System::GatewayLarge => {
-            ["--etcd=1", "--etcd-setting=history_ms=10000"].map(str::to_owned).into()
-        }
+        System::GatewayLarge => vec!["--etcd=1".to_owned()],
         System::FourStores => vec!["--stores=4".to_owned()],
         System::SlowDisk | System::SlowDiskRegions(_) => vec![set("log_sync_delay_ms", 2)],
         System::Failover(_) => {
@@ -245,10 +255,13 @@ fn playground_flags(system: System, args: &Args) -> Vec<String> {
     }
 }
 
-async fn start_playground(binary: &Path, flags: &[String], directory: &Path) -> Result<Server> {
+async fn start_playground(
+    mut command: Command,
+    flags: &[String],
+    directory: &Path,
+) -> Result<Server> {
     let ready_file = directory.join("ready.json");
     let log = directory.join("playground.log");
-    let mut command = Command::new(binary);
     command.args(["playground", "--port=0"]).args(flags).stderr(fs::File::create(&log)?);
     command.arg("--ready-file").arg(&ready_file).arg("--data-dir").arg(directory);
     // Keeps the user's own playground the one that other commands find.
@@ -290,7 +303,11 @@ fn open_storage(system: System, args: &Args, directory: &Path) -> Result<Server>
 }
 
 /// Starts etcd with its default durability, under which every commit is synced.
-async fn start_etcd(system: System, binary: &Path, directory: &Path) -> Result<Server> {
+async fn start_etcd(
+    system: System,
+    new_command: impl Fn() -> Command,
+    directory: &Path,
+) -> Result<Server> {
     // A retention of zero keeps all versions.
     let (members, retention) = match system {
         System::OneEtcd => (1, format!("{}s", VERSION_LIFE.as_secs())),
@@ -304,7 +321,7 @@ async fn start_etcd(system: System, binary: &Path, directory: &Path) -> Result<S
     for (number, (address, peer)) in addresses.iter().zip(&peers).enumerate() {
         let client_url = format!("http://{address}");
         let peer_url = format!("http://{peer}");
-        let mut command = Command::new(binary);
+        let mut command = new_command();
         command
             .args(["--name", &format!("m{number}"), "--log-level", "error"])
             .args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url])
@@ -312,7 +329,7 @@ async fn start_etcd(system: System, binary: &Path, directory: &Path) -> Result<S
             .args(["--initial-cluster", &initial, "--initial-cluster-state", "new"])
             .args(["--heartbeat-interval", "100", "--election-timeout", "1000"])
             .args(["--auto-compaction-retention", &retention])
-            .args(["--quota-backend-bytes", "8589934592", "--data-dir"])
+            .args(["--quota-backend-bytes", &ETCD_QUOTA_BYTES.to_string(), "--data-dir"])
             .arg(directory.join(format!("m{number}")))
             .env("ETCD_UNSUPPORTED_ARCH", env::consts::ARCH);
         children.push(spawn(command.stderr(Stdio::null()))?);
