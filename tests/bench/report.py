@@ -13,6 +13,8 @@ Samples = Mapping[tuple[str, str], Sequence[Sample]]
 TITLES = {
     "insert-1": "go-ycsb, inserts, 1 thread",
     "insert-64": "go-ycsb, inserts, 64 threads",
+    "insert-4k": "go-ycsb, inserts of 4 KiB, 64 threads",
+    "insert-100k": "go-ycsb, inserts of 100 KiB, 8 threads",
     "a": "go-ycsb, workload A, 64 threads",
     "mdtest-1": "JuiceFS `mdtest`, files created, 1 thread",
     "mdtest-16": "JuiceFS `mdtest`, files created, 16 threads",

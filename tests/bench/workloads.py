@@ -16,8 +16,8 @@ from clusters import Cluster
 from processes import Failure, cpu_seconds, last_lines, run_client
 
 SYSTEMS = ("raw", "transactional", "etcd")
-# The rows of each program, in the order in which they run. The inserts of D and E come last.
-YCSB_ROWS = ("insert-1", "insert-64", "a", "b", "c", "f", "d", "e")
+# The rows of each program, in the order in which they run. Rows that add records come last.
+YCSB_ROWS = ("insert-1", "insert-64", "a", "b", "c", "f", "d", "e", "insert-4k", "insert-100k")
 MDTEST_ROWS = ("mdtest-1", "mdtest-16")
 
 THREADS = 64
@@ -30,6 +30,8 @@ MIXES: dict[str, dict[str, object]] = {
     "e": {"scanproportion": 0.95, "insertproportion": 0.05, "maxscanlength": 100},
     "f": {"readproportion": 0.5, "readmodifywriteproportion": 0.5},
 }
+# Inserts into a table of their own: the threads, the bytes of a value, and the divisor of the operations.
+SEPARATE_INSERTS = {"insert-1": (1, 256, 20), "insert-4k": (THREADS, 4 << 10, 2), "insert-100k": (8, 100 << 10, 40)}
 # mdtest's default tree has two levels of three directories below its root.
 MDTEST_DIRECTORIES = 13
 SECONDS_PER_UNIT = {"h": 3600, "m": 60, "s": 1, "ms": 1e-3, "µs": 1e-6, "ns": 1e-9}
@@ -81,10 +83,12 @@ def ycsb_properties(row: str, records: int, operations: int) -> tuple[int, dict[
     properties: dict[str, object] = {"fieldcount": 1, "fieldlength": 256, "threadcount": THREADS}
     if row == "insert-64":
         return records, {**properties, "dotransactions": "false", "recordcount": records}
-    if row == "insert-1":
-        count = operations // 20
-        # This table sorts before the default one, so no other row reads it.
-        return count, {**properties, "dotransactions": "false", "recordcount": count, "threadcount": 1, "table": "one"}
+    if row in SEPARATE_INSERTS:
+        threads, value_bytes, divisor = SEPARATE_INSERTS[row]
+        count = max(operations // divisor, threads)
+        # These tables sort before the default one, so no other row reads them.
+        properties.update(table=row, threadcount=threads, fieldlength=value_bytes)
+        return count, {**properties, "dotransactions": "false", "recordcount": count}
     count = max(operations // 10, THREADS) if row == "e" else operations
     properties.update(readproportion=0, updateproportion=0, requestdistribution="zipfian", operationcount=count)
     # go-ycsb chooses among `insertcount` + 1 keys, and numbers new keys from `recordcount` on.
