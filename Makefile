@@ -20,7 +20,14 @@ endif
 # Always the whole workspace: with `-p` of a library alone, cargo selects other features of shared crates and compiles them again.
 CARGO_BUILD := cargo build --release --workspace
 CARGO_TEST := cargo test --release --workspace
+# With OPTIMIZED=1, the targets that run, install or pack the binary take that of scripts/optimize.
+ifeq ($(OPTIMIZED),1)
+FLOTILLA := $(CACHE)/optimized/flotilla
+BUILD_FLOTILLA := scripts/optimize $(CACHE)/optimized
+else
 FLOTILLA := $(CARGO_TARGET_DIR)/release/flotilla
+BUILD_FLOTILLA := $(CARGO_BUILD) --bin flotilla
+endif
 SIM := $(CARGO_TARGET_DIR)/release/sim
 # The stages, the simulator and `check` use the in-memory engine. Once the binary is built, they reuse its crates. Until then
 # they select only what they need, and compile no RocksDB.
@@ -53,8 +60,8 @@ deps: ## install or name what the build needs (compiler, libclang), and compile 
 	@$(BUILD_ROCKSDB)
 
 .PHONY: build
-build: deps ## the one binary, flotilla
-	$(CARGO_BUILD) --bin flotilla
+build: deps ## the one binary, flotilla; OPTIMIZED=1 builds a faster one, which takes much longer
+	$(BUILD_FLOTILLA)
 	@echo "built $(FLOTILLA)"
 
 PREFIX ?= /usr/local
@@ -63,7 +70,7 @@ install: build ## copies the binary to PREFIX=/usr/local
 	install -D -m 755 $(FLOTILLA) $(DESTDIR)$(PREFIX)/bin/flotilla
 
 .PHONY: package
-package: build ## a Debian package and an archive, in target/package
+package: build ## a Debian package and an archive, in target/package; for a release, add OPTIMIZED=1
 	FLOTILLA_BIN=$(FLOTILLA) scripts/package target/package
 
 .PHONY: playground
