@@ -26,6 +26,8 @@ const UNARY_CONNECTIONS: usize = 16;
 const FAILOVER_TIMEOUT: Duration = Duration::from_millis(300);
 /// Concurrent writes while the keys are loaded.
 const LOADERS: usize = 8;
+/// A write of large values has only a few keys.
+const LARGE_VALUE_LOADERS: usize = 256;
 
 pub(crate) struct Fixture<'a> {
     args: &'a Args,
@@ -112,8 +114,10 @@ impl<'a> Fixture<'a> {
         if versions > 0 {
             note(&format!("{host:?}: loading {} keys", keys.count));
             let drivers = self.drivers(scenario).await?;
+            let loaders =
+                if keys.value_bytes == VALUE_BYTES { LOADERS } else { LARGE_VALUE_LOADERS };
             for _ in 0..versions {
-                keys.fill(&*drivers[0], 0..keys.count, LOADERS).await?;
+                keys.fill(&*drivers[0], 0..keys.count, loaders).await?;
             }
         }
         if let Some(regions) = host.regions().filter(|_| is_new) {

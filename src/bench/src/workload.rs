@@ -86,12 +86,13 @@ impl Keys {
         part: Range<u64>,
         writers: usize,
     ) -> Result {
-        const PAIRS: u64 = 512;
         const RETRIES: u32 = 5;
+        // etcd keeps up to 15,000 requests in memory, so large ones would exceed its limit.
+        let pairs: u64 = if self.value_bytes == VALUE_BYTES { 512 } else { 4 };
         let write = async |first: u64| {
             // RocksDB alone never yields, and a signal must still be seen.
             tokio::task::yield_now().await;
-            let numbers = first..part.end.min(first + PAIRS);
+            let numbers = first..part.end.min(first + pairs);
             let pair = |number| (self.scattered_key(number), self.value(number));
             let attempt = || driver.write(numbers.clone().map(pair).collect());
             // The client does not repeat a write without a session if its outcome is unknown.
@@ -102,7 +103,7 @@ impl Keys {
             }
             attempt().await
         };
-        let batches = stream::iter(part.clone().step_by(PAIRS as usize));
+        let batches = stream::iter(part.clone().step_by(pairs as usize));
         batches.map(&write).buffer_unordered(writers).try_collect().await
     }
 }
