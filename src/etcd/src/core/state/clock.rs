@@ -56,7 +56,14 @@ impl View {
     pub(crate) fn moment_of(&self, timestamp: u64, asked: Duration, received: Duration) -> Moment {
         let step = physical_ms(timestamp).saturating_sub(physical_ms(self.head.timestamp));
         let step = if Duration::from_millis(step) <= CLOCK_STEP_MAX { step } else { 0 };
-        Moment { timestamp, stamped_by: received, passed_ms: step.max(self.waited_ms(asked)) }
+        let passed_ms = step.max(self.waited_ms(asked));
+        // A gateway that was delayed may have a timestamp from before the previous record. If the
+        // moment went back to it, the next record would count the time in between again.
+        if timestamp < self.head.timestamp {
+            let stamped_by = received.max(self.stamped_by);
+            return Moment { timestamp: self.head.timestamp, stamped_by, passed_ms };
+        }
+        Moment { timestamp, stamped_by: received, passed_ms }
     }
 
     /// The moment of the contact time `now`, at which a timestamp has at most the given age. The
