@@ -20,7 +20,7 @@ endif
 # Always the whole workspace: with `-p` of a library alone, cargo selects other features of shared crates and compiles them again.
 CARGO_BUILD := cargo build --release --workspace
 CARGO_TEST := cargo test --release --workspace
-# With OPTIMIZED=1, the targets that run, install or pack the binary take that of scripts/optimize.
+# With OPTIMIZED=1, the targets that depend on `build` use the binary of scripts/optimize. Cargo's tests never do.
 ifeq ($(OPTIMIZED),1)
 FLOTILLA := $(CACHE)/optimized/flotilla
 BUILD_FLOTILLA := scripts/optimize $(CACHE)/optimized
