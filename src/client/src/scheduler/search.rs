@@ -12,7 +12,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use proto::pdpb::GetMembersResponse;
 use security::host_port;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{CallError, Connection, REQUEST_TIMEOUT, Scheduler, get_members};
 
@@ -71,12 +71,15 @@ impl Scheduler {
     /// The future is boxed, so that it is not compiled again for each kind of call.
     pub(crate) fn until_replaced<'a>(&'a self, member: &'a Connection) -> BoxFuture<'a, ()> {
         Box::pin(async move {
+            let mut searches = self.confirmed_leader.subscribe();
             loop {
                 member.expect_answer();
-                sleep(member.time_to_silence()).await;
+                // The inquiry of another caller may end sooner.
+                let _ = timeout(member.time_to_silence(), searches.changed()).await;
                 let mut is_replaced = member.is_replaced.lock().await;
                 if !*is_replaced && member.time_to_silence().is_zero() {
-                    *is_replaced = Box::pin(self.inquire(member)).await;
+                    let pause = member.short_silence() / 2;
+                    *is_replaced = Box::pin(self.inquire(member, pause)).await;
                 }
                 if *is_replaced && self.has_left(member) {
                     return;
@@ -86,12 +89,27 @@ impl Scheduler {
         })
     }
 
-    /// Returns false if the member answers, and true if another one is first found to lead.
-    async fn inquire(&self, silent: &Connection) -> bool {
+    /// Checks the member in use without waiting for a short silence, because there is another sign
+    /// that its machine has failed. If it is replaced, its calls end at once.
+    pub async fn doubt_leader(&self) {
+        let member = self.endpoints.lock().in_use();
+        let inquiry = async {
+            let mut is_replaced = member.is_replaced.lock().await;
+            if !*is_replaced {
+                *is_replaced = self.inquire(&member, member.short_silence() / 4).await;
+            }
+        };
+        // While no member leads, the calls themselves go on searching.
+        let _ = timeout(REQUEST_TIMEOUT, Box::pin(inquiry)).await;
+    }
+
+    /// Returns false if the member answers, and true if another one is first found to lead. Each
+    /// search for that one begins after a `pause`.
+    async fn inquire(&self, silent: &Connection, pause: Duration) -> bool {
         let successor = async {
             // Some calls take long on a healthy member, so that member gets the first word.
             loop {
-                sleep(silent.short_silence() / 2).await;
+                sleep(pause).await;
                 if self.addresses().len() > 1 && self.find_leader().await && self.has_left(silent) {
                     return;
                 }

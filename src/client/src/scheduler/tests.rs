@@ -232,6 +232,20 @@ async fn calls_and_streams_leave_a_silent_member_for_the_leader() {
 }
 
 #[tokio::test]
+async fn a_doubted_member_is_left_without_a_call_that_waits_for_it() {
+    let members = Members::start(2).await;
+    let (_never_accepting, silent) = listen().await;
+    let scheduler = lazy(&[silent.clone(), members.address(1)], CLUSTER);
+    let doubted = scheduler.endpoints.lock().switch_to(&silent).unwrap();
+    // An inquiry has a time limit, which a busy machine may exceed.
+    for _ in 0..60 {
+        scheduler.doubt_leader().await;
+    }
+    assert!(*doubted.is_replaced.lock().await);
+    assert_eq!(scheduler.addresses()[0], members.address(0));
+}
+
+#[tokio::test]
 async fn a_slow_call_stays_at_the_leader() {
     let members = Members::start(3).await;
     let scheduler = members.connect(0).await;

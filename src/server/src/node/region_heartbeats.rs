@@ -6,7 +6,7 @@
 //! rejects stale ones, which are then not sent again.
 //!
 //! Heartbeats get no response, so the stream cannot tell that its scheduler is silent. It moves
-//! when any call of the store finds a new leader. An election in a region prompts such a call,
+//! when any call of the store finds a new leader. An election in a region prompts a check at once,
 //! because the same machine may have led the scheduler.
 //!
 //! Each instruction names the epoch it was decided for; the store rejects it for any other. A
@@ -104,7 +104,7 @@ impl RegionHeartbeats {
     async fn check_scheduler_after_elections(&self, scheduler: &SchedulerClient) {
         loop {
             self.elected.notified().await;
-            scheduler.refresh_members().await;
+            scheduler.members.doubt_leader().await;
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
