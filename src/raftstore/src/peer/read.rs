@@ -47,6 +47,8 @@ pub(super) struct ReadQueue {
     /// Reads of confirmed rounds with the index that must be applied first; oldest first.
     confirmed: VecDeque<(LogIndex, Vec<QueuedRead>)>,
     last_round: u64,
+    /// Whether a read has used the lease since that last began to run out.
+    has_used_lease: bool,
     count: usize,
 }
 
@@ -233,9 +235,12 @@ impl Peer {
         if used || !self.requests.reads.is_idle() {
             self.hibernation.note_activity();
         }
-        let renew = used
-            && config.reads == ReadMode::Lease
-            && self.leadership.is_lease_running_out(context.now);
+        // A use counts until the lease runs out, so the next read within the length of a lease
+        // needs no round trip. Among many active regions, that would add a round to most reads.
+        let was_used = used || (self.requests.reads.has_used_lease && !self.tick_rate.is_quiet());
+        let is_running_out = self.leadership.is_lease_running_out(context.now);
+        self.requests.reads.has_used_lease = was_used && !is_running_out;
+        let renew = was_used && is_running_out && config.reads == ReadMode::Lease;
         if expired.retry || (renew && self.requests.reads.rounds.is_empty()) {
             self.force_read_round(context.now);
         }

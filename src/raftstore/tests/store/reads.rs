@@ -48,6 +48,17 @@ fn a_used_lease_is_renewed_and_an_idle_one_expires() {
 }
 
 #[test]
+fn reads_that_are_less_than_a_lease_apart_always_find_one() {
+    let mut cluster = Cluster::led_by(1);
+    cluster.put(1, "k", "v");
+    let lease_ticks = (cluster.config.lease_ms / cluster.config.tick_ms) as usize;
+    for pause_ticks in (1..lease_ticks).flat_map(|ticks| [ticks, lease_ticks - 1]) {
+        assert!(cluster.lease_read(1, "k").is_some(), "before a pause of {pause_ticks} ticks");
+        cluster.tick(pause_ticks);
+    }
+}
+
+#[test]
 fn without_a_lease_a_quorum_is_asked() {
     let mut cluster = Cluster::led_by_with(1, |config| config.reads = ReadMode::ReadIndex);
     cluster.put(1, "k", "v");
