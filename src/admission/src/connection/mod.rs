@@ -127,28 +127,42 @@ impl Connection {
 
     /// Waits while the caller has too many bytes that no call has taken.
     fn poll_may_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let traffic = &self.caller.0.traffic;
-        match traffic.unread(context.waker()) {
+        match self.caller.0.traffic.unread(context.waker()) {
             Unread::Allowed => {}
             Unread::TooMany => return Poll::Pending,
-            Unread::Unclaimed if self.caller.0.is_http2 => {
-                let start = || tokio::spawn(tokio::task::yield_now());
-                // Fails only while the runtime stops.
-                let _ = ready!(Pin::new(self.pause.get_or_insert_with(start)).poll(context));
-                traffic.forget_unclaimed();
-            }
             Unread::Unclaimed => {
-                let exceeded = Exceeded::Headers { max: UNREAD_BYTES_FREE };
-                traffic.account.refuse("connection", exceeded);
-                let reply =
-                    http_refusal(&exceeded.http_status().to_string(), &exceeded.to_string());
-                // The connection is closed whether or not the caller takes it.
-                let _ = self.socket.stream().poll_write(context, reply.as_bytes());
-                return Poll::Ready(Err(io::Error::other(exceeded)));
+                // One read may have brought a large body, whose call has not begun yet.
+                ready!(self.poll_pause(context));
+                if !self.caller.0.is_http2 {
+                    return Poll::Ready(Err(self.refuse_headers(context)));
+                }
+                self.caller.0.traffic.forget_unclaimed();
             }
         }
         self.pause = None;
         Poll::Ready(Ok(()))
+    }
+
+    /// Is pending at least once, because a call of HTTP/1.1 runs in the task of its connection.
+    fn poll_pause(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let Some(pause) = &mut self.pause else {
+            self.pause = Some(tokio::spawn(tokio::task::yield_now()));
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        };
+        // Fails only while the runtime stops.
+        let _ = ready!(Pin::new(pause).poll(context));
+        self.pause = None;
+        Poll::Ready(())
+    }
+
+    fn refuse_headers(&mut self, context: &mut Context<'_>) -> io::Error {
+        let exceeded = Exceeded::Headers { max: UNREAD_BYTES_FREE };
+        self.caller.0.traffic.account.refuse("connection", exceeded);
+        let reply = http_refusal(&exceeded.http_status().to_string(), &exceeded.to_string());
+        // The connection is closed whether or not the caller takes it.
+        let _ = self.socket.stream().poll_write(context, reply.as_bytes());
+        io::Error::other(exceeded)
     }
 
     /// Fails if the connection is to be closed, so that it does not wait for the client to read.
