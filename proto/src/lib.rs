@@ -22,6 +22,8 @@
 pub mod barriers;
 pub mod boundary;
 pub mod cause;
+#[doc(hidden)]
+pub mod chain;
 pub mod codec;
 pub mod escape;
 pub mod history;

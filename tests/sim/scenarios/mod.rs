@@ -8,6 +8,7 @@
 //! Files: `script` and `scripted_txn` have the steps; the others have the scenarios of a topic.
 
 mod boundaries;
+mod chains;
 mod elections;
 mod hibernation;
 mod leases;
@@ -30,6 +31,7 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
         boundaries::ALL,
         transactions::ALL,
         transfers::ALL,
+        chains::ALL,
     ]
     .into_iter()
     .flatten()

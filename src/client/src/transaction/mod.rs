@@ -14,6 +14,7 @@
 //! the background; an interrupted commit or rollback is completed there.
 
 mod attempts;
+mod chained;
 mod full_disk;
 mod locks;
 mod reserved;
@@ -38,6 +39,7 @@ use crate::error::{Error, Result};
 use crate::readers::ReaderKind;
 use crate::scanner::ScanOptions;
 
+pub use self::chained::{ChainedCommit, ChainedOutcome};
 pub use attempts::TxnFuture;
 pub(crate) use attempts::{Attempts, note_waiting};
 pub use full_disk::SpaceOutcome;

@@ -5,6 +5,7 @@
 #![expect(clippy::disallowed_methods, reason = "every store has a main thread, as in production")]
 
 mod boundary_views;
+mod chained_commits;
 mod clients;
 mod copied_data;
 mod data_dir;
