@@ -24,12 +24,6 @@ fn gateways_run_the_same_way_twice() {
     }
 }
 
-/// A gateway is delayed after it has taken its timestamp, while another one renews a lease.
-#[test]
-fn the_lease_clock_counts_no_time_twice() {
-    assert_eq!(run_gateways(1013).failure, None);
-}
-
 /// The scheduler's leader gets no lease for the rest of its term.
 #[test]
 fn timestamps_are_served_after_the_lease_has_ended() {

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{
-    Client, DiskFullOpt, Pair, ScanOptions, Settings, Snapshot, TransactionScanner, TxnOptions,
+    ChainedCommit, ChainedOutcome, Client, DiskFullOpt, Pair, ScanOptions, Settings, Snapshot,
+    TransactionScanner, TxnOptions,
 };
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use proto::chain::Chain;
 use proto::flotillapb::{HistoryBreaks, HistoryRequest};
 use tokio::sync::RwLock;
 use tokio::time::Instant;
@@ -104,6 +106,16 @@ impl Store for Cluster {
             let rows = pairs.map(|(key, value)| (key, Some(value))).collect();
             self.keys.commit(txn, rows, append.space).await
         })
+    }
+
+    fn append_chained(&self, mut commit: ChainedCommit) -> BoxFuture<'_, ChainedOutcome> {
+        for (key, _) in &mut commit.pairs {
+            *key = self.keys.absolute(key);
+        }
+        if let Chain::After(previous) = &mut commit.chain {
+            previous.primary = self.keys.absolute(&previous.primary);
+        }
+        Box::pin(self.client.commit_chained(commit))
     }
 
     fn get_newest(&self, keys: Vec<Bytes>) -> BoxFuture<'_, Result<Vec<Pair>>> {

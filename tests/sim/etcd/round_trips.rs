@@ -11,6 +11,7 @@ use bytes::Bytes;
 use etcd::api::election::Candidate;
 use etcd::api::{Op, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use etcd::core::{Gateway, Limits, Request, Result};
+use futures::future::join_all;
 
 use super::clients::anonymous;
 use super::store::Distances;
@@ -46,6 +47,7 @@ pub(super) async fn phases(world: Rc<World>) {
     world.sleep(SETTLING).await;
 
     expect(&world, "a put", [1, 2, 2], async |gateway| execute(&gateway, put("key")).await).await;
+    expect_overlap(&world).await;
     expect_event(&world).await;
     expect(&world, "a lock and its release", [2, 4, 4], lock_and_unlock).await;
     expect(&world, "a get", [0, 1, 1], async |gateway| read(&gateway, "key", "").await).await;
@@ -74,6 +76,20 @@ async fn expect(
             });
         }
     }
+}
+
+/// A put does not wait for the commit of one that has begun before it.
+async fn expect_overlap(world: &World) {
+    let timed_put = async |delay| {
+        world.sleep(delay).await;
+        let began = world.now();
+        let outcome = world.call(0, async |gateway| execute(&gateway, put("key")).await).await;
+        let taken = (world.now() - began).div_duration_f64(ROUND_TRIP);
+        world.require(outcome.is_ok() && taken < 1.1, || {
+            format!("a put beside another gets {outcome:?} in {taken} round trips")
+        });
+    };
+    join_all((0..20).map(|number| timed_put(ROUND_TRIP * 6 / 10 * number))).await;
 }
 
 /// A follower has the event of a put when the follower that has sent it has its response.

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Pair, ScanOptions};
-use futures::future::BoxFuture;
+use client::{ChainedCommit, ChainedOutcome, Pair, ScanOptions};
+use futures::future::{BoxFuture, FutureExt};
 use parking_lot::Mutex;
 use prost::Message;
 use proto::flotillapb::history_break::Cause;
@@ -134,6 +134,19 @@ impl CheckedStore {
         self.commit(position, self.store.append(append)).await
     }
 
+    /// After a break the outcome is not `Committed`, and the repetition reports the cause.
+    pub(crate) async fn append_chained(
+        &self,
+        position: HistoryPosition,
+        commit: ChainedCommit,
+    ) -> ChainedOutcome {
+        match self.commit(position, self.store.append_chained(commit).map(Ok)).await {
+            Ok(outcome) => outcome,
+            Err(error) if error.is_undetermined() => ChainedOutcome::Undetermined,
+            Err(_) => ChainedOutcome::Refused,
+        }
+    }
+
     pub(crate) async fn get_newest(
         &self,
         position: HistoryPosition,
@@ -231,7 +244,7 @@ impl CheckedStore {
     async fn commit<T>(
         &self,
         position: HistoryPosition,
-        commit: BoxFuture<'_, Result<T>>,
+        commit: impl Future<Output = Result<T>>,
     ) -> Result<T> {
         self.check(position).await?;
         let sent_at = self.now();

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::core::txn::LOGICAL_BITS;
-use client::{Pair, ScanOptions};
+use client::{ChainedCommit, ChainedOutcome, Pair, ScanOptions};
 use futures::future::{BoxFuture, Either, select};
 use proto::flotillapb::HistoryBreaks;
 
@@ -39,7 +39,7 @@ pub enum Space {
 pub struct Append {
     /// The first pair is the primary key, and must not exist.
     pub pairs: Vec<Pair>,
-    /// No other commit has this start timestamp.
+    /// No other record has this start timestamp.
     pub start_ts: u64,
     /// The time since that timestamp was asked for.
     pub age: Duration,
@@ -58,6 +58,10 @@ pub trait Store: Send + Sync {
     /// Fails like [`Transaction::commit`], or because the first key exists. Returns the commit
     /// timestamp.
     fn append(&self, append: Append) -> BoxFuture<'_, Result<u64>>;
+
+    /// Tries to commit a small record, which may follow one that is still under way. Unless that
+    /// succeeds, [`Store::append`] may repeat it with the same start timestamp.
+    fn append_chained(&self, commit: ChainedCommit) -> BoxFuture<'_, ChainedOutcome>;
 
     /// Reads the newest committed versions, without a timestamp and past all locks. Of a commit
     /// with two phases it may see only the primary key.

@@ -48,6 +48,10 @@ metrics::counters! {
     pub(crate) struct Counters {
         /// Records of the log that this gateway has written.
         log_records,
+        /// Records that were sent while the previous one was in flight.
+        log_early_records,
+        /// Records that were sent again, because the store did not commit them in their chain.
+        log_repeated_records,
         /// Batches that were executed again, because another gateway wrote their record.
         log_conflicts,
         /// Times that this gateway has asked the others for its turn to write.

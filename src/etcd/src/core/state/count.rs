@@ -25,7 +25,7 @@ pub(crate) struct RangeCount {
 impl RangeCount {
     /// Returns `None` for the view of a draft, whose changes are in no record.
     pub(crate) fn of(view: &View, range: KeyRange) -> Option<RangeCount> {
-        if !view.knows(&view.head) {
+        if view.is_of_draft() {
             return None;
         }
         let carried = carry(view, &range);

@@ -193,6 +193,11 @@ impl View {
         *head == self.base.applied || record.is_some_and(|record| record.head == *head)
     }
 
+    /// Whether the head is that of a record which is being drafted.
+    pub(crate) fn is_of_draft(&self) -> bool {
+        !self.knows(&self.head)
+    }
+
     /// Moves to a newer base, and forgets what it contains but for `history_weight` of the log.
     /// Of all clones of a view, only one may do this, because they share the cache.
     pub(crate) fn rebase(&mut self, base: Arc<Base>, history_weight: u64) {
