@@ -45,7 +45,7 @@ pub(super) struct MergedWrites {
 #[derive(Debug, Default)]
 pub(super) struct WriteQueue {
     /// The entry that Raft did not take last time.
-    refused: Option<MergedWrites>,
+    refused: Option<Box<MergedWrites>>,
     waiting: VecDeque<QueuedWrite>,
     size_bytes: usize,
     chains: Chains,
@@ -76,7 +76,7 @@ impl WriteQueue {
 
     /// Keeps an entry that Raft cannot take now at the front of the queue.
     fn put_back(&mut self, refused: MergedWrites) {
-        self.refused = Some(refused);
+        self.refused = Some(Box::new(refused));
     }
 
     /// Takes every reply, for an answer that ends the wait.
@@ -95,7 +95,7 @@ impl WriteQueue {
         stale: &mut Vec<Reply<WriteResult>>,
     ) -> Option<MergedWrites> {
         match self.refused.take() {
-            Some(merged) if merged.version == epoch.version => return Some(merged),
+            Some(merged) if merged.version == epoch.version => return Some(*merged),
             Some(merged) => stale.extend(merged.replies),
             None => {}
         }

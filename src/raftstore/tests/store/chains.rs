@@ -22,7 +22,7 @@ fn link(number: u64) -> ChainLink {
 /// Sends a write to store 1, whose key is the number of its link.
 fn send(cluster: &mut Cluster, link: ChainLink) -> Slot<WriteResult> {
     let key = link.name.start_ts.to_string();
-    let header = cluster.header_of(cluster.region_with(&key).id);
+    let header = RequestHeader::new(REGION, cluster.status(1).region.region_epoch.unwrap());
     cluster.write_with(1, RequestHeader { link: Some(Box::new(link)), ..header }, put(&key, "v"))
 }
 
