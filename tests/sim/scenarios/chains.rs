@@ -43,6 +43,8 @@ fn chains_under_faults(run: &mut Run) -> Result {
         for index in (1..CHAIN_LENGTH).rev() {
             send(run, &names, index);
             run.run_for(TICK)?;
+            // A later copy could fill a gap.
+            check_prefix(run, &names)?;
         }
         run.settle()?;
         longest = longest.max(check_prefix(run, &names)?);
