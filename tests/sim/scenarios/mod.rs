@@ -1,7 +1,7 @@
 //! Scenarios: short runs that construct a situation which random faults rarely produce.
 //!
 //! A scenario replaces the configuration and the fault phase of a run. The invariants, the recovery
-//! and the final checks are those of every run: a script asserts nothing about safety. It
+//! and the final checks are those of every run: only `chains` checks safety itself. A script
 //! waits for states instead of times where it can, and fails with [`NOT_REACHED`] if one does not
 //! occur. The seed determines delays, election timeouts and the clients' calls.
 //!

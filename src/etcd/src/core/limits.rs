@@ -25,7 +25,7 @@ pub struct Limits {
     /// A batch takes no further request once it has this weight.
     pub batch_weight: u64,
     /// Records up to this weight are chained, so that several can be in flight. A store processes
-    /// requests of less than 64 KiB in their order.
+    /// requests of less than 64 KiB in their order, unless one of them has to wait.
     pub chained_weight_max: u64,
     /// More records in flight shorten the wait of a write, but each costs processor time.
     pub records_in_flight_max: usize,
