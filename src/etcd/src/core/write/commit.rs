@@ -138,13 +138,8 @@ impl Commit {
             Some(_) => tail.counters.log_repeated_records.increment(),
             None => {}
         }
-        match self.send_alone(tail, commit_ts_min).await {
-            // Of all errors, only a conflict shows that the chained commit has failed as well.
-            Err(error) if chained == Some(ChainedOutcome::Undetermined) && !error.is_conflict() => {
-                Err(Error::Cluster(client::Error::Undetermined(error.to_string())))
-            }
-            result => result,
-        }
+        let sent = self.send_alone(tail, commit_ts_min).await;
+        sent.map_err(|error| failure_of_both(chained, error))
     }
 
     async fn send_alone(&self, tail: &Tail, commit_ts_min: u64) -> Result<u64> {
@@ -165,5 +160,30 @@ impl Commit {
         let rest_of_step = CLOCK_STEP_MAX.saturating_sub(self.lead);
         let stall_end = tail.contact_time().saturating_sub(rest_of_step);
         tail.append(previous, Arc::clone(record), stall_end.max(moment.stamped_by));
+    }
+}
+
+/// The failure of a record, given the outcome of step 1 and the error of step 3. Of all errors,
+/// only a conflict shows that a chained commit without an answer has failed as well.
+fn failure_of_both(chained: Option<ChainedOutcome>, error: Error) -> Error {
+    if chained == Some(ChainedOutcome::Undetermined) && !error.is_conflict() {
+        return Error::Cluster(client::Error::Undetermined(error.to_string()));
+    }
+    error
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_conflict_decides_a_chained_commit_without_an_answer() {
+        let unanswered = Some(ChainedOutcome::Undetermined);
+        let conflict = Error::Cluster(client::Error::AlreadyExists { key: "summary".into() });
+        assert!(failure_of_both(unanswered, Error::NoSpace).is_undetermined());
+        assert!(failure_of_both(unanswered, conflict).is_conflict());
+        for without_effect in [None, Some(ChainedOutcome::Refused)] {
+            assert_eq!(failure_of_both(without_effect, Error::NoSpace), Error::NoSpace);
+        }
     }
 }
