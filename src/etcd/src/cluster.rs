@@ -12,13 +12,14 @@ use client::{
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use proto::chain::Chain;
-use proto::flotillapb::{HistoryBreaks, HistoryRequest};
+use proto::flotillapb::HistoryBreaks;
 use tokio::sync::RwLock;
 use tokio::time::Instant;
 
 use crate::core::{
     Append, Error, Gateway, LOG_END, Limits, Network, Page, Result, Row, Space, Store, Transaction,
 };
+use crate::registration::registrations;
 
 pub const DEFAULT_PREFIX: &str = "etcd/";
 const PREFIX_BYTES_MAX: usize = 128;
@@ -152,8 +153,7 @@ impl Store for Cluster {
 
     fn registered_gateways(&self) -> BoxFuture<'_, Result<Vec<String>>> {
         Box::pin(async {
-            let records = self.client.history(HistoryRequest::default()).await?;
-            let mut prefixes = records.registrations.unwrap_or_default().gateways.into_iter();
+            let mut prefixes = registrations(&self.client).await?.into_iter();
             Ok(prefixes.find(|known| known.prefix == self.keys.prefix).unwrap_or_default().running)
         })
     }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Client, Result, ScanOptions};
-use proto::flotillapb::HistoryRequest;
 use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::history_request::{GatewayReport, OpenBreak};
+use proto::flotillapb::{GatewayRegistration, HistoryRequest};
 use slog::{Logger, warn};
 use tokio::task::JoinSet;
 
@@ -15,6 +15,12 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// The break of a command that was killed closes after this time.
 const BREAK_TTL_SECONDS: u64 = 15;
 const BREAK_RENEW_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The prefixes under which gateways keep their data, each with its gateways.
+pub async fn registrations(client: &Client) -> Result<Vec<GatewayRegistration>> {
+    let history = client.history(HistoryRequest::default()).await?;
+    Ok(history.registrations.unwrap_or_default().gateways)
+}
 
 pub(crate) async fn report(client: &Client, report: GatewayReport) -> Result<()> {
     client.history(HistoryRequest { gateway: Some(report), ..Default::default() }).await.map(drop)

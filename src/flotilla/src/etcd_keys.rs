@@ -18,9 +18,10 @@ use etcd::api::{
     TxnRequest, WatchCreate, WatchRequest, WatchResponse,
 };
 use etcd::core::AuthError;
+use etcd::registrations;
 use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{StreamExt, TryStreamExt};
-use proto::flotillapb::{GatewayRegistration, HistoryRequest};
+use proto::flotillapb::GatewayRegistration;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
 
@@ -244,12 +245,6 @@ impl<'a> DescendingScan<'a> {
         });
         pages.boxed()
     }
-}
-
-/// The prefixes under which gateways keep their data, each with its gateways.
-pub(crate) async fn registrations(client: &Client) -> Result<Vec<GatewayRegistration>> {
-    let history = client.history(HistoryRequest::default()).await?;
-    Ok(history.registrations.unwrap_or_default().gateways)
 }
 
 /// The addresses for the `named` prefix; without one, for the default prefix or the only one.

@@ -18,7 +18,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use crate::escape::show;
-use crate::etcd_keys::{EtcdKeys, registrations};
+use crate::etcd_keys::EtcdKeys;
 use crate::output::note;
 use crate::read_source::ReadSource;
 
@@ -102,7 +102,7 @@ impl OtherSpace {
 }
 
 async fn is_gateway_data(client: &Client, key: &[u8]) -> bool {
-    let gateways = registrations(client).await.unwrap_or_default();
+    let gateways = etcd::registrations(client).await.unwrap_or_default();
     gateways.iter().any(|gateway| key.starts_with(&gateway.prefix))
 }
 

@@ -5,6 +5,8 @@
 //! covers it. So gateways wait for its end, and repair what it has left, also if it is interrupted.
 //! Data that are restored after a deletion are older than that break, so their revision is raised.
 
+mod prefixes;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,18 +14,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::{Client, Error, Result, ScanOptions};
 use proto::escape::show;
+use proto::flotillapb::GatewayRegistration;
 use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::history_request::GatewayReport;
-use proto::flotillapb::{GatewayRegistration, HistoryRequest};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use self::prefixes::PrefixCache;
 use crate::cluster::random;
 use crate::core::log_of;
-use crate::registration::{HeldBreak, report};
+use crate::registration::{HeldBreak, registrations, report};
 
-/// The registered prefixes are read again after this time.
-const PREFIXES_AGE_MAX: Duration = Duration::from_secs(1);
 /// The scheduler drops a gateway that was killed within this time.
 const LAPSE_TIME: Duration = Duration::from_millis(7_500);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -34,8 +35,7 @@ pub struct Guard(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    prefixes: Vec<Bytes>,
-    read_at: Option<Instant>,
+    prefixes: PrefixCache,
     /// The open breaks, by prefix.
     edits: BTreeMap<Bytes, HeldBreak>,
 }
@@ -66,10 +66,8 @@ impl Guard {
     /// Ends the registrations of the prefixes within a range that has been deleted.
     pub async fn note_deleted(&self, client: &Client, range: &ScanOptions) {
         let mut state = self.0.lock().await;
-        state.read_at = None;
-        for prefix in state.prefixes.iter().filter(|prefix| covers(range, prefix)) {
-            let deleted =
-                GatewayReport { prefix: prefix.clone(), is_deleted: true, ..Default::default() };
+        for prefix in state.prefixes.take().into_iter().filter(|prefix| covers(range, prefix)) {
+            let deleted = GatewayReport { prefix, is_deleted: true, ..Default::default() };
             // A registration that stays only makes later writes count as edits.
             let _ = report(client, deleted).await;
         }
@@ -86,10 +84,8 @@ impl Guard {
 
 impl State {
     async fn read(&mut self, client: &Client) -> Result<Vec<GatewayRegistration>> {
-        let response = client.history(HistoryRequest::default()).await?;
-        let gateways = response.registrations.unwrap_or_default().gateways;
-        self.prefixes = gateways.iter().map(|gateway| gateway.prefix.clone()).collect();
-        self.read_at = Some(Instant::now());
+        let gateways = registrations(client).await?;
+        self.prefixes.set(prefixes_of(&gateways), Instant::now());
         Ok(gateways)
     }
 
@@ -99,9 +95,9 @@ impl State {
         client: &Client,
         is_written: impl Fn(&Bytes) -> bool,
     ) -> Result<Vec<Bytes>> {
-        let is_current = self.read_at.is_some_and(|at| at.elapsed() < PREFIXES_AGE_MAX);
+        let cached = self.prefixes.current(Instant::now(), read_prefixes(client.clone()));
         let is_admitted = |prefix| !is_written(prefix) || self.edits.contains_key(prefix);
-        if is_current && self.prefixes.iter().all(is_admitted) {
+        if cached.is_some_and(|prefixes| prefixes.iter().all(is_admitted)) {
             return Ok(Vec::new());
         }
         let deadline = Instant::now() + LAPSE_TIME.min(client.settings().budget);
@@ -124,6 +120,14 @@ impl State {
         self.edits.insert(prefix, HeldBreak::open(client, request).await?);
         Ok(())
     }
+}
+
+async fn read_prefixes(client: Client) -> Result<Vec<Bytes>> {
+    Ok(prefixes_of(&registrations(&client).await?))
+}
+
+fn prefixes_of(gateways: &[GatewayRegistration]) -> Vec<Bytes> {
+    gateways.iter().map(|gateway| gateway.prefix.clone()).collect()
 }
 
 fn refusal(served: &GatewayRegistration) -> Error {
