@@ -58,6 +58,7 @@ pub(super) struct Ended {
 struct InFlight {
     sealed: Arc<Sealed>,
     times: AttemptTimes,
+    request_count: usize,
     is_chained: bool,
     fate: Fate,
     report: oneshot::Receiver<Report>,
@@ -82,7 +83,7 @@ impl Pipeline {
         Pipeline { tail, records: VecDeque::new(), unchained_until: Duration::ZERO }
     }
 
-    /// Whether the next batch may begin now.
+    /// Whether one more record may be in flight.
     pub(super) fn has_room(&self) -> bool {
         let Some(oldest) = self.records.front() else { return true };
         let now = self.tail.store.now();
@@ -90,6 +91,13 @@ impl Pipeline {
             && self.records.iter().all(|record| record.is_chained)
             && now >= self.unchained_until
             && now - oldest.times.began < STALLED_AFTER
+    }
+
+    /// Whether this many waiting requests are worth an early record. A record costs every store a
+    /// sync, however few requests it has, so the first ones of a burst must not get one each.
+    pub(super) fn is_worth_record(&self, waiting: usize) -> bool {
+        let in_flight: usize = self.records.iter().map(|record| record.request_count).sum();
+        waiting >= in_flight.max(1)
     }
 
     pub(super) fn newest(&self) -> Option<&Sealed> {
@@ -118,6 +126,7 @@ impl Pipeline {
     pub(super) fn push(&mut self, batch: Executed) -> BoxFuture<'static, ()> {
         let Executed { sealed, requests, outcomes, commit_ts_min, is_uncontested, times } = batch;
         let sealed = Arc::new(sealed);
+        let request_count = requests.len();
         let is_chained = is_uncontested && self.may_chain(&sealed);
         let previous = self.records.back();
         let chain = previous.map_or(Chain::First, |previous| Chain::After(previous.name()));
@@ -135,7 +144,7 @@ impl Pipeline {
         let (fate_sender, fate) = oneshot::channel();
         let fate = fate.map(|sent| sent.unwrap_or(Err(Error::Stopped))).boxed().shared();
         let (report_sender, report) = oneshot::channel();
-        self.records.push_back(InFlight { sealed, times, is_chained, fate, report });
+        self.records.push_back(InFlight { sealed, times, request_count, is_chained, fate, report });
         let tail = Arc::clone(&self.tail);
         Box::pin(async move {
             let report = commit.run(&tail).await;

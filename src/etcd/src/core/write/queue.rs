@@ -93,6 +93,10 @@ pub(crate) struct WriteQueue {
 }
 
 impl WriteQueue {
+    pub(crate) fn len(&self) -> usize {
+        self.waiting.len()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }

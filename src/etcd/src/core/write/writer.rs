@@ -127,25 +127,33 @@ impl Writer {
             }
             self.waiting.push(first);
         }
-        while let Ok(pending) = arrivals.try_recv() {
-            self.waiting.push(pending);
-        }
+        self.queue_arrived(arrivals);
         true
     }
 
-    /// Takes the ends of commits, until no record is in flight, or a request can go early.
+    fn queue_arrived(&mut self, arrivals: &mut mpsc::UnboundedReceiver<Pending>) {
+        while let Ok(pending) = arrivals.try_recv() {
+            self.waiting.push(pending);
+        }
+    }
+
+    /// Takes the ends of commits, until no record is in flight, or the next can go early.
     async fn follow_pipeline(&mut self, arrivals: &mut mpsc::UnboundedReceiver<Pending>) {
         loop {
             self.waiting.remove_abandoned();
             let has_room = self.pipeline.has_room();
+            let goes_early = has_room && self.pipeline.is_worth_record(self.waiting.len());
             tokio::select! {
                 biased;
                 ended = self.pipeline.pop() => match ended {
                     Some(ended) => self.on_commit_ended(ended).await,
                     None => return,
                 },
-                () = ready(()), if has_room && !self.waiting.is_empty() => return,
-                Some(pending) = arrivals.recv(), if has_room => self.waiting.push(pending),
+                () = ready(()), if goes_early => return,
+                Some(pending) = arrivals.recv(), if has_room => {
+                    self.waiting.push(pending);
+                    self.queue_arrived(arrivals);
+                }
             }
         }
     }
