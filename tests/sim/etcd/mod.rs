@@ -13,7 +13,7 @@
 //! A second world of each seed has `breaks` in history, and rows with damaged bytes. In a third,
 //! a lease must survive a `burst` of writes, and one of lists. A fourth has `changing_writers`.
 //! Short ones have dead `predecessors`, `members` that come and go, an `unheard_follower`,
-//! `large_deletions`, and `users`.
+//! `large_deletions`, `users`, and `lost_answers`.
 
 mod blobs;
 mod breaks;
@@ -24,6 +24,7 @@ mod full_disk;
 mod history;
 mod large_deletions;
 mod locks;
+mod lost_answers;
 mod members;
 mod memory;
 mod network;
@@ -89,6 +90,7 @@ pub fn run(seed: u64) -> Result<Counts, Failure> {
         run_world(seed, unheard_follower::prepare, unheard_follower::phases)?,
         run_world(seed, |_| {}, large_deletions::phases)?,
         run_world(seed, users::prepare, users::phases)?,
+        run_world(seed, lost_answers::prepare, lost_answers::phases)?,
     ];
     let hash = others.iter().fold(hash ^ counts.hash, |hash, other| hash ^ other.hash);
     Ok(Counts { hash, breaks, cancelled_watches, ..counts })

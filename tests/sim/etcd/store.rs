@@ -59,6 +59,8 @@ pub(super) struct State {
     pub(super) rng: Rng,
     /// The share of requests that fail, per mille.
     pub(super) failure_rate: u64,
+    /// The share of commits that get no answer, if it differs from that.
+    pub(super) lost_answer_rate: Option<u64>,
     pub(super) outage_until: Duration,
     /// A commit that may not use this space is refused.
     pub(super) needed_space: Space,
@@ -111,6 +113,7 @@ impl Cluster {
         let state = State {
             rng,
             failure_rate: 0,
+            lost_answer_rate: None,
             needed_space: Space::Free,
             outage_until,
             unreadable_until,
@@ -349,6 +352,11 @@ impl Connection {
         state.rng.chance(state.failure_rate)
     }
 
+    fn loses_answer(&self) -> bool {
+        let state = &mut *lock(&self.cluster.state);
+        state.rng.chance(state.lost_answer_rate.unwrap_or(state.failure_rate))
+    }
+
     async fn request<T>(
         &self,
         distance: Duration,
@@ -392,7 +400,7 @@ impl Connection {
             self.timestamps(1).await?;
         }
         // A commit without an answer may arrive long after its gateway has gone on.
-        let is_lost = self.fails();
+        let is_lost = self.loses_answer();
         let lateness = lock(&self.cluster.state).rng.pick(&[0, 0, 5, 300, 3_000]).to_owned();
         let late = Duration::from_millis(if is_lost { lateness } else { 0 });
         let (outcome, committed) = oneshot::channel();
