@@ -32,10 +32,11 @@ impl Key {
 
     /// Checks and wraps a key of the Lock column family.
     pub fn from_encoded(encoded: Bytes) -> Result<Self, Error> {
-        match codec::decode(&encoded) {
-            Ok(_) => Ok(Self(encoded)),
-            Err(error) => Err(Error::corrupt("a key", &encoded, error)),
+        // Decoding allocates, so it serves only to name the fault.
+        if codec::encoded_prefix(&encoded).map(<[u8]>::len) != Some(encoded.len()) {
+            codec::decode(&encoded).map_err(|error| Error::corrupt("a key", &encoded, error))?;
         }
+        Ok(Self(encoded))
     }
 
     pub fn encoded(&self) -> &Bytes {

@@ -88,6 +88,11 @@ impl RegionSnapshot {
         Ok(self.snapshot.get(cf, key)?)
     }
 
+    /// Iterates over the region; see [`Snapshot::iter_interruptible`].
+    pub(crate) fn iter_interruptible(&self, cf: Cf, tombstones_max: u64) -> Box<dyn Iter + '_> {
+        self.snapshot.iter_interruptible(cf, self.range.clone(), tombstones_max)
+    }
+
     /// Finds the write records of any key of the region; see [`Snapshot::iter_versions`].
     pub(crate) fn iter_versions(&self, tombstones_max: u64) -> Box<dyn Iter + '_> {
         self.snapshot.iter_versions(self.range.clone(), tombstones_max)

@@ -15,6 +15,7 @@
 //! | [`exactly_once`] | I8, I10, I11: data and range result from the applied entries | §5.1, §6.3 |
 //! | [`unique`] | I13: ids and timestamps are unique, timestamps grow | |
 //! | [`point_cost`] | I17: a request for given keys costs what these keys hold | |
+//! | [`walks`] | a walk over many keys finds what seeks find | |
 //! | [`scheduling`] | I13 and others: promises of the running scheduler | |
 //! | [`agreement`] | at the end, the scheduler's view matches the stores | |
 //! | [`disks`] | I8, I9: no overlaps, no revived peers, no leftovers | |
@@ -41,6 +42,7 @@ pub mod scheduling;
 pub mod state_machine;
 pub mod structure;
 pub mod unique;
+pub mod walks;
 
 use proto::eraftpb;
 use proto::raft_serverpb::RaftMessage;

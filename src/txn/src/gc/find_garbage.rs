@@ -6,6 +6,7 @@ use engine::{Cf, KeyRange};
 
 use crate::error::Error;
 use crate::key::Key;
+use crate::mvcc::skip_records;
 use crate::record::{Write, WriteKind};
 use crate::region_snapshot::RegionSnapshot;
 use crate::time_stamp::TimeStamp;
@@ -47,8 +48,11 @@ pub fn find_garbage(
         while valid && let Some(ts) = key.version_of(cursor.key()) {
             found.records += 1;
             records.add(ts, cursor.value());
-            valid =
-                if records.is_garbage { cursor.seek(&key.successor())? } else { cursor.next()? };
+            valid = if records.is_garbage {
+                skip_records(&mut *cursor, &key)?
+            } else {
+                cursor.next()?
+            };
         }
         found.next = [found.next, records.next()].into_iter().flatten().min();
         if records.is_garbage {

@@ -6,6 +6,7 @@
 
 mod reader;
 mod scanner;
+mod write_cursor;
 
 use std::collections::BTreeSet;
 
@@ -13,8 +14,10 @@ use crate::key::Key;
 use crate::record::{Lock, Write, WriteKind};
 use crate::time_stamp::TimeStamp;
 
-pub use self::reader::{MvccReader, Overlapped, TOMBSTONES_MAX, TxnRecord};
+pub use self::reader::{MvccReader, Overlapped, TxnRecord};
 pub(crate) use self::scanner::{LockScanner, Row, ValueScanner};
+pub use self::write_cursor::TOMBSTONES_MAX;
+pub(crate) use self::write_cursor::skip_records;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReadView {

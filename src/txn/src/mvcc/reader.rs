@@ -1,12 +1,9 @@
 //! Point queries on the records of a region: the lock, the write records and the value of a key.
-//!
-//! An iterator moves to the next *live* entry, over any number of tombstones. So a query uses an
-//! iterator that is bounded to its key. Creating an iterator costs more than a seek, so a command
-//! with several keys shares one among them, until it meets more than [`TOMBSTONES_MAX`] at once.
 
 use bytes::Bytes;
-use engine::{Cf, Iter};
+use engine::Cf;
 
+use super::write_cursor::{Strategy, WriteCursor};
 use crate::error::Error;
 use crate::key::Key;
 use crate::record::{Lock, Write, WriteKind};
@@ -37,18 +34,9 @@ pub enum TxnRecord {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Overlapped(pub Write);
 
-/// Tombstones that one movement of a shared iterator may pass. That costs about as much as creating
-/// an iterator.
-pub const TOMBSTONES_MAX: u64 = 16;
-
 pub struct MvccReader<'a> {
     snapshot: &'a RegionSnapshot,
-    /// Whether one iterator over the region serves all keys.
-    is_shared: bool,
-    /// The iterator over the column family Write.
-    writes: Option<Box<dyn Iter + 'a>>,
-    /// The key to which `writes` is bounded.
-    bound: Option<Key>,
+    writes: WriteCursor<'a>,
 }
 
 impl<'a> MvccReader<'a> {
@@ -57,9 +45,13 @@ impl<'a> MvccReader<'a> {
         Self::for_keys(snapshot, 1)
     }
 
-    /// A reader for about `count` keys.
+    /// A reader for about `count` keys. It is fastest if they ascend.
     pub fn for_keys(snapshot: &'a RegionSnapshot, count: usize) -> Self {
-        Self { snapshot, is_shared: count > 1, writes: None, bound: None }
+        Self::with_strategy(snapshot, Strategy::for_keys(count))
+    }
+
+    pub(super) fn with_strategy(snapshot: &'a RegionSnapshot, strategy: Strategy) -> Self {
+        Self { snapshot, writes: WriteCursor::new(snapshot, strategy) }
     }
 
     pub fn safe_point(&self) -> TimeStamp {
@@ -95,51 +87,13 @@ impl<'a> MvccReader<'a> {
         ts: TimeStamp,
     ) -> Result<Option<(TimeStamp, Write)>, Error> {
         self.snapshot.check(key)?;
-        let cursor = self.cursor(key);
-        match cursor.seek(&key.at(ts)) {
-            Ok(_) => current_record(cursor, key),
-            Err(error) => {
-                self.stop_sharing(error)?;
-                self.seek_write(key, ts)
-            }
-        }
+        self.writes.seek(key, ts)
     }
 
     /// The next older record. Must follow a [`MvccReader::seek_write`] or `next_write` of the same
     /// key.
     pub(crate) fn next_write(&mut self, key: &Key) -> Result<Option<(TimeStamp, Write)>, Error> {
-        let cursor = self.cursor(key);
-        let current = if cursor.valid() { key.version_of(cursor.key()) } else { None };
-        let Some(ts) = current.filter(|ts| !ts.is_zero()) else { return Ok(None) };
-        match cursor.next() {
-            Ok(_) => current_record(cursor, key),
-            Err(error) => {
-                self.stop_sharing(error)?;
-                self.seek_write(key, ts.prev())
-            }
-        }
-    }
-
-    /// The iterator for the records of `key`.
-    fn cursor(&mut self, key: &Key) -> &mut (dyn Iter + 'a) {
-        let snapshot = self.snapshot;
-        if !self.is_shared && self.bound.as_ref() != Some(key) {
-            self.writes = None;
-            self.bound = Some(key.clone());
-        }
-        &mut **self.writes.get_or_insert_with(|| {
-            if self.is_shared {
-                snapshot.iter_versions(TOMBSTONES_MAX)
-            } else {
-                snapshot.iter_versions_of(key)
-            }
-        })
-    }
-
-    /// Handles the interruption of the shared iterator, and returns every other error.
-    fn stop_sharing(&mut self, error: engine::Error) -> Result<(), Error> {
-        let was_shared = std::mem::take(&mut self.is_shared);
-        if was_shared && error == engine::Error::Interrupted { Ok(()) } else { Err(error.into()) }
+        self.writes.next(key)
     }
 
     /// The newest put or delete at or before `ts`.
@@ -222,17 +176,6 @@ impl<'a> MvccReader<'a> {
             found = self.next_write(key)?;
         }
         Ok(TxnRecord::None { overlapped: None })
-    }
-}
-
-/// The current record of an iterator over the column family Write, if it belongs to `key`.
-fn current_record(cursor: &dyn Iter, key: &Key) -> Result<Option<(TimeStamp, Write)>, Error> {
-    if !cursor.valid() {
-        return Ok(None);
-    }
-    match key.version_of(cursor.key()) {
-        Some(ts) => Ok(Some((ts, Write::decode(cursor.value())?))),
-        None => Ok(None),
     }
 }
 

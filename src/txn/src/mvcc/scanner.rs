@@ -16,6 +16,7 @@ use engine::{Cf, Iter, KeyRange};
 
 use super::ReadView;
 use super::reader::{MvccReader, skip_target};
+use super::write_cursor::{STEPS_MAX, Strategy, current_ts, skip_records};
 use crate::error::Error;
 use crate::key::Key;
 use crate::key_error::KeyError;
@@ -40,9 +41,6 @@ impl Row {
         key
     }
 }
-
-/// A scanner seeks after this many steps: for near records, stepping is cheaper.
-const STEPS_MAX: usize = 8;
 
 /// Finds the visible value of every key of a range, without regard to locks.
 pub(crate) struct ValueScanner<'a> {
@@ -71,20 +69,20 @@ impl<'a> ValueScanner<'a> {
         } else {
             writes.seek_to_first()?
         };
-        let reader = MvccReader::for_keys(snapshot, usize::MAX);
+        let reader = MvccReader::with_strategy(snapshot, Strategy::Seek);
         Ok(Self { ts, key_only, reverse, reader, writes, current: None })
     }
 
     /// `is_last` says that no further row will be asked for.
     pub(crate) fn next_row(&mut self, is_last: bool) -> Result<Option<Row>, Error> {
         while let Some(key) = self.next_key()? {
-            match self.take_value(&key, is_last) {
-                Ok(None) => {}
-                Ok(Some(value)) => return Ok(Some(Row::Value(key, value))),
-                Err(error) => {
-                    let error = error.into_key_error(&key)?;
-                    return Ok(Some(Row::Corrupt(key, error)));
-                }
+            let row = match self.take_value(&key, is_last) {
+                Ok(value) => value.map(|value| Row::Value(key.clone(), value)),
+                Err(error) => Some(Row::Corrupt(key.clone(), error.into_key_error(&key)?)),
+            };
+            self.current = Some(key);
+            if row.is_some() {
+                return Ok(row);
             }
         }
         Ok(None)
@@ -95,10 +93,11 @@ impl<'a> ValueScanner<'a> {
         if let Some(key) = self.current.take() {
             self.skip_key(&key)?;
         }
-        if self.writes.valid() {
-            self.current = Some(Key::split(self.writes.key())?.0);
+        if !self.writes.valid() {
+            return Ok(None);
         }
-        Ok(self.current.clone())
+        let (key, _) = Key::split(self.writes.key())?;
+        Ok(Some(key))
     }
 
     /// Returns the visible value of the key.
@@ -166,26 +165,24 @@ impl<'a> ValueScanner<'a> {
 
     /// The timestamp of the current write record, if it belongs to `key`.
     fn current_ts(&self, key: &Key) -> Option<TimeStamp> {
-        if self.writes.valid() { key.version_of(self.writes.key()) } else { None }
+        current_ts(&*self.writes, key)
     }
 
     /// Moves the write iterator past all records of the key.
     fn skip_key(&mut self, key: &Key) -> Result<(), Error> {
+        if !self.reverse {
+            skip_records(&mut *self.writes, key)?;
+            return Ok(());
+        }
         for _ in 0..STEPS_MAX {
             if self.current_ts(key).is_none() {
                 return Ok(());
             }
-            if self.reverse {
-                self.writes.prev()?
-            } else {
-                self.writes.next()?
-            };
+            self.writes.prev()?;
         }
-        match self.current_ts(key) {
-            None => {}
+        if self.current_ts(key).is_some() {
             // All write records have a timestamp suffix, so this lands before the newest one.
-            Some(_) if self.reverse => _ = self.writes.seek_for_prev(key.encoded())?,
-            Some(_) => _ = self.writes.seek(&key.successor())?,
+            self.writes.seek_for_prev(key.encoded())?;
         }
         Ok(())
     }

@@ -11,18 +11,18 @@ use crate::read::ROWS_BYTES_MAX;
 
 const ROWS: usize = 400;
 
-fn names(prefix: &str, count: usize) -> Vec<String> {
+pub(super) fn names(prefix: &str, count: usize) -> Vec<String> {
     (0..count).map(|n| format!("{prefix}{n:04}")).collect()
 }
 
 impl Store {
-    fn cost(&self, request: impl FnOnce()) -> ReadCost {
+    pub(super) fn cost(&self, request: impl FnOnce()) -> ReadCost {
         let before = self.engine.read_cost();
         request();
         self.engine.read_cost() - before
     }
 
-    fn write_all(&self, names: &[String], op: &MutationOp, ts: u64) {
+    pub(super) fn write_all(&self, names: &[String], op: &MutationOp, ts: u64) {
         let changes: Vec<_> = names.iter().map(|name| (name.as_str(), op.clone())).collect();
         self.write(&changes, ts, ts + 1);
     }

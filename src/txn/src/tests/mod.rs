@@ -10,6 +10,7 @@ mod cost;
 mod garbage;
 mod history;
 mod large_requests;
+mod many_keys;
 mod model;
 mod optimistic;
 mod pessimistic;

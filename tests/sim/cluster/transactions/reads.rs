@@ -4,7 +4,7 @@ use super::commands::view;
 use super::watches::compare_pages;
 use crate::cluster::Cluster;
 use crate::invariants::fresh_reads::FreshReads;
-use crate::invariants::{Failure, point_cost};
+use crate::invariants::{Failure, point_cost, walks};
 use crate::process::StoreReply;
 use crate::request::ClientReply;
 use crate::txn::node::{TxnRead, TxnStoreReply};
@@ -95,6 +95,7 @@ impl Cluster {
         let request = (read.read.name(), keys);
         let (mut reply, cost) = point_cost::check(engine, request, || read.read.read(&view));
         cost?;
+        walks::check(&view, keys)?;
         if let (Read::Changes(_), Ok(scanned), Some(running)) =
             (&read.read, &reply, &self.processes[store].running)
         {
