@@ -1,4 +1,4 @@
-//! A request for many neighbouring keys steps from one to the next, and finds what seeks would find.
+//! A request for many neighbouring keys steps from one to the next, and finds what seeks find.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
