@@ -299,7 +299,9 @@ fn complaints(src: &Path) -> Vec<String> {
 #[test]
 fn folders_do_not_import_each_other() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let crates = fs::read_dir(root.join("src")).unwrap().map(|entry| entry.unwrap().path());
+    let parents = ["src", "src/support", "src/tools"].map(|parent| root.join(parent));
+    let folders = parents.iter().flat_map(|parent| fs::read_dir(parent).unwrap());
+    let crates = folders.map(|entry| entry.unwrap().path()).filter(|path| !parents.contains(path));
     let mut all = Vec::new();
     let sources = crates.chain([root.join("scheduler")]).map(|folder| folder.join("src"));
     for folder in sources.chain([root.join("tests/sim")]) {

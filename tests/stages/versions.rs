@@ -11,10 +11,10 @@ use crate::tidy::{sources, workspace};
 
 /// Each format's name in the manual, the folder of its constants, and a part of their names.
 const FORMATS: &[(&str, &str, &str)] = &[
-    ("backup", "src/backup", "ARCHIVE_FORMAT"),
+    ("backup", "src/tools/backup", "ARCHIVE_FORMAT"),
     ("boundaries", "proto", "FORMAT"),
-    ("catalogue", "src/backup", "CATALOGUE_FORMAT"),
-    ("changes", "src/backup", "CHANGES_FORMAT"),
+    ("catalogue", "src/tools/backup", "CATALOGUE_FORMAT"),
+    ("changes", "src/tools/backup", "CHANGES_FORMAT"),
     ("gateway", "src/etcd", "FORMAT"),
     ("log", "src/raftstore", "LOG_FORMAT"),
     ("scheduler", "scheduler", "FORMAT"),

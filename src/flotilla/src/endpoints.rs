@@ -5,10 +5,10 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use admin::is_store;
+use launch::certificates;
+use launch::playground::SCHEDULER_PORT;
+use launch::playground::registry::{self, RunningPlayground};
 use security::{Security, SecurityConfig};
-use serve::certificates;
-use serve::playground::SCHEDULER_PORT;
-use serve::playground::registry::{self, RunningPlayground};
 
 use crate::failure::Failure;
 use crate::options::GlobalOptions;

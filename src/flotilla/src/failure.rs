@@ -165,16 +165,16 @@ impl From<admin::Error> for Failure {
     }
 }
 
-impl From<serve::Error> for Failure {
-    fn from(error: serve::Error) -> Failure {
+impl From<launch::Error> for Failure {
+    fn from(error: launch::Error) -> Failure {
         match error {
-            serve::Error::Invalid(reason) => Failure::Usage(reason),
-            serve::Error::NotFound(what) => Failure::NotFound(what),
-            serve::Error::DirectoryInUse(reason) | serve::Error::Failed(reason) => {
+            launch::Error::Invalid(reason) => Failure::Usage(reason),
+            launch::Error::NotFound(what) => Failure::NotFound(what),
+            launch::Error::DirectoryInUse(reason) | launch::Error::Failed(reason) => {
                 Failure::Server(reason)
             }
-            serve::Error::Request(error) => error.into(),
-            serve::Error::Io { context, error } => Failure::Io { context, error },
+            launch::Error::Request(error) => error.into(),
+            launch::Error::Io { context, error } => Failure::Io { context, error },
         }
     }
 }

@@ -37,8 +37,8 @@ use std::process::ExitCode;
 
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use input::parse;
+use launch::{dirs, shutdown};
 use proto::escape;
-use serve::{dirs, shutdown};
 use tokio::runtime::{Builder, Runtime};
 
 use cli::{Cli, Verb};

@@ -3,7 +3,7 @@
 //!
 //! # Modules
 //! - [`kv`]: the key-value services. [`backend`]: the store or engine that serves them.
-//! - [`node`]: starts and stops a process, talks to the scheduler, runs background workers.
+//! - [`process`]: starts and stops a process, talks to the scheduler, runs background workers.
 //! - [`config`]: settings, and how the memory budget is divided. [`limits`]: the checks on
 //!   requests.
 //! - [`diagnostics`]: status, metrics and health. [`counters`]: counters and latencies.
@@ -29,17 +29,17 @@ mod kv;
 mod limits;
 mod lock_count;
 mod memory_watch;
-mod node;
+mod process;
 mod readiness;
 mod scheduler_client;
 mod wall_clock;
 
 pub use addressee::addressed;
 pub use config::{Config, ConfigError};
-pub use node::port::NodePort;
-pub use node::scheduler_addresses::saved_scheduler_count;
-pub use node::standalone::run_standalone_on;
-pub use node::store::{run_store_in_node, run_store_on, run_store_with_routes};
-pub use node::{Hooks, OnReady, Ready, RunError};
-pub use node::{standalone::run_standalone, store::run_store};
+pub use process::port::NodePort;
+pub use process::scheduler_addresses::saved_scheduler_count;
+pub use process::standalone::run_standalone_on;
+pub use process::store::{run_store_in_node, run_store_on, run_store_with_routes};
+pub use process::{Hooks, OnReady, Ready, RunError};
+pub use process::{standalone::run_standalone, store::run_store};
 pub use scheduler_client::SchedulerError;

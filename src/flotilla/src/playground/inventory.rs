@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use indicatif::BinaryBytes;
+use launch::playground::{Inspected, inventory};
 use serde_json::json;
-use serve::playground::{Inspected, inventory};
 
 use crate::context::Context;
 use crate::failure::Failure;

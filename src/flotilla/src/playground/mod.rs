@@ -1,4 +1,4 @@
-//! `playground`: the flags, signals and output of a [`serve::playground`], and the command of
+//! `playground`: the flags, signals and output of a [`launch::playground`], and the command of
 //! `--exec`.
 
 pub(crate) mod control;
@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
+use launch::playground::registry::RunningPlayground;
+use launch::playground::{self, Counts, Location, Settings};
+use launch::shutdown::parent_ended;
 use security::SecurityConfig;
 use serde_json::json;
-use serve::playground::registry::RunningPlayground;
-use serve::playground::{self, Counts, Location, Settings};
-use serve::shutdown::parent_ended;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::failure::Failure;
@@ -157,9 +157,9 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
 }
 
 /// Adds to the error for a directory in use how to run a second cluster.
-fn with_advice(error: serve::Error) -> Failure {
+fn with_advice(error: launch::Error) -> Failure {
     match error {
-        serve::Error::DirectoryInUse(in_use) => Failure::Server(format!(
+        launch::Error::DirectoryInUse(in_use) => Failure::Server(format!(
             "{in_use}; --ephemeral or another --data-dir starts a second one"
         )),
         other => other.into(),

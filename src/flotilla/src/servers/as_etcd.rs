@@ -5,8 +5,8 @@ use std::ffi::OsString;
 use std::io::Write;
 use std::path::Path;
 
-use serve::etcd_flags::{Flags, StandIn, translated_flags};
-use serve::shutdown;
+use launch::etcd_flags::{Flags, StandIn, translated_flags};
+use launch::shutdown;
 
 use crate::failure::Failure;
 use crate::servers::settings::SettingsArgs;

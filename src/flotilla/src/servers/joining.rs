@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use admin::Admin;
-use serve::store::Options;
+use launch::store::Options;
 
 use crate::context::{ask_on_stdin, require_yes};
 use crate::failure::Failure;

@@ -1,6 +1,6 @@
 //! `flotilla node`: runs a scheduler, a store and a gateway in one process.
 
-use serve::{node, shutdown};
+use launch::{node, shutdown};
 use toml::Table;
 
 use crate::failure::Failure;

@@ -1,6 +1,6 @@
 //! `flotilla scheduler`: runs a scheduler.
 
-use serve::{scheduler, shutdown};
+use launch::{scheduler, shutdown};
 use toml::Table;
 
 use crate::failure::Failure;

@@ -1,6 +1,6 @@
 //! `flotilla store`: runs a store.
 
-use serve::{shutdown, store};
+use launch::{shutdown, store};
 use toml::Table;
 
 use crate::failure::Failure;

@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use launch::certificates::{self, ACCESS_FILE, AUTHORITY_DAYS, DEFAULT_DAYS, HOLDERS};
 use security::{CertificateInfo, Rights, Role};
 use serde_json::json;
-use serve::certificates::{self, ACCESS_FILE, AUTHORITY_DAYS, DEFAULT_DAYS, HOLDERS};
 
 use super::format;
 use crate::context::Context;

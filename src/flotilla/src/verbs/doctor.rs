@@ -7,8 +7,8 @@ use admin::{Admin, SystemClock};
 use client::Client;
 use doctor::network::{Connections, Network};
 use doctor::{Collector, Health, Report, STUCK_AFTER_SECONDS, quoted};
+use launch::playground::registry;
 use serde_json::Value;
-use serve::playground::registry;
 
 use super::format;
 use crate::context::{Context, settings};

@@ -3,7 +3,7 @@
 //!
 //! A store sees a transaction one prewrite at a time, so the [`Ledger`] sums them. Clients send the
 //! prewrites of all regions at once, and repeat a refused one. By then the deletions are known:
-//! from the ledger, or from their locks at other stores (`node::reserve_inquiries`).
+//! from the ledger, or from their locks at other stores (`process::reserve_inquiries`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

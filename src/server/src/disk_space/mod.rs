@@ -33,7 +33,7 @@ pub(crate) use self::budget::FreeSpace;
 use self::budget::Shortage;
 pub(crate) use self::reserve::{Reserve, SpaceCheck};
 
-/// Whether the disk has room for more data. `node::disk_reserve` keeps it up to date.
+/// Whether the disk has room for more data. `process::disk_reserve` keeps it up to date.
 #[derive(Debug, Default)]
 pub(crate) struct DiskSpace {
     usage: RwLock<DiskUsage>,

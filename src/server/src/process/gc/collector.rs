@@ -21,7 +21,7 @@ use crate::counters::Counters;
 use crate::diagnostics::{DiagnosticsService, led_regions, request_header};
 use crate::gc_failures::{GcFailures, GcJob};
 use crate::kv::txn::TxnRunner;
-use crate::node::pace::{Pace, Search, run_search};
+use crate::process::pace::{Pace, Search, run_search};
 
 /// Check all regions every so many rounds, even if the safe point has not moved: this store may
 /// lead others now.

@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn every_method_has_a_role() {
         let mut methods = 0;
-        let files = concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto/proto");
+        let files = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../proto/proto");
         for file in std::fs::read_dir(files).unwrap() {
             let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
             let mut package = "";
