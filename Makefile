@@ -184,7 +184,7 @@ endif
 # `raft` and `flotilla-raft` both name the package; the binary is called `flotilla`. `serve` is another name of `launch`.
 CRATE_NAME = $(patsubst serve,launch,$(patsubst flotilla-%,%,$(CRATE)))
 PACKAGE = $(if $(filter flotilla,$(CRATE)),flotilla,flotilla-$(CRATE_NAME))
-CRATE_DIR = $(dir $(wildcard $(foreach parent,. src src/support src/tools tests,$(addprefix $(parent)/,$(CRATE_NAME:=/Cargo.toml)))))
+CRATE_DIR = $(dir $(wildcard $(foreach parent,. proto src src/support src/tools tests,$(addprefix $(parent)/,$(CRATE_NAME:=/Cargo.toml)))))
 CRATE_TESTS = $(basename $(notdir $(subst /main.rs,,$(wildcard $(CRATE_DIR)tests/*.rs $(CRATE_DIR)tests/*/main.rs))))
 
 .PHONY: fix
@@ -252,24 +252,33 @@ test-bench: ## how `bench-programs` and `bench-zones` compute and report their f
 
 ##@ Stages of the TinyKV course
 
-project1 project2a project2b project2c project3a project3b project3c project4a project4b project4c: $(DEPS_IF_BUILT)
-.PHONY: project1 project2a project2b project2c
+STAGES := project1 project2 project2a project2aa project2ab project2ac project2b project2c \
+	project3 project3a project3b project3c project4 project4a project4b project4c
+.PHONY: $(STAGES)
+$(STAGES): $(DEPS_IF_BUILT)
 project1: ## stage 1: a standalone key-value service
 	$(STAGE_TEST) --test stages project1
+project2: project2a project2b project2c ## all of stage 2
 project2a: ## stage 2a: the consensus core and RawNode
 	$(STAGE_TEST) --test stages project2a
+project2aa: ## its first part: leader election
+	$(STAGE_TEST) --test stages project2a::aa::
+project2ab: ## its second part: log replication
+	$(STAGE_TEST) --test stages project2a::ab::
+project2ac: ## its third part: the interface between a node and its driver
+	$(STAGE_TEST) --test stages project2a::ac::
 project2b: ## stage 2b: the replicated store
 	$(STAGE_TEST) --test stages project2b
 project2c: ## stage 2c: log compaction and snapshots
 	$(STAGE_TEST) --test stages project2c
-.PHONY: project3a project3b project3c
+project3: project3a project3b project3c ## all of stage 3
 project3a: ## stage 3a: membership changes and leader transfer in the consensus core
 	$(STAGE_TEST) --test stages project3a
 project3b: ## stage 3b: membership changes, transfers and splits in the store
 	$(STAGE_TEST) --test stages project3b
 project3c: ## stage 3c: the scheduler
 	$(STAGE_TEST) --test stages project3c
-.PHONY: project4a project4b project4c
+project4: project4a project4b project4c ## all of stage 4
 project4a: ## stage 4a: the records of a transaction
 	$(STAGE_TEST) --test stages project4a
 project4b: ## stage 4b: get, prewrite, commit
