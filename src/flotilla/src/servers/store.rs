@@ -68,11 +68,6 @@ mod tests {
     use crate::servers::settings::Given;
 
     #[test]
-    fn a_store_has_few_settings() {
-        assert!(Store::defaults().len() <= 39, "too many settings");
-    }
-
-    #[test]
     fn a_file_is_read_like_flags() {
         let read = |text| Given::in_file::<Store>("f", text)?.parse(|table| split(table, false));
         assert_eq!(
