@@ -14,7 +14,8 @@ import socket
 import time
 from pathlib import Path
 
-from harness import FLOTILLA, Case, Process, wait_until
+from commands import Process, wait_until
+from harness import FLOTILLA, Case
 from toolchains import CHECKOUT, kubernetes_programs
 from writers import Writer, etcdctl, read, read_etcd, timestamp, write_etcd, write_raw, write_transactional
 

@@ -5,66 +5,21 @@ from __future__ import annotations
 import copy
 import json
 import os
-import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+from commands import Process, wait_until
 from flotilla_cluster import Cluster
-from seaweed import BUCKET, SECRET_KEY, Seaweed, clean_environment
-
 from relay import Relay
+from seaweed import BUCKET, Seaweed, clean_environment
 
 FLOTILLA = os.environ.get("FLOTILLA_BIN", "flotilla")
 # The short outage is longer than all time limits of small calls, and than the time for taking over a lease.
 OUTAGE_SECONDS = 180 if "--long" in sys.argv else 20
-# Only a case that fails waits this long.
-STEP_SECONDS_MAX = 120
-
-
-def wait_until(what: str, condition: Callable[[], object], interval: float = 0.2) -> None:
-    deadline = time.monotonic() + STEP_SECONDS_MAX
-    while not condition():
-        assert time.monotonic() < deadline, f"waited in vain until {what}"
-        time.sleep(interval)
-
-
-class Process:
-    """A running command, whose output goes to files."""
-
-    def __init__(self, command: list[str], environment: dict[str, str], directory: Path) -> None:
-        self.files = Path(tempfile.mkdtemp(dir=directory))
-        self.name = " ".join(command)[:200]
-        with (self.files / "out").open("w") as out, (self.files / "err").open("w") as err:
-            self.child = subprocess.Popen(
-                command, env=environment, cwd=directory, stdin=subprocess.DEVNULL, stdout=out, stderr=err
-            )
-
-    def stderr(self) -> str:
-        return (self.files / "err").read_text()
-
-    def is_running(self) -> bool:
-        return self.child.poll() is None
-
-    def has_said(self, text: str) -> bool:
-        assert self.is_running(), f"{self.name} has ended:\n{self.stderr()}"
-        return text in self.stderr()
-
-    def ends(self, code: int = 0, message: str = "", seconds: float = STEP_SECONDS_MAX) -> str:
-        """Waits for this exit code and this text on stderr, and returns stdout."""
-        found = self.child.wait(seconds)
-        stdout = (self.files / "out").read_text()
-        assert found == code and message in self.stderr(), f"{self.name}: exit code {found}\n{self.stderr()}"
-        assert SECRET_KEY not in stdout + self.stderr(), f"{self.name} has printed the secret key"
-        return stdout
-
-    def kill(self) -> None:
-        self.child.kill()
-        self.child.wait()
 
 
 class Case:

@@ -7,7 +7,8 @@ import signal
 import ssl
 import time
 
-from harness import OUTAGE_SECONDS, Case, wait_until
+from commands import wait_until
+from harness import OUTAGE_SECONDS, Case
 from seaweed import SECRET_KEY, running_seaweed
 from toolchains import require, run
 
