@@ -82,13 +82,15 @@ playground: build ## a real cluster of child processes: STORES=3 SCHEDULERS=1 RE
 
 # The parts start in the given order only if none waits for a prerequisite. The first part of `test` builds the binary.
 TWO_JOBS := --no-print-directory -j2 --assume-old=deps --assume-old=build
+# `verify` sets this to --short for the checks whose costly parts it leaves to `release-check`.
+SCOPE :=
 
 .PHONY: test
 test: planted-apply deps ## units, stages, real processes and simulator seeds
 	@TIMEFORMAT='make test took %0lR'; time $(MAKE) --no-print-directory main-tests
 
 .PHONY: verify
-verify: ## what must pass before a change lands: `lint`, `test`, and the other tests by folder
+verify: ## what must pass before a change lands: `lint`, `test`, and the other tests by folder without their long parts
 	cargo fmt --all --check
 	$(MAKE) --no-print-directory test
 	$(MAKE) --no-print-directory remaining-tests
@@ -101,17 +103,17 @@ main-tests:
 	$(MAKE) $(TWO_JOBS) some-seeds
 # The tests of etcd's API run many clusters side by side, and leave no processor for others.
 remaining-tests: build
-	$(MAKE) $(TWO_JOBS) test-tools peers-build test-interop-protobuf
+	$(MAKE) $(TWO_JOBS) test-tools peers-build
 	$(MAKE) $(TWO_JOBS) go-and-java test-clients-examples test-clients-rust test-interop-raft-rs
 	$(MAKE) $(TWO_JOBS) forwarded-port-if-possible
 	$(MAKE) $(TWO_JOBS) tests-without-cargo checks-in-background
-	$(MAKE) $(TWO_JOBS) test-clients-etcd
+	$(MAKE) $(TWO_JOBS) test-clients-etcd SCOPE=--short
 tests-without-cargo:
 	MAKEFLAGS= $(MAKE) $(TWO_JOBS) test-packaging test-monitoring test-clients-juicefs
 	MAKEFLAGS= $(MAKE) $(TWO_JOBS) test-backups
 # The checks take the processor time that those tests leave, and hold Cargo's lock meanwhile.
 checks-in-background:
-	MAKEFLAGS= nice -n 19 $(MAKE) --no-print-directory lint planted-compile test-releases
+	MAKEFLAGS= nice -n 19 $(MAKE) --no-print-directory lint test-releases SCOPE=--short
 
 .PHONY: workspace-tests-build workspace-tests system-tools test-tools peers-build published-client-build go-and-java some-seeds
 # Without MAKEFLAGS, cargo uses all cores and not only the two jobs of make.
@@ -162,7 +164,7 @@ planted-compile: deps
 lint: deps ## format, clippy for code and tests, rendered headers; Python, shell, Go, Java, JavaScript and C++
 	cargo fmt --all --check
 	scripts/check-manifests
-	CACHE=$(CACHE) scripts/lint
+	CACHE=$(CACHE) scripts/lint $(SCOPE)
 	cargo clippy --release --workspace --all-targets -- -D warnings
 	@# Headers are for readers of the code, so they may link to private items.
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" cargo doc --release --workspace --no-deps --document-private-items
@@ -228,7 +230,7 @@ test-clients-examples: rust-examples ## the programs of docs/use/connect.md in P
 test-clients-juicefs: build ## JuiceFS, which embeds client-go, mounted on a playground for three minutes
 	$(TEST_ENV) tests/clients/juicefs/run
 test-clients-etcd: build ## etcd's API: etcdctl, etcd's Go client, Kubernetes' storage tests, and its API server under kills
-	$(TEST_ENV) tests/clients/etcd/run
+	$(TEST_ENV) tests/clients/etcd/run $(SCOPE)
 
 .PHONY: test-interop test-interop-raft-rs test-interop-protobuf
 test-interop: test-interop-raft-rs test-interop-protobuf ## the next two
@@ -246,7 +248,7 @@ test-backups: build ## backups in a real S3 server under faults, and the drill o
 	$(TEST_ENV) tests/backups/run $(CASES)
 test-releases: ## the public API of the five offered crates beside that of each release
 	@scripts/deps
-	CACHE=$(CACHE) tests/releases/run
+	CACHE=$(CACHE) tests/releases/run $(SCOPE)
 test-bench: ## how `bench-programs` and `bench-zones` compute and report their figures
 	python3 -B -m unittest discover -s tests/bench
 
@@ -287,6 +289,23 @@ project4c: ## stage 4c: rollback, status checks, resolving, scans
 	$(STAGE_TEST) --test stages project4c
 
 ##@ Longer runs, which are not part of `verify`
+
+RELEASE_CHECKS := lint test-releases test-interop-protobuf planted-compile test-planted many-seeds \
+	crash power-cuts backups-long etcd-long etcd-suite forwarded-port real-input juicefs-aged kubernetes-api cargo-install \
+	fuzz-services fuzz
+.PHONY: release-check
+release-check: ## as root, for hours: all that `verify` leaves out; it goes on after a failure, and names each one
+	@failed=; \
+	for check in $(RELEASE_CHECKS); do \
+		echo "release-check: $$check"; \
+		$(MAKE) --no-print-directory $$check || failed+=" $$check"; \
+	done; \
+	if [ -n "$$failed" ]; then echo "release-check: FAILED:$$failed" >&2; exit 1; fi; \
+	echo "release-check: no check has failed"
+
+.PHONY: many-seeds
+many-seeds: ## so many seeds of the simulator that each fault must meet each operation
+	$(MAKE) --no-print-directory test-sim SEEDS=1000
 
 .PHONY: test-planted
 test-planted: deps ## the simulator and the tests must find every bug in tests/planted; BUG=Name tries one
