@@ -86,7 +86,7 @@ TWO_JOBS := --no-print-directory -j2 --assume-old=deps --assume-old=build
 SCOPE :=
 
 .PHONY: test
-test: planted-apply deps ## units, stages, real processes and simulator seeds
+test: planted-apply deps ## units, stages, real processes, simulator seeds and the data of earlier releases
 	@TIMEFORMAT='make test took %0lR'; time $(MAKE) --no-print-directory main-tests
 
 .PHONY: verify
@@ -100,7 +100,7 @@ verify: ## what must pass before a change lands: `lint`, `test`, and the other t
 main-tests:
 	$(MAKE) $(TWO_JOBS) workspace-tests-build system-tools
 	$(MAKE) $(TWO_JOBS) workspace-tests test-bench
-	$(MAKE) $(TWO_JOBS) some-seeds
+	$(MAKE) $(TWO_JOBS) some-seeds stored-data
 # The tests of etcd's API run many clusters side by side, and leave no processor for others.
 remaining-tests: build
 	$(MAKE) $(TWO_JOBS) test-tools peers-build
@@ -115,7 +115,7 @@ tests-without-cargo:
 checks-in-background:
 	MAKEFLAGS= nice -n 19 $(MAKE) --no-print-directory lint test-releases SCOPE=--short
 
-.PHONY: workspace-tests-build workspace-tests system-tools test-tools peers-build published-client-build go-and-java some-seeds
+.PHONY: workspace-tests-build workspace-tests system-tools test-tools peers-build published-client-build go-and-java some-seeds stored-data
 # Without MAKEFLAGS, cargo uses all cores and not only the two jobs of make.
 workspace-tests-build: deps
 	MAKEFLAGS= $(CARGO_TEST) --no-run
@@ -138,6 +138,8 @@ go-and-java: build
 	$(TEST_ENV) tests/clients/run
 some-seeds:
 	$(SIM) --seeds 60
+stored-data: build
+	$(TEST_ENV) tests/upgrade/run StoredData
 
 .PHONY: forwarded-port-if-possible examples-behind-port access-behind-port
 forwarded-port-if-possible:
@@ -198,6 +200,10 @@ fix: deps ## format and apply the lints' suggestions
 .PHONY: golden
 golden: deps ## rewrite the golden scripts' expected output; review the diff
 	UPDATE_GOLDENFILES=1 $(CARGO_TEST) --test core --test engines
+
+.PHONY: release-data
+release-data: deps ## after a release: let its binary write the data directories that `test` opens from then on
+	CACHE=$(CACHE) tests/upgrade/run --write-data
 
 ##@ Tests by folder: test-NAME runs tests/NAME
 
@@ -290,7 +296,7 @@ project4c: ## stage 4c: rollback, status checks, resolving, scans
 
 ##@ Longer runs, which are not part of `verify`
 
-RELEASE_CHECKS := lint test-releases test-interop-protobuf planted-compile test-planted many-seeds \
+RELEASE_CHECKS := lint test-releases test-upgrade test-interop-protobuf planted-compile test-planted many-seeds \
 	crash power-cuts backups-long etcd-long etcd-suite forwarded-port real-input juicefs-aged kubernetes-api cargo-install \
 	fuzz-services fuzz
 .PHONY: release-check
@@ -306,6 +312,10 @@ release-check: ## as root, for hours: all that `verify` leaves out; it goes on a
 .PHONY: many-seeds
 many-seeds: ## so many seeds of the simulator that each fault must meet each operation
 	$(MAKE) --no-print-directory test-sim SEEDS=1000
+
+.PHONY: test-upgrade
+test-upgrade: build ## from the binary of the previous release to this one and back, under a checked load: CASES="-k nodes"
+	$(TEST_ENV) tests/upgrade/run $(CASES)
 
 .PHONY: test-planted
 test-planted: deps ## the simulator and the tests must find every bug in tests/planted; BUG=Name tries one

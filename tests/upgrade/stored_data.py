@@ -1,0 +1,145 @@
+"""Writes small data directories with the binary of a release, and opens those of all releases with the current one.
+
+The folder `data` has an archive for each release, with one folder for each cluster. That holds `data`, the directory of
+a playground or a node, and `expected.json`, which is what the release itself has read from it.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import tarfile
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+from unittest import TestCase
+
+import etcd_api
+from harness import Cluster, new_address, new_binary, stop
+from previous import binary_of, version_of
+from releases import Release, releases
+
+ARCHIVES = Path(__file__).resolve().parent / "data"
+VERSIONS_WITHOUT_ARCHIVE = ["0.1.1", "0.1.2", "0.1.3"]
+CENTURY_SECONDS = 100 * 365 * 86_400
+# Without this option, a gateway would compact the old revisions by their age.
+KEEP_HISTORY = "--history-ms=0"
+EXPORTS = {"raw": ["export"], "transactional": ["export", "--txn"]}
+
+
+def archive_of(release: Release) -> Path:
+    return ARCHIVES / f"{release.name}.tar.xz"
+
+
+def export(cluster: Cluster, kind: str) -> list[dict[str, str]]:
+    return [json.loads(line) for line in cluster.run(*EXPORTS[kind]).splitlines()]
+
+
+def write_playground(cluster: Cluster, data: Path) -> dict[str, Any]:
+    playground = cluster.start_playground(data, schedulers=3, stores=3)
+    for space in [[], ["--txn"]]:
+        cluster.run("mput", *(word for number in range(300) for word in [f"key/{number:03}", str(number)]), *space)
+        cluster.run("region", "split", "key/150", *space)
+    # The keys above are then in RocksDB's tables, and the changes below only in its log.
+    cluster.run("compact")
+    for space in [[], ["--txn"]]:
+        cluster.run("mput", "key/001", "long" * 500, r"binary\x00\xff", r"\x00\xfe", *space)
+        cluster.run("del", "key/002", *space)
+        cluster.run("del-range", "--yes", "--prefix=key/21", *space)
+    cluster.run("put", "expiring", "value", f"--ttl={CENTURY_SECONDS}")
+    expected = {kind: export(cluster, kind) for kind in EXPORTS}
+    stop(playground)
+    return expected
+
+
+def write_node(cluster: Cluster, data: Path) -> dict[str, Any]:
+    node = cluster.add("node", new_address(), KEEP_HISTORY)
+    node.directory = data
+    cluster.start(cluster.client)
+    cluster.run("put", "raw", "value")
+    lease = int(etcd_api.call(node.address, "lease/grant", TTL=CENTURY_SECONDS)["ID"])
+    etcd_api.put(node.address, "leased", "value", lease)
+    revisions = []
+    for number in range(20):
+        size = etcd_api.LARGE_VALUE_BYTES if number % 2 else 10
+        revisions.append(etcd_api.put(node.address, f"key/{number % 7}", str(number).ljust(size, ".")))
+    etcd_api.call(node.address, "kv/deleterange", key=etcd_api.encode("key/3"))
+    history = {revision: etcd_api.read_all(node.address, revision) for revision in [0, *revisions[::5]]}
+    expected = {"raw": export(cluster, "raw"), "etcd": history}
+    node.stop()
+    return expected
+
+
+def portable(entry: tarfile.TarInfo) -> tarfile.TarInfo | None:
+    """Leaves out owners, times, and the logs for people, which name the paths of a machine."""
+    path = Path(entry.name)
+    is_log = path.name.startswith("LOG") or (path.suffix == ".log" and path.parent.name != "db")
+    entry.uid = entry.gid = entry.mtime = 0
+    entry.uname = entry.gname = ""
+    return None if is_log else entry
+
+
+def pack(clusters: Path, release: Release) -> None:
+    with tarfile.open(archive_of(release), "w:xz") as archive:
+        archive.add(clusters, ".", filter=portable)
+
+
+def write_archive(release: Release) -> None:
+    assert not archive_of(release).exists(), f"release {release.name} has its data already"
+    with tempfile.TemporaryDirectory() as clusters, ExitStack() as stack:
+        for name, write in {"playground": write_playground, "node": write_node}.items():
+            folder = Path(clusters, name)
+            expected = write(Cluster(stack, binary_of(release)), folder / "data")
+            (folder / "expected.json").write_text(json.dumps(expected))
+        pack(Path(clusters), release)
+    print(f"wrote {archive_of(release)}")
+
+
+def start_on(cluster: Cluster, data: Path, has_gateway: bool) -> None:
+    if (data / "store").exists():
+        cluster.add("node", new_address(), KEEP_HISTORY).directory = data
+    else:
+        schedulers = len(list(data.glob("scheduler-*/db")))
+        stores = len(list(data.glob("store-*/db")))
+        cluster.start_playground(data, schedulers, stores)
+        if has_gateway:
+            cluster.add("etcd", new_address(), f"--schedulers={cluster.endpoints}", KEEP_HISTORY)
+    cluster.start(cluster.client)
+
+
+class StoredData(TestCase):
+    def test_the_data_of_each_release_open(self) -> None:
+        for release in releases():
+            if release.version in VERSIONS_WITHOUT_ARCHIVE:
+                continue
+            self.assertTrue(archive_of(release).exists(), f"{release.name} has no data: run `make release-data`")
+            clusters = Path(tempfile.mkdtemp(prefix="flotilla-upgrade-"))
+            self.addCleanup(shutil.rmtree, clusters)
+            shutil.unpack_archive(archive_of(release), clusters)
+            for folder in sorted(clusters.iterdir()):
+                with self.subTest(f"{release.name}, {folder.name}"), ExitStack() as stack:
+                    self.open_and_finish(Cluster(stack, new_binary()), folder)
+
+    def open_and_finish(self, cluster: Cluster, folder: Path) -> None:
+        expected = json.loads((folder / "expected.json").read_text())
+        start_on(cluster, folder / "data", has_gateway="etcd" in expected)
+        self.compare(cluster, expected)
+
+        cluster.wait_for_upgrade_state("unfinished", "finished")
+        cluster.run("upgrade", "finish", "--yes")
+        self.assertEqual(cluster.json("upgrade", "status")["cluster_version"], version_of(cluster.client))
+        self.compare(cluster, expected)
+
+        cluster.run("put", "new", "value")
+        cluster.run("put", "new", "value", "--txn")
+        for gateway in cluster.gateways():
+            etcd_api.put(gateway, "new", "value")
+
+    def compare(self, cluster: Cluster, expected: dict[str, Any]) -> None:
+        for kind in EXPORTS.keys() & expected.keys():
+            # The two oldest archives have a key that expires within some years, and so is not compared.
+            lasting = [pair for pair in export(cluster, kind) if pair.get("key") not in expected.get("expiring", [])]
+            self.assertTrue(lasting == expected[kind], f"the {kind} data differ from expected.json")
+        for revision, pairs in expected.get("etcd", {}).items():
+            self.assertEqual(etcd_api.read_all(cluster.gateways()[0], int(revision)), pairs, f"revision {revision}")

@@ -1,0 +1,176 @@
+"""Clusters go from the previous release to this one and back. After the finish, the previous release is refused."""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from pathlib import Path
+from unittest import TestCase
+
+from commands import STEP_SECONDS_MAX, wait_until
+from harness import Cluster, Server, new_address, new_binary
+from load import Load
+from previous import binary_of, release_before, version_of
+
+FINISH_AFTER_SECONDS = 2
+
+
+def digests(directory: Path) -> dict[Path, str]:
+    return {file: hashlib.sha256(file.read_bytes()).hexdigest() for file in directory.rglob("*") if file.is_file()}
+
+
+class Upgrades(TestCase):
+    def setUp(self) -> None:
+        self.new = new_binary()
+        self.old = binary_of(release_before(self.new))
+        self.began = time.monotonic()
+
+    def test_nodes_under_load(self) -> None:
+        self.go_up_back_and_up(Cluster.add_nodes)
+
+    def test_separate_processes_under_load(self) -> None:
+        self.go_up_back_and_up(Cluster.add_separate_processes)
+
+    def test_a_new_cluster_refuses_the_previous_release(self) -> None:
+        for add_servers in [Cluster.add_nodes, Cluster.add_separate_processes]:
+            with self.subTest(add_servers.__name__), ExitStack() as stack:
+                cluster = Cluster(stack, self.new)
+                add_servers(cluster)
+                cluster.start(self.new)
+                cluster.run("put", "key", "value")
+                self.check_finished(cluster)
+                self.assertEqual(cluster.run("get", "key", "--output=raw"), "value")
+
+    def test_an_upgrade_finishes_by_itself(self) -> None:
+        with ExitStack() as stack:
+            cluster = Cluster(stack, self.new)
+            scheduler = cluster.add("scheduler", new_address(), "--initial-stores=1")
+            store = cluster.add("store", new_address(), f"--schedulers={cluster.endpoints}")
+            cluster.start(self.old)
+            cluster.run("put", "key", "value")
+            scheduler.restart(self.new)
+            finish_soon = f"upgrade_finish_after_ms={FINISH_AFTER_SECONDS * 1000}"
+
+            # The time does not count while an old server is left.
+            cluster.run("config", "set", finish_soon)
+            self.check_state_lasts(cluster, "mixed")
+
+            # The previous release does not know the setting, and must still open the directory.
+            scheduler.restart(self.old)
+            scheduler.restart(self.new)
+
+            cluster.run("config", "set", "upgrade_finish_after_ms=0")
+            store.restart(self.new)
+            self.check_state_lasts(cluster, "unfinished")
+
+            cluster.run("config", "set", finish_soon)
+            self.check_finished(cluster)
+
+    def go_up_back_and_up(self, add_servers: Callable[[Cluster], None]) -> None:
+        with ExitStack() as stack:
+            cluster = Cluster(stack, self.new)
+            add_servers(cluster)
+            cluster.start(self.old)
+            load = Load(cluster, self.old)
+            load.check_progress()
+            stores_first = cluster.with_role("node", "store", "scheduler", "etcd")
+            stores_last = stores_first[::-1]
+
+            self.roll(load, stores_first, self.new, split_at="5")
+            self.check_state(cluster, "unfinished")
+            self.roll(load, stores_first, self.old, split_at="2")
+            self.roll(load, stores_last, self.new, split_at="8")
+            self.check_state(cluster, "unfinished")
+
+            self.report("finish")
+            cluster.run("upgrade", "finish", "--yes")
+            self.assertEqual(cluster.json("upgrade", "status")["cluster_version"], version_of(self.new))
+            load.check_progress()
+            self.check_finished(cluster)
+            load.check_progress()
+            self.report("compare the data and the backup\n")
+            load.finish()
+
+    def report(self, step: str) -> None:
+        print(f"\n  {time.monotonic() - self.began:3.0f} s: {step}", end="", flush=True)
+
+    def roll(self, load: Load, order: list[Server], binary: Path, split_at: str) -> None:
+        """Restarts the servers with `binary`, and then the backup process."""
+        cluster = load.cluster
+        for server in order:
+            self.report(f"the {server} goes to {version_of(binary)}")
+            server.restart(binary)
+            load.check_progress()
+            same_role = [other for other in order if other.role == server.role]
+            if server is same_role[0]:
+                # This role now has both versions, and a server of each is killed.
+                if server.role in ["node", "store"]:
+                    cluster.run("region", "split", f"raw/{split_at}")
+                    cluster.run("region", "split", f"left/{split_at}", "--txn")
+                self.kill(load, server)
+                self.kill(load, same_role[-1])
+                load.holder.grant()
+            if binary == self.new and server is not order[-1]:
+                self.check_finish_is_refused(cluster)
+        load.backup.restart(binary)
+
+    def kill(self, load: Load, server: Server) -> None:
+        self.report(f"kill -9 of the {server}, at {version_of(server.binary)}")
+        self.assertTrue(server.process.is_running(), f"the {server} has ended by itself")
+        server.process.kill()
+        load.check_progress()
+        server.start(server.binary)
+        server.wait_until_ready()
+
+    def check_state(self, cluster: Cluster, state: str) -> None:
+        status = cluster.wait_for_upgrade_state(state)
+        self.assertEqual(status["cluster_version"], version_of(self.new if state == "finished" else self.old))
+        self.assertGreaterEqual(len(status["servers"]), len(cluster.servers), status)
+        are_all_new = all(server["version"] == version_of(self.new) for server in status["servers"])
+        self.assertEqual(are_all_new, state != "mixed", status)
+
+    def check_state_lasts(self, cluster: Cluster, state: str) -> None:
+        self.check_state(cluster, state)
+        time.sleep(3 * FINISH_AFTER_SECONDS)
+        self.check_state(cluster, state)
+
+    def check_finish_is_refused(self, cluster: Cluster) -> None:
+        self.check_state(cluster, "mixed")
+        finish = cluster.attempt("upgrade", "finish", "--yes")
+        self.assertNotEqual(finish.child.returncode, 0, "the upgrade has finished beside old servers")
+        for server in cluster.servers:
+            if server.binary == self.old:
+                self.assertIn(server.address, finish.stderr())
+
+    def check_finished(self, cluster: Cluster) -> None:
+        self.check_state(cluster, "finished")
+        for server in cluster.with_role("node", "store", "scheduler"):
+            self.check_directory_is_refused(server)
+        for role in ["store", "etcd"]:
+            self.check_cannot_join(cluster, role)
+        self.check_state(cluster, "finished")
+
+    def check_directory_is_refused(self, server: Server) -> None:
+        server.stop()
+        before = digests(server.directory)
+        server.start(self.old)
+        self.assertGreater(server.process.child.wait(STEP_SECONDS_MAX), 0)
+        self.assertEqual(digests(server.directory), before, f"the old binary has changed files of the {server}")
+        server.start(self.new)
+        server.wait_until_ready()
+
+    def check_cannot_join(self, cluster: Cluster, role: str) -> None:
+        server = Server(cluster, role, new_address(), f"--schedulers={cluster.endpoints}")
+        server.start(self.old)
+        needed_version = version_of(self.new)
+
+        def is_refused() -> bool:
+            self.assertFalse(server.is_ready(), f"the old {server} serves")
+            return needed_version in server.process.stderr()
+
+        wait_until(f"the old {server} logs which version it needs", is_refused)
+        self.assertFalse(server.is_ready(), f"the old {server} serves")
+        self.assertNotIn(server.address, cluster.run("store", "ls") + cluster.run("upgrade", "status"))
+        server.process.kill()
