@@ -449,9 +449,10 @@ async fn a_store_starts_beside_a_client_on_its_host_that_has_used_up_its_streams
     let store = &mut cluster.stores[0];
     store.data_dir.set_file_name("new");
     store.set_address(&format!("127.0.0.1:{}", crate::harness::free_ports(1)[0]));
+    let earlier_bytes = store.log().len();
     store.start();
-    let is_ready = async || Security::default().get(store.address(), "/readyz").await.ok();
-    wait_for_async("a store that has joined", is_ready).await;
+    // Its `/readyz` fails, because the only copies are on the store that was killed.
+    wait_for("a store that has joined", || store.log()[earlier_bytes..].find("the store is ready"));
     drop(held);
     assert_memory(scheduler, 256).await;
 }

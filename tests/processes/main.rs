@@ -31,6 +31,7 @@ mod namespaces;
 mod nodes;
 mod options;
 mod playgrounds;
+mod readiness;
 mod real_data;
 mod refusals;
 mod relay;

@@ -46,12 +46,24 @@ pub(crate) struct DiagnosticsService {
     pub(crate) store: Option<Router>,
 }
 
+/// What a store had when its process started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Start {
+    #[default]
+    WithData,
+    /// It had no regions, so it may be the replacement of any store that is silent.
+    Empty,
+    /// It has created the first regions of its cluster, so it replaces no store.
+    Founding,
+}
+
 /// The parts of a process from which its status is read.
 pub(crate) struct ProcessInfo {
     pub(crate) identity: Option<Identity>,
     pub(crate) address: String,
     pub(crate) started: tokio::time::Instant,
     pub(crate) ready: AtomicBool,
+    pub(crate) start: Mutex<Start>,
     pub(crate) kv: Arc<Counters>,
     pub(crate) transport: Arc<transport::Counters>,
     pub(crate) acceptor: Arc<admission::Acceptor>,

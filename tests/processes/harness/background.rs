@@ -1,6 +1,6 @@
 //! A command that runs until it is stopped, with its output in files.
 
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use nix::sys::signal::{Signal, kill};
 use tempfile::NamedTempFile;
@@ -16,10 +16,15 @@ pub(crate) struct Background {
 
 impl Background {
     pub(crate) fn start(servers: &impl Commands, args: &[&str]) -> Background {
+        let mut command = servers.command();
+        command.args(args);
+        Background::spawn(command)
+    }
+
+    pub(crate) fn spawn(mut command: Command) -> Background {
         let output = [(); 2].map(|()| NamedTempFile::new().expect("a file"));
         let [stdout, stderr] = output.each_ref().map(|file| file.reopen().expect("a file"));
-        let mut command = servers.command();
-        command.args(args).stdin(Stdio::null()).stdout(stdout).stderr(stderr);
+        command.stdin(Stdio::null()).stdout(stdout).stderr(stderr);
         Background { child: command.spawn().expect("the binary starts"), output }
     }
 

@@ -8,7 +8,7 @@
 //!     / /api/v1/status     the status page and its data      see `page`
 //!     /api/v1/findings     what `flotilla doctor` finds      answered by any member
 //!     /api/v1/store-addresses                                answered by any member
-//!     /livez /readyz       whether this member runs; whether a leader is known
+//!     /livez /readyz       whether this member runs; whether it votes and knows a leader
 //!     /metrics             counters of this member
 //!     /flotilla/roll/{id}  whether a member ever took part   asked by members
 //! ```
@@ -29,6 +29,7 @@ use axum::{Extension, Router};
 use metrics::Exposition;
 use proto::metapb::{self, StoreState};
 use proto::pdpb;
+use proto::pdpb::MemberState;
 use serde_json::{Value, json};
 
 use super::{Service, format};
@@ -152,6 +153,10 @@ async fn health(State(driver): State<Arc<Driver>>, request: Parts) -> Response {
 
 /// Why this member is not ready, if so.
 pub(crate) fn readiness(driver: &Driver) -> Result<(), String> {
+    let own = driver.members.get(driver.members.me());
+    if own.is_some_and(|own| own.state() == MemberState::Joining) {
+        return Err("the scheduler is joining its group, and does not vote yet".to_owned());
+    }
     if matches!(&*driver.role().borrow(), Role::Serving(_) | Role::Follower(_)) {
         return Ok(());
     }

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use security::{Address, Security, SecurityConfig, SecurityError};
 use settings::{ConfigError, Declared};
-use slog::Logger;
 
 use super::auth::web_tokens::WebTokens;
 use crate::api::Member;
@@ -79,8 +78,6 @@ settings::declare! {
         security: Security = Security::default();
         /// Where a snapshot is sorted.
         temporary_dir: PathBuf = std::env::temp_dir();
-        /// It is called once, when the gateway begins to serve.
-        on_ready: fn(&Logger) = |_| {};
     }
 }
 

@@ -1,4 +1,4 @@
-//! The server of a gateway: etcd's API in gRPC and `json`, and its `pages`.
+//! The server of a gateway: etcd's API in gRPC and `json`, its `pages` and `startup_probe`.
 //!
 //! Each of its `ports` has a `router`. `service` has what all calls share, `memory` the budget, and
 //! `encoding` the frames of watches. `members` keeps the roster, and `auth` checks passwords. The
@@ -23,6 +23,7 @@ mod router;
 mod safe_point;
 mod service;
 mod snapshot;
+mod startup_probe;
 mod users;
 mod watch;
 
@@ -106,7 +107,6 @@ async fn run(
 
     info!(log, "gateway listens"; "address" => %ports.address, "prefix" => &config.prefix,
         "revision" => service.gateway.heads().0.revision);
-    (config.on_ready)(&log);
     tokio::select! {
         ended = Box::pin(ports.serve(&service)) => ended?,
         () = stop_after(shutdown, &service) => {}

@@ -1,19 +1,23 @@
 //! The pages of a gateway: probes, the version, and metrics.
+//!
+//! In a node, `/health` and `/readyz` also wait until the node has its copies and its vote.
 
 use std::sync::Arc;
 
-use admission::{Acceptor, Scrape, SharedPort};
+use admission::{Acceptor, Readiness, Scrape, SharedPort};
 use axum::Router;
 use axum::extract::Request;
-use axum::http::{StatusCode, Uri, header};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use http_body_util::BodyExt;
 use metrics::{Exposition, Metric};
 use serde_json::json;
+use tokio::time::Instant;
 use tonic::body::Body;
 
-use super::service::Service;
+use super::service::{PortKind, Service};
+use super::startup_probe::StartupProbe;
 use crate::api::ETCD_VERSION;
 
 /// etcd's probes, with the names of their checks.
@@ -35,17 +39,41 @@ pub(super) enum MetricsSource {
     Node(SharedPort),
 }
 
-pub(super) fn add(mut router: Router, service: &Service, source: MetricsSource) -> Router {
+/// What the probes of a port are answered from.
+#[derive(Clone)]
+pub(super) struct Probes {
+    pub(super) service: Service,
+    /// Fails until the gateway's node, if it has one, has its copies and its vote.
+    pub(super) has_replicas: Readiness,
+    pub(super) startup: Arc<StartupProbe>,
+}
+
+impl Probes {
+    pub(super) async fn readiness(&self) -> Result<(), String> {
+        self.service.readiness()?;
+        (self.has_replicas)().await
+    }
+
+    /// Whether a probe of the readiness succeeds, given that it may be kubeadm's startup probe.
+    fn succeeds(&self, headers: &HeaderMap, is_ready: bool) -> bool {
+        if self.service.port == PortKind::Metrics && self.service.readiness().is_ok() {
+            return self.startup.succeeds(headers, is_ready, Instant::now());
+        }
+        is_ready
+    }
+}
+
+pub(super) fn add(mut router: Router, probes: &Probes, source: MetricsSource) -> Router {
     for (path, checks) in PROBES {
         // Each check also has a path of its own.
         for name in checks {
             router =
-                add_probe(router, service, &format!("{path}/{name}"), std::slice::from_ref(name));
+                add_probe(router, probes, &format!("{path}/{name}"), std::slice::from_ref(name));
         }
-        router = add_probe(router, service, path, checks);
+        router = add_probe(router, probes, path, checks);
     }
-    let for_health = service.clone();
-    let for_metrics = service.clone();
+    let for_health = probes.clone();
+    let for_metrics = probes.service.clone();
     let version =
         json!({ "etcdserver": ETCD_VERSION, "etcdcluster": ETCD_VERSION, "storage": ETCD_VERSION });
     let metrics = async move |request: Request| {
@@ -56,19 +84,19 @@ pub(super) fn add(mut router: Router, service: &Service, source: MetricsSource) 
         ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], page)
     };
     router
-        .route("/health", get(async move |uri: Uri| health(&for_health, &uri)))
+        .route("/health", get(async move |uri, headers| health(&for_health, uri, headers).await))
         .route("/version", get(async move || as_json(StatusCode::OK, &version)))
         .route("/metrics", get(metrics))
 }
 
 fn add_probe(
     router: Router,
-    service: &Service,
+    probes: &Probes,
     path: &str,
     checks: &'static [&'static str],
 ) -> Router {
-    let service = service.clone();
-    router.route(path, get(async move |uri: Uri| probe(&service, checks, &uri)))
+    let probes = probes.clone();
+    router.route(path, get(async move |uri, headers| probe(&probes, checks, uri, headers).await))
 }
 
 fn parameters(uri: &Uri) -> impl Iterator<Item = &str> {
@@ -81,47 +109,59 @@ fn as_json(status: StatusCode, value: &serde_json::Value) -> Response {
 
 /// Liveness probes for etcd ask with `serializable=true`, which succeeds without a cluster, and
 /// with `exclude=NOSPACE`, which succeeds on a full disk.
-fn health(service: &Service, uri: &Uri) -> Response {
-    let has = |parameter| parameters(uri).any(|own| own == parameter);
-    let is_local = has("serializable=true");
-    let shows_alarm = service.gateway.has_alarm() && !has("exclude=NOSPACE");
-    let (status, reason) = match service.readiness() {
-        _ if shows_alarm => (StatusCode::SERVICE_UNAVAILABLE, "ALARM NOSPACE".to_owned()),
-        Err(reason) if !is_local => (StatusCode::SERVICE_UNAVAILABLE, reason),
-        _ => (StatusCode::OK, String::new()),
+async fn health(probes: &Probes, uri: Uri, headers: HeaderMap) -> Response {
+    let has = |parameter| parameters(&uri).any(|own| own == parameter);
+    let outcome = if probes.service.gateway.has_alarm() && !has("exclude=NOSPACE") {
+        Err("ALARM NOSPACE".to_owned())
+    } else if has("serializable=true") {
+        Ok(())
+    } else {
+        let readiness = probes.readiness().await;
+        if probes.succeeds(&headers, readiness.is_ok()) { Ok(()) } else { readiness }
+    };
+    let (status, reason) = match outcome {
+        Ok(()) => (StatusCode::OK, String::new()),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
     };
     as_json(status, &json!({ "health": status.is_success().to_string(), "reason": reason }))
 }
 
 /// The response has a line for each check if one fails, or with the parameter `verbose`.
-fn probe(service: &Service, checks: &[&str], uri: &Uri) -> Response {
+async fn probe(probes: &Probes, checks: &[&str], uri: Uri, headers: HeaderMap) -> Response {
+    let is_liveness = uri.path().starts_with("/livez");
     let excluded: Vec<&str> =
-        parameters(uri).filter_map(|own| own.strip_prefix("exclude=")).collect();
+        parameters(&uri).filter_map(|own| own.strip_prefix("exclude=")).collect();
     let mut lines = String::new();
     let mut has_failed = false;
-    for name in checks.iter().filter(|name| !excluded.contains(name)) {
-        let outcome = if uri.path().starts_with("/livez") { Ok(()) } else { check(service, name) };
+    for name in checks {
+        if excluded.contains(name) {
+            continue;
+        }
+        let outcome = if is_liveness { Ok(()) } else { check(probes, name).await };
         has_failed |= outcome.is_err();
         lines += &match outcome {
             Ok(()) => format!("[+]{name} ok\n"),
             Err(reason) => format!("[-]{name} failed: {reason}\n"),
         };
     }
-    if has_failed {
+    if !is_liveness && !probes.succeeds(&headers, !has_failed) {
         return (StatusCode::SERVICE_UNAVAILABLE, lines).into_response();
     }
-    let is_verbose = parameters(uri).any(|own| own.starts_with("verbose"));
+    let is_verbose = parameters(&uri).any(|own| own.starts_with("verbose"));
     let body = if is_verbose { lines + "ok\n" } else { "ok\n".to_owned() };
     body.into_response()
 }
 
-fn check(service: &Service, name: &str) -> Result<(), String> {
+async fn check(probes: &Probes, name: &str) -> Result<(), String> {
+    let service = &probes.service;
+    let is_learner = || {
+        let known = service.members.known();
+        known.roster.get(service.members.own_id()).is_ok_and(|own| own.member.is_learner)
+    };
     match name {
         "linearizable_read" => service.readiness(),
-        "non_learner" => match service.members.known().roster.get(service.members.own_id()) {
-            Ok(own) if own.member.is_learner => Err("the member is a learner".to_owned()),
-            _ => Ok(()),
-        },
+        "non_learner" if is_learner() => Err("the member is a learner".to_owned()),
+        "non_learner" => (probes.has_replicas)().await,
         _ => service.gateway.refusal().map_or(Ok(()), |refusal| Err(refusal.to_string())),
     }
 }

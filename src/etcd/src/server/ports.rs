@@ -10,20 +10,22 @@ use std::time::Duration;
 
 use admission::{
     Acceptor, Authorize, Deadline, Limit, Listener, MemoryLimits, NodeRole, OpenPort, Port,
-    Readiness, Schema, http_server,
+    Readiness, Schema, http_server, until_first_success,
 };
 use futures::future::{join_all, pending, try_join_all};
 use futures::{FutureExt, StreamExt};
 use security::{Security, host_port};
 use slog::{Logger, info};
 use tokio::net::TcpListener;
+use tokio::time::Instant;
 use tower::ServiceExt;
 
 use super::config::{Config, is_https};
 use super::link::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
-use super::pages::{self, MetricsSource};
+use super::pages::{self, MetricsSource, Probes};
 use super::router::Router;
 use super::service::{PortKind, Service};
+use super::startup_probe::StartupProbe;
 use crate::api;
 
 /// etcd has no such limit, and Kubernetes opens a stream for each watch that bypasses its cache.
@@ -44,6 +46,7 @@ pub(super) struct Ports {
     pub(super) address: SocketAddr,
     pub(super) main_kind: PortKind,
     all: Vec<ServedPort>,
+    opened: Instant,
 }
 
 impl Ports {
@@ -62,7 +65,7 @@ impl Ports {
         let opened = main.open(security, memory, log);
         let OpenPort { address, acceptor, port } = opened.map_err(|error| error.to_string())?;
         let main = ServedPort { port, kind, metrics: MetricsSource::Gateway(acceptor) };
-        let mut ports = Ports { address, main_kind: kind, all: vec![main] };
+        let mut ports = Ports { address, main_kind: kind, all: vec![main], opened: Instant::now() };
         ports.open_further(config, &Security::default(), memory, log).await?;
         if for_clients.is_enabled() {
             ports.open_further(config, &for_clients, memory, log).await?;
@@ -113,9 +116,30 @@ impl Ports {
         join_all(self.all.iter_mut().map(ServedPort::answer_probes)).await;
     }
 
+    /// Once a node has had its copies and its vote, only the gateway matters to etcd's probes.
+    fn replica_readiness(&self) -> Readiness {
+        let Port::Shared(node) = &self.all[0].port else {
+            return Arc::new(|| Box::pin(ready(Ok(()))));
+        };
+        let node = node.clone();
+        until_first_success(move || {
+            let node = node.clone();
+            async move { node.check_replicas().await }
+        })
+    }
+
     /// Serves until the service has stopped, and the open calls have ended.
     pub(super) async fn serve(self, service: &Service) -> Result<(), String> {
-        let serving = self.all.into_iter().map(|port| port.serve(service).boxed());
+        let has_replicas = self.replica_readiness();
+        let startup = Arc::new(StartupProbe::new(self.opened));
+        let serving = self.all.into_iter().map(|port| {
+            let probes = Probes {
+                service: service.on(port.kind),
+                has_replicas: has_replicas.clone(),
+                startup: startup.clone(),
+            };
+            port.serve(probes).boxed()
+        });
         try_join_all(serving).await.map(drop).map_err(|error| error.to_string())
     }
 }
@@ -132,10 +156,13 @@ impl ServedPort {
         }
     }
 
-    async fn serve(self, service: &Service) -> Result<(), tonic::transport::Error> {
-        let router = Router::new(service.on(self.kind), self.metrics);
-        let probed = service.clone();
-        let readiness: Readiness = Arc::new(move || Box::pin(ready(probed.readiness())));
+    async fn serve(self, probes: Probes) -> Result<(), tonic::transport::Error> {
+        let service = probes.service.clone();
+        let router = Router::new(service.clone(), self.metrics, &probes);
+        let readiness: Readiness = Arc::new(move || {
+            let probes = probes.clone();
+            Box::pin(async move { probes.readiness().await })
+        });
         let listener = match self.port {
             Port::Own(listener) => listener,
             Port::Shared(port) => {

@@ -13,7 +13,7 @@ use tonic::service::Routes;
 use tower::ServiceExt;
 
 use super::json;
-use super::pages::{self, MetricsSource};
+use super::pages::{self, MetricsSource, Probes};
 use super::service::{PortKind, Service};
 use crate::api::auth_server::AuthServer;
 use crate::api::cluster_server::ClusterServer;
@@ -37,7 +37,7 @@ struct Targets {
 }
 
 impl Router {
-    pub(super) fn new(service: Service, metrics: MetricsSource) -> Router {
+    pub(super) fn new(service: Service, metrics: MetricsSource, probes: &Probes) -> Router {
         let bytes_max = service.config.message_bytes_max();
         let mut routes = Routes::new(tonic_health::server::health_reporter().1);
         if matches!(service.port, PortKind::Node | PortKind::Gateway) {
@@ -55,8 +55,7 @@ impl Router {
                 .add_service(ClusterServer::new(service.clone()))
                 .add_service(MaintenanceServer::new(service.clone()));
         }
-        let routes =
-            Routes::from(pages::add(routes.into_axum_router(), &service, metrics)).prepare();
+        let routes = Routes::from(pages::add(routes.into_axum_router(), probes, metrics)).prepare();
         Router(Arc::new(Targets { service, routes }))
     }
 }

@@ -7,6 +7,7 @@ use proto::ids::StoreId;
 use raftstore::worker::{Router, StoreEnvironment};
 use raftstore::{LocalReader, StoreMsg};
 use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 use transport::{Identity, Transport};
 
 use super::incarnations::StoreIncarnations;
@@ -99,4 +100,14 @@ impl Connections {
         self.disk_space.connect(router.clone(), reader);
         assert!(self.router.set(router).is_ok(), "`connect` is called once");
     }
+}
+
+/// The callback for failed threads, and the channel that receives the reason.
+pub(super) fn fatal_error_channel() -> (OnFatal, oneshot::Receiver<String>) {
+    let (fail, failed) = oneshot::channel();
+    let on_fatal = move |reason: &str| {
+        // Fails only while the process is stopping.
+        let _ = fail.send(reason.to_owned());
+    };
+    (Box::new(on_fatal), failed)
 }

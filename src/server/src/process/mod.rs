@@ -6,7 +6,7 @@
 //! 2. Start the store, its threads and the transport.
 //! 3. Serve the port, not yet ready.
 //! 4. Register at the scheduler, create the initial regions, report ready. A store that already has
-//!    regions is ready at step 3. `/readyz` also waits until it has caught up.
+//!    regions is ready at step 3. `/readyz` also waits until the store has its copies.
 //!
 //! # Communication with the scheduler
 //! - `region_heartbeats`: the regions led here, and the instructions that come back.

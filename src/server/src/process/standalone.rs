@@ -70,6 +70,7 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
         acceptor: listener.acceptor.clone(),
         engine,
         scheduler: None,
+        start: Default::default(),
         gc_regions: Arc::default(),
         gc_failures: Default::default(),
         memory_watch: Default::default(),

@@ -21,7 +21,7 @@ use tonic::service::Routes;
 use transport::{Identity, RateLimiter, Receiver, SnapshotReceiveOptions};
 
 use super::checkpoints::Checkpoints;
-use super::connections::{Connections, OnFatal};
+use super::connections::{Connections, fatal_error_channel};
 use super::data_dir::{open_engine, open_files};
 use super::disk_reserve::DiskReserve;
 use super::forward::{Forward, Forwarder};
@@ -41,7 +41,7 @@ use super::{
 use crate::backend::raft::RaftBackend;
 use crate::config::Config;
 use crate::counters::Counters;
-use crate::diagnostics::{DiagnosticsService, ProcessInfo};
+use crate::diagnostics::{DiagnosticsService, ProcessInfo, Start};
 use crate::disk_space::{DiskSpace, SpaceChecked};
 use crate::kv::KvHandlers;
 use crate::kv::txn::deadlock_detection::{
@@ -444,6 +444,8 @@ impl Node {
         let regions =
             join::join(&self.scheduler, &self.checkpoints, record, router, &self.log).await?;
         if !self.has_regions {
+            let start = if regions.is_empty() { Start::Empty } else { Start::Founding };
+            *self.diagnostics.info.start.lock() = start;
             join::start_first_elections(regions, self.identity.store_id, &self.scheduler, router);
         }
         self.incarnations.set_registered(true);
@@ -540,6 +542,7 @@ fn process_info(
         address: advertised.to_owned(),
         started: tokio::time::Instant::now(),
         ready: AtomicBool::new(false),
+        start: Mutex::default(),
         kv: kv.clone(),
         transport: connections.counters.clone(),
         acceptor: connections.acceptor.clone(),
@@ -569,16 +572,6 @@ fn handlers(
             .map_err(no_thread)?
             .with_identity(identity);
     Ok((handlers, DeadlockServer::new(DeadlockService { detector, cluster_id })))
-}
-
-/// The callback for failed threads, and the channel that receives the reason.
-fn fatal_error_channel() -> (OnFatal, oneshot::Receiver<String>) {
-    let (fail, failed) = oneshot::channel();
-    let on_fatal = move |reason: &str| {
-        // Fails only while the process is stopping.
-        let _ = fail.send(reason.to_owned());
-    };
-    (Box::new(on_fatal), failed)
 }
 
 fn worker_options(config: &Config) -> WorkerOptions {

@@ -43,7 +43,7 @@ pub use self::call::unary::UnaryCall;
 pub use self::connection::Connection;
 pub use self::connection::accept::Acceptor;
 pub use self::connection::caller::{Caller, ConnectionKind, LINK_WINDOW_BYTES};
-pub use self::connection::probes::{Listener, Readiness, Scrape};
+pub use self::connection::probes::{Listener, Readiness, Scrape, until_first_success};
 pub use self::connection::tunnel::TunnelTargets;
 pub use self::open_files::OpenFiles;
 pub use self::reflection::with_reflection;

@@ -1,7 +1,7 @@
 //! Nodes, which run a store and perhaps a scheduler at one address: when one adds its scheduler to
-//! the group, and how one leaves the cluster.
+//! the group, when its membership is complete, and how one leaves the cluster.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use proto::flotillapb::change_store_request::{Change, Drain, Remove};
 use proto::flotillapb::history_request::GatewayReport;
@@ -24,6 +24,8 @@ const VOTERS_MIN: usize = 3;
 const SECOND_SCHEDULER_DELAY: Duration = Duration::from_secs(60);
 /// The time that each store before a node has to fill a vacancy. It may be no node at all.
 const TURN: Duration = Duration::from_secs(3);
+/// A node that has added the second scheduler waits this long for another node to add the third.
+const THIRD_SCHEDULER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a node without a scheduler does about that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +57,108 @@ pub fn vacancy(own: &str, members: &[Member], stores: &[StoreView]) -> Vacancy {
     // Beside a separate scheduler, the other stores are probably no nodes.
     let may_stay_a_pair = staying.len() == 1 && (candidates.len() < 2 || with_scheduler.is_empty());
     Vacancy::FillAfter(if may_stay_a_pair { SECOND_SCHEDULER_DELAY + turns } else { turns })
+}
+
+/// The state of a node's scheduler.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OwnScheduler {
+    /// It has started with the node, and knows by itself whether it votes.
+    Started,
+    /// The node starts it when there is a vacancy.
+    AwaitsVacancy,
+    /// It has begun to fill a vacancy at this time.
+    Joined(Instant),
+    /// It was removed from its group, and does not start again.
+    Removed,
+}
+
+/// A node that has started, and has not been ready yet.
+#[derive(Clone, Debug)]
+pub struct Arrival {
+    /// The address of the node.
+    pub address: String,
+    /// The address of the node that it replaces; empty if there is none.
+    pub replaces: String,
+    /// Whether its directory was empty.
+    pub is_new: bool,
+    /// The state of its scheduler.
+    pub scheduler: OwnScheduler,
+}
+
+impl Arrival {
+    /// Fails with the change of membership that the node waits for.
+    pub fn check(
+        &self,
+        members: &[Member],
+        stores: &[StoreView],
+        now: Instant,
+    ) -> Result<(), String> {
+        let is_running =
+            |view: &&StoreView| matches!(view.life(), StoreLife::Up | StoreLife::Draining);
+        let own = stores.iter().filter(is_running).find(|view| address_of(view) == self.address);
+        let own = own.ok_or("the scheduler has not heard of the node's store yet")?;
+        let old = &self.replaces;
+        if let Some(replaced) = stores.iter().find(|view| self.is_replaced(view, own))
+            && (replaced.region_count > 0 || members.iter().any(|one| is_member_at(one, old)))
+        {
+            return Err(format!(
+                "the replaced node still has copies or a vote; if its removal was interrupted, \
+                 run `flotilla node remove {old}`"
+            ));
+        }
+        self.missing_vote(members, stores, now).map_or(Ok(()), |reason| Err(reason.to_owned()))
+    }
+
+    /// The setting stays on the command line. So it counts neither for a later store at that
+    /// address, nor for one that is in service again when this node restarts.
+    fn is_replaced(&self, view: &StoreView, own: &StoreView) -> bool {
+        let id = |view: &StoreView| view.store.as_ref().map(|store| store.id);
+        let names_another = !self.replaces.is_empty() && self.replaces != self.address;
+        let is_named = names_another && address_of(view) == self.replaces && id(view) < id(own);
+        match view.life() {
+            StoreLife::Tombstone => false,
+            StoreLife::Up => is_named && self.is_new,
+            _ => is_named,
+        }
+    }
+
+    fn missing_vote(
+        &self,
+        members: &[Member],
+        stores: &[StoreView],
+        now: Instant,
+    ) -> Option<&'static str> {
+        let running = || stores.iter().filter(|view| view.life() == StoreLife::Up).map(address_of);
+        // Two schedulers survive no failure, so no node waits for a second one that is delayed.
+        let joins_soon = |address: &str| match vacancy(address, members, stores) {
+            Vacancy::FillAfter(delay) => delay < SECOND_SCHEDULER_DELAY,
+            Vacancy::None | Vacancy::Predecessor(_) => false,
+        };
+        let is_changing = |member: &Member| match member.state() {
+            MemberState::Voter => false,
+            MemberState::Joining => running().any(|address| is_member_at(member, address)),
+            MemberState::Leaving => true,
+        };
+        let is_listed = members.iter().any(|member| is_member_at(member, &self.address));
+        match self.scheduler {
+            OwnScheduler::Started => None,
+            OwnScheduler::AwaitsVacancy | OwnScheduler::Removed if is_listed => {
+                Some("the schedulers still have a member at this address, which does not run")
+            }
+            OwnScheduler::AwaitsVacancy if joins_soon(&self.address) => {
+                Some("the node is about to start a scheduler")
+            }
+            OwnScheduler::Joined(_) if !is_listed => {
+                Some("the node's scheduler has not joined yet")
+            }
+            OwnScheduler::Joined(at)
+                if now < at + THIRD_SCHEDULER_TIMEOUT && running().any(joins_soon) =>
+            {
+                Some("another node is about to start the third scheduler")
+            }
+            _ => members.iter().any(is_changing).then_some("a scheduler is joining or leaving"),
+        }
+    }
 }
 
 fn is_member_at(member: &Member, address: &str) -> bool {
@@ -222,7 +326,7 @@ mod tests {
     use super::*;
 
     /// Each letter is an address. The stores have their ids in the given order.
-    fn decide(own: &str, schedulers: &str, stores: &str) -> Vacancy {
+    fn cluster(schedulers: &str, stores: &str) -> (Vec<Member>, Vec<StoreView>) {
         let member = |(member_id, address)| Member {
             member_id,
             client_urls: vec![format!("http://{address}")],
@@ -235,7 +339,67 @@ mod tests {
         };
         let members: Vec<_> = (1..).zip(schedulers.chars()).map(member).collect();
         let stores: Vec<_> = (1..).zip(stores.chars()).map(view).collect();
+        (members, stores)
+    }
+
+    fn decide(own: &str, schedulers: &str, stores: &str) -> Vacancy {
+        let (members, stores) = cluster(schedulers, stores);
         vacancy(own, &members, &stores)
+    }
+
+    fn arrival(own: &str, scheduler: OwnScheduler) -> Arrival {
+        Arrival { address: own.to_owned(), replaces: String::new(), is_new: true, scheduler }
+    }
+
+    #[test]
+    fn a_node_waits_for_the_votes_that_are_about_to_be_added() {
+        let start = Instant::now();
+        let now = start + THIRD_SCHEDULER_TIMEOUT;
+        for (scheduler, schedulers, stores, is_ready) in [
+            (OwnScheduler::Started, "c", "c", true),
+            (OwnScheduler::AwaitsVacancy, "a", "ac", true),
+            (OwnScheduler::AwaitsVacancy, "abd", "abdc", true),
+            (OwnScheduler::AwaitsVacancy, "abc", "abc", false),
+            (OwnScheduler::AwaitsVacancy, "ab", "abc", false),
+            (OwnScheduler::AwaitsVacancy, "ab", "ab", false),
+            (OwnScheduler::Joined(start), "ab", "abc", false),
+            (OwnScheduler::Joined(now), "abc", "abc", true),
+            (OwnScheduler::Joined(now), "ac", "abc", false),
+            (OwnScheduler::Joined(start), "ac", "abc", true),
+            (OwnScheduler::Removed, "ab", "abc", true),
+            (OwnScheduler::Removed, "abc", "abc", false),
+        ] {
+            let (members, views) = cluster(schedulers, stores);
+            let outcome = arrival("c", scheduler).check(&members, &views, now);
+            assert_eq!(outcome.is_ok(), is_ready, "{scheduler:?} {schedulers} {stores}");
+        }
+
+        let (mut members, mut stores) = cluster("abd", "abdc");
+        members[2].set_state(MemberState::Joining);
+        let node = arrival("c", OwnScheduler::AwaitsVacancy);
+        assert!(node.check(&members, &stores, now).unwrap_err().contains("is joining"));
+        stores[2].set_life(StoreLife::Down);
+        assert_eq!(node.check(&members, &stores, now), Ok(()));
+    }
+
+    #[test]
+    fn a_replacement_waits_until_the_old_node_has_no_copies_and_no_vote() {
+        for (is_new, schedulers, stores, life, copies, is_ready) in [
+            (true, "abc", "abcd", StoreLife::Up, 0, false),
+            (true, "abd", "abcd", StoreLife::Draining, 1, false),
+            (true, "abd", "abcd", StoreLife::Draining, 0, true),
+            (false, "abc", "abcd", StoreLife::Disconnected, 1, false),
+            (false, "abc", "abcd", StoreLife::Up, 1, true),
+            (false, "abd", "adcb", StoreLife::Disconnected, 1, true),
+        ] {
+            let (members, mut views) = cluster(schedulers, stores);
+            views[2].set_life(life);
+            views[2].region_count = copies;
+            let replaces = "c".to_owned();
+            let node = Arrival { replaces, is_new, ..arrival("d", OwnScheduler::Started) };
+            let outcome = node.check(&members, &views, Instant::now());
+            assert_eq!(outcome.is_ok(), is_ready, "{is_new} {schedulers} {stores} {life:?}");
+        }
     }
 
     #[test]

@@ -6,10 +6,13 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Uri};
 
@@ -17,9 +20,39 @@ use super::{Connection, handshake};
 
 /// Connections that wait for the start of a server. Beyond this, the oldest are closed.
 const WAITING_MAX: usize = 64;
+/// A failed check is cached for this long, so that frequent probes do not load the cluster.
+const CHECK_PAUSE: Duration = Duration::from_millis(200);
 
 /// Tells why a server that has started is not ready, if so.
 pub type Readiness = Arc<dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+
+/// A readiness that runs a costly check, one at a time, and never again after it has succeeded.
+pub fn until_first_success<F>(check: impl Fn() -> F + Send + Sync + 'static) -> Readiness
+where
+    F: Future<Output = Result<(), String>> + Send + 'static,
+{
+    let check = Arc::new(check);
+    let last = Arc::new(Mutex::new(None::<(Instant, Result<(), String>)>));
+    Arc::new(move || {
+        let check = check.clone();
+        let last = last.clone();
+        Box::pin(async move {
+            let mut last = last.lock_owned().await;
+            if let Some((at, answer)) = &*last
+                && (answer.is_ok() || at.elapsed() < CHECK_PAUSE)
+            {
+                return answer.clone();
+            }
+            // The check goes on if the probe gives up, so that a later probe finds its success.
+            let checking = tokio::spawn(async move {
+                let answer = check().await;
+                *last = Some((Instant::now(), answer.clone()));
+                answer
+            });
+            checking.await.map_err(|error| error.to_string())?
+        })
+    })
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Probe {

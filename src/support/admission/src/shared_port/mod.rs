@@ -12,8 +12,8 @@ mod paths;
 use std::convert::Infallible;
 use std::fmt::{self, Display};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -70,6 +70,8 @@ pub struct SharedPort {
     pub address: SocketAddr,
     pub acceptor: Arc<Acceptor>,
     slots: Arc<[watch::Sender<Slot>; 3]>,
+    /// The part of the readiness that belongs to no role.
+    membership: Arc<OnceLock<Readiness>>,
 }
 
 /// A role serves until this is dropped. Calls that have begun go on.
@@ -97,11 +99,16 @@ impl SharedPort {
     /// All roles count as starting at first.
     pub fn new(address: SocketAddr, acceptor: Arc<Acceptor>) -> SharedPort {
         let slots = NodeRole::ALL.map(|_| watch::Sender::new(Slot::Starting));
-        SharedPort { address, acceptor, slots: Arc::new(slots) }
+        SharedPort { address, acceptor, slots: Arc::new(slots), membership: Arc::default() }
     }
 
     fn slot(&self, role: NodeRole) -> &watch::Sender<Slot> {
         &self.slots[role as usize]
+    }
+
+    /// Whether a role is starting or stopping.
+    pub fn is_starting(&self, role: NodeRole) -> bool {
+        matches!(*self.slot(role).borrow(), Slot::Starting)
     }
 
     /// Says that the node does not have a role, until that is mounted.
@@ -139,7 +146,7 @@ impl SharedPort {
             Target::EtcdHealth
                 if matches!(*self.slot(NodeRole::Gateway).borrow(), Slot::OnDemand) =>
             {
-                return Box::pin(self.health_page()).await;
+                return Box::pin(self.health_page(request.uri())).await;
             }
             Target::EtcdHealth => (NodeRole::Gateway, request),
             Target::EtcdMembers if is_from_tikv_client(&request) => (NodeRole::Scheduler, request),

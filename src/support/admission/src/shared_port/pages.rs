@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http_body_util::BodyExt;
 use tonic::body::Body;
-use tonic::codegen::http::{HeaderValue, Request, Response, StatusCode, header};
+use tonic::codegen::http::{HeaderValue, Request, Response, StatusCode, Uri, header};
 
 use super::{NodeRole, SharedPort, Slot, Unserved};
 use crate::call::authorize::plain_response;
@@ -14,7 +14,7 @@ use crate::connection::probes::Readiness;
 const PROCESS_METRICS: &str = "# HELP process_";
 
 impl SharedPort {
-    /// A node is ready when all the roles are that it runs.
+    /// A node is ready when all the roles are that it runs, and its membership is complete.
     pub fn readiness(&self) -> Readiness {
         let port = self.clone();
         Arc::new(move || {
@@ -23,16 +23,34 @@ impl SharedPort {
         })
     }
 
+    /// Sets the check of the node's membership. Call it once, before the roles start.
+    pub fn require_membership(&self, check: Readiness) {
+        self.membership.get_or_init(|| check);
+    }
+
     async fn check_roles(&self) -> Result<(), String> {
-        for role in NodeRole::ALL {
-            let slot = self.slot(role).borrow().clone();
-            match slot {
-                Slot::Absent | Slot::OnDemand => {}
-                Slot::Starting => return Err(Unserved::Starting(role).to_string()),
-                Slot::Serving(_, readiness) => readiness().await?,
-            }
+        self.check_replicas().await?;
+        self.check_role(NodeRole::Gateway).await
+    }
+
+    /// Fails unless the node has its copies and its vote. That is its readiness without a gateway.
+    pub async fn check_replicas(&self) -> Result<(), String> {
+        self.check_role(NodeRole::Scheduler).await?;
+        self.check_role(NodeRole::Store).await?;
+        match self.membership.get() {
+            Some(check) => check().await,
+            None => Ok(()),
         }
-        Ok(())
+    }
+
+    /// Fails if the node runs a role, and that is not ready.
+    pub async fn check_role(&self, role: NodeRole) -> Result<(), String> {
+        let slot = self.slot(role).borrow().clone();
+        match slot {
+            Slot::Absent | Slot::OnDemand => Ok(()),
+            Slot::Starting => Err(Unserved::Starting(role).to_string()),
+            Slot::Serving(_, readiness) => readiness().await,
+        }
     }
 
     pub(super) async fn readiness_page(&self) -> Response<Body> {
@@ -43,8 +61,11 @@ impl SharedPort {
     }
 
     /// Stands in for etcd's `/health` until the gateway starts.
-    pub(super) async fn health_page(&self) -> Response<Body> {
-        let (status, json) = match self.check_roles().await {
+    pub(super) async fn health_page(&self, uri: &Uri) -> Response<Body> {
+        let mut parameters = uri.query().unwrap_or_default().split('&');
+        let is_liveness_probe = parameters.any(|parameter| parameter == "serializable=true");
+        let outcome = if is_liveness_probe { Ok(()) } else { self.check_roles().await };
+        let (status, json) = match outcome {
             Ok(()) => (StatusCode::OK, r#"{"health":"true","reason":""}"#),
             Err(_) => {
                 (StatusCode::SERVICE_UNAVAILABLE, r#"{"health":"false","reason":"see /readyz"}"#)

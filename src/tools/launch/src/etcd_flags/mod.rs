@@ -21,7 +21,6 @@ use std::path::PathBuf;
 
 use futures::future::BoxFuture;
 use input::settings::Given;
-use sd_notify::NotifyState;
 use slog::{Logger, info, warn};
 
 use self::first_members::FirstMembers;
@@ -91,7 +90,7 @@ impl StandIn {
         }
         data_dir::keep_etcd_out(&self.data_dir)?;
         self.first_members.save(&self.data_dir)?;
-        options.gateway.on_ready = announce_readiness;
+        options.announces_readiness = true;
         node::run(options, log, stop).await
     }
 }
@@ -108,12 +107,4 @@ fn check_refusals(flags: &Flags) -> Result<(), String> {
         }
     }
     Ok(())
-}
-
-/// Programs that start etcd wait for this line, and its units of systemd have `Type=notify`.
-fn announce_readiness(log: &Logger) {
-    info!(log, "ready to serve client requests");
-    if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
-        warn!(log, "systemd could not be told that the node is ready"; "reason" => %error);
-    }
 }

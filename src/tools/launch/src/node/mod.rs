@@ -8,24 +8,27 @@
 //! - `options` derives the settings of the roles from the node's `own_settings`.
 //! - `identity` finds the node's address, and the name of its scheduler.
 //! - `roles` decides when the scheduler and the gateway run.
+//! - `readiness` makes the node wait for its vote, and tells systemd when it is ready.
 //!
 //! Tests: `tests/processes/nodes.rs`.
 
 mod identity;
 mod options;
 mod own_settings;
+mod readiness;
 mod roles;
 
 use std::pin::Pin;
 use std::sync::LazyLock;
 
+use admin::nodes::OwnScheduler;
 use admission::Schema;
 use futures::FutureExt;
 use futures::future::{BoxFuture, MaybeDone, maybe_done};
 use server::{NodePort, RunError, SchedulerError};
 use slog::{Logger, info, o};
-use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
+use tokio::sync::{oneshot, watch};
+use tokio::task::{JoinHandle, JoinSet};
 
 pub use self::options::Options;
 pub(crate) use self::options::has_cluster;
@@ -81,9 +84,11 @@ pub async fn run(
         "data_dir" => %options.node.data_dir.display());
 
     let is_new = !options.store.data_dir.exists();
+    let (state, observed) = watch::channel(OwnScheduler::Started);
+    port.shared.require_membership(readiness::of_membership(&options, is_new, observed));
     let log_of = |role: &'static str| logger.new(o!("role" => role));
     let scheduler = Part::start(|stop| {
-        roles::scheduler(options.clone(), port.shared.clone(), log_of("scheduler"), stop)
+        roles::scheduler(options.clone(), port.shared.clone(), state, log_of("scheduler"), stop)
     });
     let store = Part::start(|stop| {
         let store =
@@ -93,6 +98,10 @@ pub async fn run(
     let gateway = Part::start(|stop| {
         roles::gateway(options.clone(), port.shared.clone(), log_of("gateway"), stop)
     });
+    let mut announcing = JoinSet::new();
+    if options.announces_readiness {
+        announcing.spawn(readiness::announce(port.shared.clone(), log_of("gateway")));
+    }
     // Later, another node may have the address of the replaced one.
     if is_new {
         tokio::spawn(roles::replace(options.clone(), logger));
@@ -102,6 +111,7 @@ pub async fn run(
         () = stop => {}
         () = parts.until_one_ends() => {}
     }
+    announcing.abort_all();
     let schedulers = server::saved_scheduler_count(&options.store.data_dir);
     parts.stop(schedulers >= SURVIVING_SCHEDULERS_MIN).await
 }

@@ -30,6 +30,8 @@ pub struct Options {
     pub(crate) gateway: etcd::server::Config,
     /// Whether the node has joined, or joins now, and has not run a scheduler so far.
     pub(super) lacks_scheduler: bool,
+    /// Whether the node tells systemd and its log when it is ready, as etcd does.
+    pub(crate) announces_readiness: bool,
 }
 
 impl Options {
@@ -92,7 +94,7 @@ impl Options {
         // A store that has saved the addresses of schedulers must not get a new cluster beside it.
         let has_joined = !node.join.is_empty() || has_cluster(&node.data_dir);
         let lacks_scheduler = has_joined && !node.scheduler_dir().exists();
-        Ok(Options { node, store, scheduler, gateway, lacks_scheduler })
+        Ok(Options { node, store, scheduler, gateway, lacks_scheduler, announces_readiness: false })
     }
 
     /// The address of the node, after [`Options::place_at`].

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use admin::nodes::{Node, Vacancy, vacancy};
+use admin::nodes::{Node, OwnScheduler, Vacancy, vacancy};
 use admin::{Admin, CALL_TIMEOUT, Deadline, SystemClock};
 use admission::{NodeRole, Port, SharedPort};
 use futures::FutureExt;
@@ -15,6 +15,7 @@ use futures::future::BoxFuture;
 use proto::flotillapb::HistoryRequest;
 use scheduler::server::Error::{Foreign, Removed};
 use slog::{Logger, error, info, warn};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::options::Options;
@@ -60,6 +61,7 @@ impl Poller<'_> {
 pub(super) async fn scheduler(
     mut options: Options,
     port: SharedPort,
+    state: watch::Sender<OwnScheduler>,
     log: Logger,
     stop: BoxFuture<'static, ()>,
 ) -> Result<(), Error> {
@@ -68,11 +70,13 @@ pub(super) async fn scheduler(
     loop {
         let is_new = !dir.exists();
         if options.lacks_scheduler {
+            state.send_replace(OwnScheduler::AwaitsVacancy);
             port.go_without(NodeRole::Scheduler);
             options.scheduler.join = tokio::select! {
                 members = await_vacancy(&options, &log) => members,
                 () = stop.clone() => return Ok(()),
             };
+            state.send_replace(OwnScheduler::Joined(Instant::now().into_std()));
         }
         let config = options.scheduler.clone();
         let shared = Port::Shared(port.clone());
@@ -89,6 +93,7 @@ pub(super) async fn scheduler(
         }
     }
     info!(log, "the scheduler was removed from its group, and the node goes on without it");
+    state.send_replace(OwnScheduler::Removed);
     port.go_without(NodeRole::Scheduler);
     stop.await;
     Ok(())

@@ -1,0 +1,87 @@
+//! The answer to `/readyz`: whether the next machine may be stopped.
+//!
+//! A store does not know which copies it should have, nor how far its peers are behind. So it asks
+//! the cluster, as `flotilla status` does, and `copies` decides. It asks only when it is probed,
+//! and only until it has been ready once.
+//!
+//! gRPC health does not depend on this, because a store serves while it receives copies.
+
+mod copies;
+
+use std::error::Error;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use admission::{Readiness, until_first_success};
+use client::{Client, Settings};
+use proto::flotillapb::operations_client::OperationsClient;
+use proto::flotillapb::{ListRegionsRequest, ListStoresRequest, StoreLife};
+
+use self::copies::Survey;
+use crate::diagnostics::{DiagnosticsService, Start};
+use crate::scheduler_client::SchedulerClient;
+
+/// Time for the scheduler to answer.
+const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for the scheduler to list all regions or stores.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The list of all regions may exceed gRPC's default limit.
+const LIST_BYTES_MAX: usize = 256 << 20;
+
+pub(crate) fn readiness(diagnostics: &DiagnosticsService) -> Readiness {
+    let surveyed = diagnostics.clone();
+    let has_copies = until_first_success(move || check_copies(surveyed.clone()));
+    let diagnostics = diagnostics.clone();
+    Arc::new(move || Box::pin(check(diagnostics.clone(), has_copies.clone())))
+}
+
+async fn check(diagnostics: DiagnosticsService, has_copies: Readiness) -> Result<(), String> {
+    let impairment = diagnostics.impairment();
+    if !impairment.can_lead() {
+        return Err(format!("the store {}", impairment.describe()));
+    }
+    if !diagnostics.info.ready.load(Ordering::Relaxed) {
+        return Err("the store has not joined its cluster yet, or stops".to_owned());
+    }
+    has_copies().await
+}
+
+async fn check_copies(diagnostics: DiagnosticsService) -> Result<(), String> {
+    let Some(scheduler) = &diagnostics.info.scheduler else { return Ok(()) };
+    let start = *diagnostics.info.start.lock();
+    if !scheduler.is_reachable() {
+        return match start {
+            Start::Founding => Ok(()),
+            Start::Empty | Start::WithData => Err("the store waits for a scheduler".to_owned()),
+        };
+    }
+    let survey = Box::pin(survey(scheduler)).await;
+    let survey = survey.map_err(|error| format!("the cluster cannot be asked: {error}"))?;
+    copies::check(start, &diagnostics.status().await, survey)
+}
+
+async fn survey(scheduler: &SchedulerClient) -> Result<Survey, Box<dyn Error + Send + Sync>> {
+    let settings = Settings { budget: SCHEDULER_TIMEOUT, ..Settings::default() };
+    let addresses = scheduler.members.addresses();
+    let client = Client::connect_with(&addresses, settings, &scheduler.security).await?;
+    let header = scheduler.header();
+
+    let list_regions = |channel| async move {
+        let request = ListRegionsRequest { header, ..Default::default() };
+        let mut service = OperationsClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX);
+        service.list_regions(request).await
+    };
+    let regions = client.scheduler().call_leader(LIST_TIMEOUT, list_regions).await?.regions;
+    let lacking = regions.into_iter().filter(|view| view.lacks_copies);
+    let lacking = lacking.filter_map(|view| Some((view.region?.id, view.placement))).collect();
+
+    let list_stores = |channel| async move {
+        OperationsClient::new(channel).list_stores(ListStoresRequest { header, store_id: 0 }).await
+    };
+    let mut stores = client.scheduler().call_leader(LIST_TIMEOUT, list_stores).await?.stores;
+    stores.retain(|view| matches!(view.life(), StoreLife::Up | StoreLife::Disconnected));
+    let staying = stores.into_iter().filter_map(|view| Some(view.store?.id)).collect();
+
+    Ok(Survey { status: client.status().await?, lacking, staying })
+}
