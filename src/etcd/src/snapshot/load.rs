@@ -259,7 +259,7 @@ mod tests {
     use super::*;
     use crate::snapshot::SnapshotBuilder;
 
-    const LEASE: ImportedLease = ImportedLease { id: -5, granted_seconds: 60, left_seconds: 7 };
+    const LEASE: ImportedLease = ImportedLease { id: -5, granted_seconds: 60, left_seconds: 60 };
 
     fn keys(count: i64) -> Vec<KeyValue> {
         let kv = |number: i64| KeyValue {

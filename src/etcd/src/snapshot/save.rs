@@ -64,9 +64,11 @@ fn named_pair((name, message): (&String, &impl Message)) -> Pair {
     (name.clone().into(), message.encode_to_vec())
 }
 
-fn lease_pair(&ImportedLease { id, granted_seconds, left_seconds }: &ImportedLease) -> Pair {
-    let left_seconds = if left_seconds < granted_seconds { left_seconds.max(1) } else { 0 };
-    (id.to_be_bytes().into(), StoredLease { id, granted_seconds, left_seconds }.encode_to_vec())
+/// The remaining time is left out, as in etcd's own snapshots. With its default settings, etcd
+/// would grant only that time at every later renewal, although it reports the full time.
+fn lease_pair(&ImportedLease { id, granted_seconds, .. }: &ImportedLease) -> Pair {
+    let lease = StoredLease { id, granted_seconds, left_seconds: 0 };
+    (id.to_be_bytes().into(), lease.encode_to_vec())
 }
 
 struct Content {
@@ -142,5 +144,17 @@ impl<W: Write> Write for Hashing<W> {
 
     fn flush(&mut self) -> io::Result<()> {
         self.out.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_saved_lease_has_no_remaining_time_that_would_limit_its_renewals() {
+        let (_, value) = lease_pair(&ImportedLease { id: 1, granted_seconds: 30, left_seconds: 7 });
+        let saved = StoredLease::decode(&value[..]).unwrap();
+        assert_eq!((saved.granted_seconds, saved.left_seconds), (30, 0));
     }
 }
