@@ -5,7 +5,7 @@ use client::Client;
 use client::core::backoff::Jitter;
 use flotilla_test_cluster::Cluster;
 
-use crate::harness::{Commands, Playground, binary, patient, wait_for};
+use crate::harness::{Commands, Playground, binary, patient};
 
 const VALUE_BYTES: u64 = 256 << 10;
 const VALUES: u64 = 256;
@@ -48,12 +48,9 @@ async fn a_gateway_stores_a_large_value_once() {
     };
     let value = "v".repeat(64 << 10);
     let put = format!("--etcd put key {value}");
-    // A new gateway first makes sure that no earlier version runs beside it.
-    wait_for("the first blob", || {
-        playground.run(&put).ends(0);
-        let log = playground.run("--txn scan --prefix etcd/l/ --keys-only -o plain");
-        log.stdout.contains("/b0000").then_some(())
-    });
+    playground.run(&put).ends(0);
+    let log = playground.run("--txn scan --prefix etcd/l/ --keys-only -o plain");
+    assert!(log.stdout.contains("/b0000"), "the first value is no blob: {}", log.stdout);
 
     let before = logged_bytes().await;
     for _ in 0..PUTS {

@@ -17,9 +17,8 @@ use tokio::sync::RwLock;
 use tokio::time::Instant;
 
 use crate::core::{
-    Append, Error, Gateway, LOG_END, Limits, Network, Page, Result, Row, Space, Store, Transaction,
+    Append, Error, Gateway, LOG_END, Limits, Page, Result, Row, Space, Store, Transaction,
 };
-use crate::registration::registrations;
 
 pub const DEFAULT_PREFIX: &str = "etcd/";
 const PREFIX_BYTES_MAX: usize = 128;
@@ -50,21 +49,43 @@ pub(crate) fn secret() -> Bytes {
     (0..4).flat_map(|_| random().to_ne_bytes()).collect()
 }
 
-/// Opens a gateway; see [`Gateway::open`].
+/// The record of breaks as the heartbeats of a gateway have returned it.
+#[derive(Default)]
+pub(crate) struct HeartbeatBreaks {
+    record: Arc<HistoryBreaks>,
+    /// The record has all breaks that were opened before this time.
+    current_at: Option<Instant>,
+}
+
+impl HeartbeatBreaks {
+    /// Takes the answer to a heartbeat. Answers may arrive in any order.
+    pub(crate) fn update(&mut self, record: HistoryBreaks, sent_at: Instant) {
+        if record.revision > self.record.revision {
+            self.record = Arc::new(record);
+        }
+        self.current_at = self.current_at.max(Some(sent_at));
+    }
+}
+
+/// Opens the gateway of a command, which has neither links nor heartbeats; see [`Gateway::open`].
 pub(crate) async fn open(
     client: &Client,
-    network: Option<Arc<dyn Network>>,
     prefix: &str,
     limits: Limits,
 ) -> Result<(Gateway, BoxFuture<'static, ()>)> {
-    Gateway::open(store(client, prefix), network, limits, random()).await
+    Gateway::open(store(client, prefix, Arc::default()), None, limits, random()).await
 }
 
-pub(crate) fn store(client: &Client, prefix: &str) -> Arc<dyn Store> {
+pub(crate) fn store(
+    client: &Client,
+    prefix: &str,
+    breaks: Arc<Mutex<HeartbeatBreaks>>,
+) -> Arc<dyn Store> {
     Arc::new(Cluster {
         client: client.clone(),
         newest: client.newest_versions(),
         keys: Arc::new(Keys { prefix: prefix.to_owned().into(), refused: Mutex::default() }),
+        breaks,
         started: Instant::now(),
     })
 }
@@ -78,6 +99,7 @@ struct Cluster {
     client: Client,
     newest: Snapshot,
     keys: Arc<Keys>,
+    breaks: Arc<Mutex<HeartbeatBreaks>>,
     started: Instant,
 }
 
@@ -147,15 +169,9 @@ impl Store for Cluster {
         })
     }
 
-    fn refresh_breaks(&self) -> BoxFuture<'_, Result> {
-        Box::pin(async { Ok(self.client.refresh_breaks().await?) })
-    }
-
-    fn registered_gateways(&self) -> BoxFuture<'_, Result<Vec<String>>> {
-        Box::pin(async {
-            let mut prefixes = registrations(&self.client).await?.into_iter();
-            Ok(prefixes.find(|known| known.prefix == self.keys.prefix).unwrap_or_default().running)
-        })
+    fn last_heartbeat(&self) -> Duration {
+        let sent_at = self.breaks.lock().current_at.unwrap_or(self.started);
+        sent_at.saturating_duration_since(self.started)
     }
 
     fn version_life(&self) -> BoxFuture<'_, Duration> {
@@ -163,7 +179,11 @@ impl Store for Cluster {
     }
 
     fn breaks(&self) -> BoxFuture<'_, Result<Arc<HistoryBreaks>>> {
-        Box::pin(async { Ok(self.client.breaks().await?) })
+        Box::pin(async {
+            let of_timestamps = self.client.breaks().await?;
+            let of_heartbeats = Arc::clone(&self.breaks.lock().record);
+            Ok(std::cmp::max_by_key(of_timestamps, of_heartbeats, |record| record.revision))
+        })
     }
 
     fn prefix(&self) -> Bytes {

@@ -6,7 +6,7 @@
 //! - `cluster` implements those of the cluster with the client library.
 //! - [`server`] is the gRPC and HTTP server, and [`admin`] has the import and the raise of the
 //!   revision. Both use etcd's file format, which is in [`snapshot`].
-//! - `registration` tells the scheduler where gateways run, and the [`Guard`] keeps commands from
+//! - `registration` asks the scheduler where gateways run, and the [`Guard`] keeps commands from
 //!   writing there.
 //!
 //! `docs/internals/etcd-gateway.md` explains the design.

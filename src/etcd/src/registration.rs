@@ -1,5 +1,5 @@
-//! What gateways and commands tell the scheduler about a prefix: that a gateway runs on it, and
-//! that a command writes into it.
+//! What commands ask and tell the scheduler about a prefix: which gateways run on it, and that a
+//! command writes into it.
 
 use std::time::Duration;
 
@@ -8,10 +8,8 @@ use client::{Client, Result, ScanOptions};
 use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::history_request::{GatewayReport, OpenBreak};
 use proto::flotillapb::{GatewayRegistration, HistoryRequest};
-use slog::{Logger, warn};
 use tokio::task::JoinSet;
 
-const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// The break of a command that was killed closes after this time.
 const BREAK_TTL_SECONDS: u64 = 15;
 const BREAK_RENEW_INTERVAL: Duration = Duration::from_secs(5);
@@ -24,40 +22,6 @@ pub async fn registrations(client: &Client) -> Result<Vec<GatewayRegistration>> 
 
 pub(crate) async fn report(client: &Client, report: GatewayReport) -> Result<()> {
     client.history(HistoryRequest { gateway: Some(report), ..Default::default() }).await.map(drop)
-}
-
-/// Keeps a gateway registered as running.
-pub(crate) struct Registration {
-    client: Client,
-    own: GatewayReport,
-    renewal: JoinSet<()>,
-}
-
-impl Registration {
-    /// Fails only if the scheduler does not answer. A gateway that it refuses serves unguarded.
-    pub(crate) async fn start(
-        client: &Client,
-        own: GatewayReport,
-        log: &Logger,
-    ) -> Result<Registration> {
-        match report(client, own.clone()).await {
-            Err(error) if error.is_retryable() => return Err(error),
-            Err(error) => warn!(log, "the gateway's prefix is not guarded"; "reason" => %error),
-            Ok(()) => {}
-        }
-        let mut renewal = JoinSet::new();
-        let request = HistoryRequest { gateway: Some(own.clone()), ..Default::default() };
-        renewal.spawn(repeat(client.clone(), request, REPORT_INTERVAL));
-        Ok(Registration { client: client.clone(), own, renewal })
-    }
-
-    /// Ends the registration, so that commands need not wait for it to lapse.
-    pub(crate) async fn leave(mut self, timeout: Duration) {
-        self.renewal.shutdown().await;
-        let leaving = report(&self.client, GatewayReport { is_leaving: true, ..self.own });
-        // If the report fails, the registration lapses.
-        let _ = tokio::time::timeout(timeout, leaving).await;
-    }
 }
 
 /// A break over a prefix that stays open while this exists.
@@ -90,7 +54,7 @@ impl HeldBreak {
         request.gateway_prefixes.clear();
         let mut renewal = JoinSet::new();
         let renewing = HistoryRequest { open: Some(request.clone()), ..Default::default() };
-        renewal.spawn(repeat(client.clone(), renewing, BREAK_RENEW_INTERVAL));
+        renewal.spawn(renew(client.clone(), renewing));
         Ok(HeldBreak { client: client.clone(), request, renewal })
     }
 
@@ -102,9 +66,9 @@ impl HeldBreak {
     }
 }
 
-async fn repeat(client: Client, request: HistoryRequest, interval: Duration) {
+async fn renew(client: Client, request: HistoryRequest) {
     loop {
-        tokio::time::sleep(interval).await;
+        tokio::time::sleep(BREAK_RENEW_INTERVAL).await;
         // The other work of the process reports a scheduler that does not answer.
         let _ = client.history(request.clone()).await;
     }

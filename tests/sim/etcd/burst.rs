@@ -3,14 +3,19 @@
 //! The puts take several times as long as the lease, because commits are slow. In half of the
 //! runs the log is not applied meanwhile, so the backlog fills up too. The lists then ask for more
 //! than the connection to the cluster carries in the time of the lease.
+//!
+//! That lease is renewed in memory. So long leases are renewed beside it: they are stored, and the
+//! first renewal of each passes the log.
 
 use std::cell::Cell;
+use std::ops::Range;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 use etcd::api::{Op, PutRequest, RangeRequest};
 use etcd::core::{Limits, Request};
+use futures::future::join;
 
 use super::clients::{ALL_KEYS, anonymous};
 use super::world::World;
@@ -26,6 +31,9 @@ const LISTS: usize = 300;
 const VALUE_BYTES: usize = 4_000;
 const LEASE_ID: i64 = 1;
 const LEASE_SECONDS: i64 = 2;
+const LONG_LEASE_SECONDS: i64 = 3_600;
+/// The number of long leases for each burst.
+const LONG_LEASES: i64 = 12;
 /// A renewal waits for the record that is being written, and perhaps for its gateway's turn.
 const RENEWAL_TIME_MAX: Duration = Duration::from_millis(1_200);
 
@@ -44,19 +52,22 @@ pub(super) async fn phases(world: Rc<World>) {
     (0..world.gateways.len()).for_each(|number| world.start(number));
     world.sleep(START_TIME).await;
     let number = world.any_gateway();
-    change_lease(&world, number, Request::Grant { id: LEASE_ID, ttl: LEASE_SECONDS }).await;
+    let during_puts = grant_long_leases(&world, number, LEASE_ID + 1).await;
+    let during_lists = grant_long_leases(&world, number, during_puts.end).await;
+    let grant = Request::Grant { id: LEASE_ID, ttl: LEASE_SECONDS };
+    change_lease(&world, number, grant, LEASE_SECONDS).await;
 
     lock(&world.cluster.state).commit_time = COMMIT_TIME;
     if world.chance(500) {
         lock(&world.cluster.state).unwritable_until = world.now() + APPLY_STALL;
     }
-    renew_during(&world, number, (0..PUTS).map(large_put).collect()).await;
+    renew_during(&world, number, (0..PUTS).map(large_put).collect(), during_puts).await;
 
     lock(&world.cluster.state).commit_time = Duration::ZERO;
     lock(&world.cluster.state).byte_time = BYTE_TIME;
     let (key, range_end) = ALL_KEYS;
     let list = Op::Range(RangeRequest { key, range_end, ..Default::default() });
-    renew_during(&world, number, vec![list; LISTS]).await;
+    renew_during(&world, number, vec![list; LISTS], during_lists).await;
     world.outcome.borrow_mut().get_or_insert(Ok(()));
 }
 
@@ -65,8 +76,18 @@ pub(super) fn large_put(index: usize) -> Op {
     Op::Put(PutRequest { key, value: vec![0; VALUE_BYTES].into(), ..Default::default() })
 }
 
-/// Sends all operations to a gateway at once, and renews the lease there until they have succeeded.
-async fn renew_during(world: &World, number: usize, burst: Vec<Op>) {
+/// Returns the ids of the new leases.
+async fn grant_long_leases(world: &World, number: usize, first_id: i64) -> Range<i64> {
+    let ids = first_id..first_id + LONG_LEASES;
+    for id in ids.clone() {
+        let grant = Request::Grant { id, ttl: LONG_LEASE_SECONDS };
+        change_lease(world, number, grant, LONG_LEASE_SECONDS).await;
+    }
+    ids
+}
+
+/// Sends all operations to a gateway at once, and renews leases there until they have succeeded.
+async fn renew_during(world: &World, number: usize, burst: Vec<Op>, long_leases: Range<i64>) {
     let left = Rc::new(Cell::new(burst.len()));
     for op in burst {
         let gateway = world.gateways[number].borrow().clone().expect("it has started");
@@ -82,17 +103,18 @@ async fn renew_during(world: &World, number: usize, burst: Vec<Op>) {
         });
     }
     let deadline = world.now() + BURST_TIME_MAX;
-    while left.get() > 0 {
+    let renew = |id, seconds| change_lease(world, number, Request::Renew { id }, seconds);
+    for long_lease in long_leases.cycle().take_while(|_| left.get() > 0) {
         world.sleep_ms(400, 600).await;
-        change_lease(world, number, Request::Renew { id: LEASE_ID }).await;
+        join(renew(LEASE_ID, LEASE_SECONDS), renew(long_lease, LONG_LEASE_SECONDS)).await;
         world.require(world.now() < deadline, || format!("{} of a burst fail", left.get()));
     }
 }
 
-async fn change_lease(world: &World, number: usize, request: Request) {
+async fn change_lease(world: &World, number: usize, request: Request, seconds: i64) {
     let began = world.now();
     let ttl = world.call(number, async |gateway| Ok(gateway.write(request).await?.ttl)).await;
     let time = world.now() - began;
-    let is_right = ttl == Ok(LEASE_SECONDS) && time <= RENEWAL_TIME_MAX;
+    let is_right = ttl == Ok(seconds) && time <= RENEWAL_TIME_MAX;
     world.require(is_right, || format!("a lease gets {ttl:?} after {time:?} in a burst"));
 }

@@ -12,8 +12,8 @@
 //!
 //! A second world of each seed has `breaks` in history, and rows with damaged bytes. In a third,
 //! a lease must survive a `burst` of writes, and one of lists. A fourth has `changing_writers`.
-//! Short ones have dead `predecessors`, `members` that come and go, an `unheard_follower`,
-//! `large_deletions`, `users`, and `lost_answers`.
+//! Short ones have dead `predecessors`, an `unheard_follower`, `large_deletions`, `users`, and
+//! `lost_answers`.
 
 mod blobs;
 mod breaks;
@@ -25,7 +25,6 @@ mod history;
 mod large_deletions;
 mod locks;
 mod lost_answers;
-mod members;
 mod memory;
 mod network;
 mod predecessors;
@@ -86,7 +85,6 @@ pub fn run(seed: u64) -> Result<Counts, Failure> {
         run_world(seed, burst::prepare, burst::phases)?,
         run_world(seed, |_| {}, changing_writers::phases)?,
         run_world(seed, predecessors::prepare, predecessors::phases)?,
-        run_world(seed, members::prepare, members::phases)?,
         run_world(seed, unheard_follower::prepare, unheard_follower::phases)?,
         run_world(seed, |_| {}, large_deletions::phases)?,
         run_world(seed, users::prepare, users::phases)?,

@@ -27,6 +27,7 @@ pub(super) const UNREADABLE: &str = "k/unreadable";
 pub(super) const PREFIX: &str = "etcd/";
 const START_UNIX_MS: u64 = 1_800_000_000_000;
 const BLOCK_TIMESTAMPS: u64 = 200;
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The versions of each key with their commit timestamps, the newest last.
 pub(super) type Versions = BTreeMap<Bytes, Vec<(u64, Option<Bytes>)>>;
@@ -74,7 +75,6 @@ pub(super) struct State {
     pub(super) byte_time: Duration,
     pub(super) versions: Versions,
     pub(super) breaks: Arc<HistoryBreaks>,
-    pub(super) registered_gateways: Vec<String>,
     pub(super) cluster_id: u64,
     /// How far the scheduler's clock has been set forward.
     pub(super) clock_step: Duration,
@@ -122,7 +122,6 @@ impl Cluster {
             byte_time: Duration::ZERO,
             versions,
             breaks: Arc::default(),
-            registered_gateways: Vec::new(),
             cluster_id: 1,
             clock_step: Duration::ZERO,
             is_steady: false,
@@ -303,9 +302,10 @@ impl Distances {
 pub(super) struct Connection {
     cluster: Arc<Cluster>,
     distances: Distances,
+    last_heartbeat: Arc<Mutex<Duration>>,
     /// Until this time, nothing passes.
     pub(super) cut_until: Arc<Mutex<Duration>>,
-    /// The record of breaks that has come with the last timestamp.
+    /// The record of breaks that has come with the last timestamp or heartbeat.
     breaks: Arc<Mutex<Arc<HistoryBreaks>>>,
     /// The time at which all pages that are on their way have arrived.
     busy_until: Arc<Mutex<Duration>>,
@@ -318,6 +318,7 @@ impl Connection {
         Arc::new(Connection {
             cluster: Arc::clone(cluster),
             distances,
+            last_heartbeat: Arc::default(),
             cut_until: Arc::default(),
             breaks: Arc::default(),
             busy_until: Arc::default(),
@@ -379,6 +380,17 @@ impl Connection {
             *lock(&self.breaks) = breaks;
         }
         Ok(answer)
+    }
+
+    /// Never ends.
+    pub(super) async fn send_heartbeats(self: Arc<Connection>) {
+        loop {
+            self.sleep(HEARTBEAT_INTERVAL).await;
+            let sent_at = self.now();
+            if self.ask_scheduler(|_| ()).await.is_ok() {
+                *lock(&self.last_heartbeat) = sent_at;
+            }
+        }
     }
 
     async fn timestamps(&self, count: u64) -> Result<Range<u64>> {
@@ -453,13 +465,8 @@ impl Store for Connection {
         Box::pin(async { self.snapshot(u64::MAX).scan(options).await })
     }
 
-    fn refresh_breaks(&self) -> BoxFuture<'_, Result> {
-        Box::pin(self.ask_scheduler(|_| ()))
-    }
-
-    /// No simulated gateway registers.
-    fn registered_gateways(&self) -> BoxFuture<'_, Result<Vec<String>>> {
-        Box::pin(self.ask_scheduler(|state| state.registered_gateways.clone()))
+    fn last_heartbeat(&self) -> Duration {
+        *lock(&self.last_heartbeat)
     }
 
     fn version_life(&self) -> BoxFuture<'_, Duration> {

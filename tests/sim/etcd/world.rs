@@ -33,10 +33,10 @@ pub(super) struct World {
     pub(super) limits: Limits,
     /// The age at which history is compacted; zero if only clients compact.
     pub(super) history_age: Duration,
-    /// This gateway has no links and stores each renewal, like one of an earlier version.
+    /// This gateway has no links, like that of a command.
     pub(super) without_network: Option<usize>,
-    /// Otherwise all values stay in their rows, as beside gateways of an earlier version.
-    pub(super) allows_blobs: bool,
+    /// Otherwise all unique values are small enough to stay in their rows.
+    has_large_values: bool,
     /// Without these, each start of a gateway draws its own.
     pub(super) distances: Option<[Distances; 3]>,
     /// The time of one message between two gateways.
@@ -107,7 +107,7 @@ impl World {
             limits,
             history_age,
             without_network,
-            allows_blobs: seed % 4 != 2,
+            has_large_values: seed % 4 != 2,
             distances: None,
             link_delay,
             cuts: RefCell::default(),
@@ -141,7 +141,7 @@ impl World {
     /// A value that was not returned before. Every second one is large enough for a blob.
     pub(super) fn unique_value(&self) -> Bytes {
         let number = self.unique();
-        let is_large = self.allows_blobs && number.is_multiple_of(2);
+        let is_large = self.has_large_values && number.is_multiple_of(2);
         let width = if is_large { BLOB_BYTES_MIN } else { 0 };
         format!("value {number:0width$}").into()
     }
@@ -183,6 +183,7 @@ impl World {
         let distances = self.distances.map_or(Distances::equal(latency), |all| all[number]);
         let store = Connection::new(&self.cluster, distances);
         self.connections.borrow_mut().insert(number, Arc::clone(&store));
+        self.executor.spawn(number, Arc::clone(&store).send_heartbeats());
         let network = (self.without_network != Some(number)).then(|| self.port(number));
         self.executor.spawn(number, async move {
             loop {
@@ -191,8 +192,6 @@ impl World {
                 let opened = Gateway::open(store, network.clone(), world.limits, world.unique());
                 match opened.await {
                     Ok((gateway, work)) => {
-                        gateway.store_renewals(network.is_none());
-                        gateway.allow_blobs(world.allows_blobs);
                         world.gateways[number].replace(Some(gateway.clone()));
                         let log = slog::Logger::root(slog::Discard, slog::o!());
                         join(work, upkeep(gateway, world.history_age, log)).await;

@@ -78,7 +78,7 @@ pub async fn check_source(
 
 /// Fails if the prefix cannot take the source. It writes nothing.
 pub async fn check_target(client: &Client, prefix: &str, source: &Source) -> Result<(), Error> {
-    let (gateway, _) = cluster::open(client, None, prefix, Limits::default()).await?;
+    let (gateway, _) = cluster::open(client, prefix, Limits::default()).await?;
     let (head, _) = gateway.heads();
     if !head.is_importing() && !head.is_unused() {
         return Err(core::Error::NotEmpty.into());

@@ -10,6 +10,8 @@ mod live;
 mod own_gateway;
 mod source;
 
+use std::sync::Arc;
+
 use client::Client;
 
 pub use self::error::Error;
@@ -25,7 +27,7 @@ use crate::core::{Gateway, Identity, Limits};
 /// Repairs the data, skips `by` revisions and compacts all earlier ones. Returns the new revision.
 /// By default it is above all that gateways can have handed out, also before a restore.
 pub async fn raise_revision(client: &Client, prefix: &str, by: Option<i64>) -> Result<i64, Error> {
-    let store = cluster::store(client, prefix);
+    let store = cluster::store(client, prefix, Arc::default());
     let raising = crate::core::raise_revision(store, Limits::default(), cluster::random(), by);
     Ok(Box::pin(raising).await?)
 }

@@ -15,7 +15,7 @@ pub(super) async fn with_gateway<T>(
     prefix: &str,
     work: impl AsyncFnOnce(&Gateway) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let (gateway, serving) = cluster::open(client, None, prefix, Limits::default()).await?;
+    let (gateway, serving) = cluster::open(client, prefix, Limits::default()).await?;
     let log = slog::Logger::root(slog::Discard, slog::o!());
     let upkeep: BoxFuture<'_, ()> = Box::pin(upkeep(gateway.clone(), Duration::ZERO, log));
     let working = async {

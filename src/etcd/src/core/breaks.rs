@@ -1,7 +1,7 @@
 //! Checks a gateway's position in history against the scheduler's record of breaks.
 //!
 //! Every transaction of a gateway begins here, and is checked again after each read and around its
-//! commit. The record comes with the timestamps, and is refreshed in the background, so a check
+//! commit. The record comes with the timestamps, and with the gateway's heartbeats, so a check
 //! usually needs no request.
 //!
 //! The position of a running gateway is the timestamp of its base. A gateway that starts takes it
@@ -30,7 +30,6 @@ pub(crate) const IMPORT_BREAK: &str = "import/etcd";
 const REQUEST_TIME_MAX: Duration = Duration::from_millis(250);
 /// A check also fetches a new timestamp if the record is older than this.
 const RECORD_AGE_MAX: Duration = Duration::from_secs(1);
-const REFRESH_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A moment at which the data under the prefix were of one history.
 #[derive(Clone, Copy)]
@@ -91,10 +90,6 @@ impl CheckedStore {
 
     pub(crate) async fn has_space(&self, timestamp: u64) -> Result<bool> {
         self.store.has_space(timestamp).await
-    }
-
-    pub(crate) async fn registered_gateways(&self) -> Result<Vec<String>> {
-        self.store.registered_gateways().await
     }
 
     pub(crate) async fn version_life(&self) -> Duration {
@@ -163,19 +158,6 @@ impl CheckedStore {
         // During a recovery the stores may not answer.
         self.check(position).await?;
         self.read(position, self.store.scan_newest(options)).await
-    }
-
-    /// Keeps the record so young that no check has to wait for it. Never ends.
-    pub(crate) async fn refresh_record(&self) {
-        loop {
-            let age = self.now().saturating_sub(*self.current_at.lock());
-            if age < REFRESH_INTERVAL {
-                self.sleep(REFRESH_INTERVAL - age).await;
-            } else if self.with_record(self.store.refresh_breaks()).await.is_err() {
-                // The checks report a scheduler that does not answer.
-                self.sleep(REFRESH_INTERVAL).await;
-            }
-        }
     }
 
     /// Compares the stored position with the record.
@@ -263,7 +245,7 @@ impl CheckedStore {
 
     /// Checks a position after the answer to a request that was sent at `sent_at`.
     async fn check_answer(&self, position: HistoryPosition, sent_at: Duration) -> Result {
-        let current_at = *self.current_at.lock();
+        let current_at = self.store.last_heartbeat().max(*self.current_at.lock());
         let now = self.now();
         if now - sent_at > REQUEST_TIME_MAX || now - current_at > RECORD_AGE_MAX {
             self.begin_unchecked().await?;

@@ -1,7 +1,6 @@
 //! [`Gateway`]: the calls for keys and leases. None of them has a time limit of its own.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -84,8 +83,6 @@ impl Gateway {
             checks,
             catch_ups,
             links: Links::new(address, links),
-            stores_renewals: false.into(),
-            allows_blobs: false.into(),
             log_reads: Semaphore::new(LOG_READS_MAX),
             scan_window: Semaphore::new(limits.scan_window_bytes as usize),
             over_quota_at: Default::default(),
@@ -180,16 +177,6 @@ impl Gateway {
     /// Whether the writer pushes its records to this gateway, or is about to.
     pub fn is_following(&self) -> bool {
         self.tail.is_following()
-    }
-
-    /// Makes each renewal pass the log, for gateways that tell the time of a lease by its row.
-    pub fn store_renewals(&self, is_needed: bool) {
-        self.tail.stores_renewals.store(is_needed, Relaxed);
-    }
-
-    /// Lets this gateway write the first blob, after which earlier versions refuse the prefix.
-    pub fn allow_blobs(&self, is_allowed: bool) {
-        self.tail.allows_blobs.store(is_allowed, Relaxed);
     }
 
     /// Reads the end of the log, which also passes its events on to the watches.
@@ -321,7 +308,7 @@ impl Gateway {
                 Op::Range(range) => {
                     Ok(Answer::Range(RangeReader::open(&view, &[], range).await?.collect().await?))
                 }
-                _ => Box::pin(read_txn(view, op)).await,
+                _ => Box::pin(read_txn(view, op, &self.tail.limits)).await,
             }
         };
         loop {
@@ -365,9 +352,9 @@ impl Gateway {
 }
 
 /// Executes a transaction that only reads.
-async fn read_txn(view: View, op: &Op) -> Result<Answer> {
+async fn read_txn(view: View, op: &Op, limits: &Limits) -> Result<Answer> {
     let mut valued_keys = Vec::new();
     add_valued_keys(op, &mut valued_keys);
     prefetch_values(&view, &valued_keys).await?;
-    txn::execute(&mut Draft::new(view, 0), op).await
+    txn::execute(&mut Draft::new(view, limits), op).await
 }

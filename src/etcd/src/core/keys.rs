@@ -14,7 +14,7 @@
 //! | `l/REVISION/SEQUENCE/rN` | a part of the other rows that it changes |
 //! | `l/REVISION/SEQUENCE/s` | its summary: its head, and the address of its gateway |
 //! | `l/turn/SLOT` | a request of a gateway for its turn to write |
-//! | `m/MEMBER` | the address of a running gateway, while some are not registered |
+//! | `m/MEMBER` | the announcement of a gateway of an earlier release; none is written any more |
 //! | `s/LEASE` | a row with the time to live of a lease, and its deadline or keeper |
 //! | `t/LEASE/KEY` | a row that attaches a key to a lease |
 //! | `trimmed` | how far the log is deleted |
@@ -104,8 +104,8 @@ pub(crate) fn turn(slot: usize) -> Bytes {
     format!("l/turn/{slot}").into()
 }
 
-pub(crate) fn member(id: u64) -> Bytes {
-    format!("m/{id:016x}").into()
+pub(crate) fn announcements() -> (Bytes, Bytes) {
+    all('m')
 }
 
 pub(crate) fn unreadable(key: &[u8]) -> Bytes {

@@ -11,8 +11,6 @@ use prost::Message;
 use security::{Address, host_port};
 
 use super::error::{Error, MemberError, Result, require};
-use super::members::id_of;
-use super::state::record::FORMAT;
 use crate::api::Member;
 
 /// Beyond this, a new member takes the place of the oldest separate gateway that does not run.
@@ -21,6 +19,21 @@ const MEMBERS_MAX: usize = 64;
 const REMOVED_MAX: usize = 16;
 /// A member counts as healthy once it has been seen running for this long.
 const HEALTHY_AFTER: Duration = Duration::from_secs(3);
+
+/// The member that has registered under a name: its address, and after a space a random number if
+/// that address stands for all interfaces. Such an address is of no use to a client.
+pub(crate) fn member_of(registered: &str, scheme: &str) -> Member {
+    let (name, client_urls) = match registered.split_once(' ') {
+        Some((address, _)) => (address, Vec::new()),
+        None => (registered, vec![format!("{scheme}://{registered}")]),
+    };
+    Member { id: id_of(registered), name: name.to_owned(), client_urls, ..Member::default() }
+}
+
+pub(crate) fn id_of(registered: &str) -> u64 {
+    const CRC: crc::Crc<u64> = crc::Crc::<u64>::new(&crc::CRC_64_XZ);
+    CRC.checksum(registered.as_bytes())
+}
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct RosterEntry {
@@ -85,30 +98,21 @@ pub(crate) struct Roster {
     /// The addresses of the last members that were removed.
     #[prost(string, repeated, tag = 2)]
     removed: Vec<String>,
-    /// The newest format that each registered gateway knows, by the id of its address. A gateway
-    /// before version 0.1.4 declares none, and drops the declarations of the others.
+    /// The newest format that each registered gateway knows, by the id of its address. Gateways of
+    /// version 0.1.4 read it.
     #[prost(btree_map = "fixed64, uint32", tag = 3)]
-    formats: BTreeMap<u64, u32>,
+    pub(crate) formats: BTreeMap<u64, u32>,
 }
 
 impl Roster {
-    /// Notes the format of this gateway, and forgets those of gateways that are gone.
-    pub(crate) fn declare_format(&mut self, own: &str, expected: &[String]) {
-        if self.knows_newest_format(own) {
-            return;
-        }
-        self.formats.retain(|id, _| expected.iter().any(|address| id_of(address) == *id));
-        self.formats.insert(id_of(own), FORMAT);
-    }
-
     /// The addresses of the members that are nodes.
     pub(crate) fn nodes(&self) -> Vec<String> {
         let nodes = self.entries.iter().filter(|entry| entry.is_node);
         nodes.map(|entry| entry.address.clone()).collect()
     }
 
-    pub(crate) fn knows_newest_format(&self, address: &str) -> bool {
-        self.formats.get(&id_of(address)).is_some_and(|format| *format >= FORMAT)
+    pub(crate) fn is_full(&self) -> bool {
+        self.entries.len() >= MEMBERS_MAX
     }
 
     /// All members by their ids, with the running gateways that have not entered.
@@ -166,7 +170,7 @@ impl Roster {
     }
 
     fn push(&mut self, mut entry: RosterEntry, presence: &Presence) -> Result<Member> {
-        if self.entries.len() >= MEMBERS_MAX {
+        if self.is_full() {
             let is_gone = |entry: &RosterEntry| !entry.is_node && !presence.has(entry);
             let full = || Error::Limit(format!("there are {MEMBERS_MAX} members already"));
             self.entries.remove(self.entries.iter().position(is_gone).ok_or_else(full)?);
@@ -273,20 +277,6 @@ mod tests {
 
         roster.enter(&node("a:1"), &running(&[])).unwrap();
         assert_ne!(roster.at("a:1").unwrap().member.id, id);
-    }
-
-    #[test]
-    fn only_a_gateway_itself_declares_its_format() {
-        let mut roster = Roster::default();
-        let both = ["a:1".to_owned(), "b:1".to_owned()];
-        roster.declare_format("a:1", &both);
-        assert!(roster.knows_newest_format("a:1"));
-        assert!(!roster.knows_newest_format("b:1"));
-
-        roster.declare_format("b:1", &both);
-        roster.declare_format("c:1", &both[1..]);
-        assert!(!roster.knows_newest_format("a:1"));
-        assert!(roster.knows_newest_format("b:1"));
     }
 
     #[test]

@@ -70,13 +70,11 @@ pub trait Store: Send + Sync {
     /// Like [`Store::get_newest`], for the first pairs of a range.
     fn scan_newest(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>>;
 
-    /// The record of breaks, with all that were opened before the last timestamp or refresh.
+    /// The record of breaks, with all that were opened before the last timestamp or heartbeat.
     fn breaks(&self) -> BoxFuture<'_, Result<Arc<HistoryBreaks>>>;
 
-    fn refresh_breaks(&self) -> BoxFuture<'_, Result>;
-
-    /// The names under which the running gateways of the prefix have registered.
-    fn registered_gateways(&self) -> BoxFuture<'_, Result<Vec<String>>>;
+    /// When the last heartbeat that the scheduler has answered was sent; zero if there is none.
+    fn last_heartbeat(&self) -> Duration;
 
     /// The time for which the cluster keeps old versions; zero if it is unknown.
     fn version_life(&self) -> BoxFuture<'_, Duration>;

@@ -34,7 +34,6 @@ pub async fn upkeep(gateway: Gateway, history: Duration, log: Logger) {
     tasks.start(finish_deletions(&gateway, &log));
     tasks.start(take_over_when_nearer(&gateway));
     tasks.start(probe_space(tail, &log));
-    tasks.start(tail.store.refresh_record());
     tasks.start(store_positions(tail, &log));
     tasks.start(log_refusals(tail, &log));
     tasks.start(log_broken_links(tail, &log));
@@ -199,19 +198,19 @@ async fn compact_by_age(gateway: &Gateway, age: Duration) -> Result {
 }
 
 /// Logs when some work begins to fail, and when it succeeds again.
-pub(crate) struct Status<'a> {
+struct Status<'a> {
     work: &'static str,
     log: &'a Logger,
     is_failing: bool,
 }
 
 impl Status<'_> {
-    pub(crate) fn new<'a>(work: &'static str, log: &'a Logger) -> Status<'a> {
+    fn new<'a>(work: &'static str, log: &'a Logger) -> Status<'a> {
         Status { work, log, is_failing: false }
     }
 
     /// Returns whether the work has succeeded.
-    pub(crate) fn report(&mut self, outcome: Result) -> bool {
+    fn report(&mut self, outcome: Result) -> bool {
         // A break stops all work, and is logged once.
         if outcome.as_ref().is_err_and(Error::is_break) {
             return false;

@@ -5,7 +5,7 @@ use axum::http::uri::Authority;
 use security::{Address, Role};
 use tonic::{Request, Response, Status};
 
-use super::members::Known;
+use super::heartbeat::Known;
 use super::service::{Call, Service};
 use crate::api::cluster_server::Cluster;
 use crate::api::{
@@ -32,7 +32,7 @@ impl Service {
     }
 
     fn advertised_port(&self) -> Option<u16> {
-        let address = &self.members.membership.own.name;
+        let address = self.members.registration.member(&self.members.own.address).name;
         address.rsplit(':').next()?.parse().ok()
     }
 

@@ -1,7 +1,8 @@
 //! The server of a gateway: etcd's API in gRPC and `json`, its `pages` and `startup_probe`.
 //!
 //! Each of its `ports` has a `router`. `service` has what all calls share, `memory` the budget, and
-//! `encoding` the frames of watches. `members` keeps the roster, and `auth` checks passwords. The
+//! `encoding` the frames of watches. The `heartbeat` registers the gateway, `members` changes the
+//! roster, and `auth` checks passwords. `previous_release` serves gateways of version 0.1.4. The
 //! other modules translate the calls of one service for the core.
 
 mod auth;
@@ -10,6 +11,7 @@ mod cluster;
 mod config;
 mod elections;
 mod encoding;
+mod heartbeat;
 mod json;
 mod kv;
 mod lease;
@@ -19,6 +21,7 @@ mod members;
 mod memory;
 mod pages;
 mod ports;
+mod previous_release;
 mod router;
 mod safe_point;
 mod service;
@@ -33,7 +36,7 @@ use std::time::Duration;
 
 use admission::{MemoryLimits, Port};
 use client::{Client, Settings, WatchRange};
-use futures::future::{BoxFuture, LocalBoxFuture, join};
+use futures::future::{BoxFuture, LocalBoxFuture};
 use proto::flotillapb::history_request::GatewayReport;
 use security::{Principal, Security};
 use slog::{Logger, info, warn};
@@ -41,13 +44,13 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
 pub use self::config::{Config, REQUEST_BYTES_MAX};
+use self::heartbeat::{Heartbeat, Registration};
 use self::link::GrpcNetwork;
 use self::members::Members;
 use self::memory::Budget;
 use self::ports::Ports;
 use self::service::{PortKind, Service, Shared};
 use crate::core::{Error, Gateway, Limits, keep_revisions, upkeep};
-use crate::registration::Registration;
 
 const CONNECT_PAUSE: Duration = Duration::from_millis(200);
 /// How long the calls that are under way may take after a signal.
@@ -93,14 +96,14 @@ async fn run(
     let as_client = security_as_client(&config, ports.main_kind);
     let own = own_report(&config, ports.address);
     let opening = Box::pin(open(&config, &as_client, limits, ports.address, &own, &log));
-    let Opened { client, registration, gateway, work } = tokio::select! {
+    let Opened { client, heartbeat, gateway, work } = tokio::select! {
         opened = opening => opened?,
         () = ports.answer_probes() => unreachable!("probes are answered for ever"),
         () = &mut shutdown => return Ok(()),
     };
 
     let is_node = ports.main_kind == PortKind::Node;
-    let members = Members::new(&gateway, &client, &config, own, is_node);
+    let members = Members::new(&gateway, Arc::clone(&heartbeat.registration), &config, is_node);
     let shared = Arc::new(Shared::new(gateway, client, members, &config, &log)?);
     let service = Service { shared, port: ports.main_kind };
     let tasks = start_tasks(&service, work).await;
@@ -112,7 +115,7 @@ async fn run(
         () = stop_after(shutdown, &service) => {}
     }
 
-    leave_cluster(&service, tasks, registration).await;
+    leave_cluster(&service, tasks, heartbeat).await;
     Ok(())
 }
 
@@ -127,12 +130,12 @@ fn security_as_client(config: &Config, main_port: PortKind) -> Security {
 }
 
 /// Ends the background work of a gateway that no longer serves, and then its registration.
-async fn leave_cluster(service: &Service, mut tasks: JoinSet<()>, registration: Registration) {
+async fn leave_cluster(service: &Service, mut tasks: JoinSet<()>, heartbeat: Heartbeat) {
     tasks.shutdown().await;
     // An interrupted commit is completed, and leaves no lock.
     service.client.wait_for_background_tasks(CLOSE_TIMEOUT).await;
     let timeout = if service.gateway.is_cut_off() { CUT_OFF_LEAVE_TIMEOUT } else { LEAVE_TIMEOUT };
-    registration.leave(timeout).await;
+    heartbeat.leave(timeout).await;
 }
 
 /// Starts the background work, and enters the roster.
@@ -155,21 +158,17 @@ async fn start_tasks(service: &Service, work: BoxFuture<'static, ()>) -> JoinSet
 
 /// Stops the service after a signal, and gives its calls some time to end.
 async fn stop_after(shutdown: BoxFuture<'static, ()>, service: &Service) {
-    let membership = &service.members.membership;
-    tokio::select! {
-        () = shutdown => {}
-        () = Box::pin(membership.announce(&service.log)) => {}
-    }
-    let leaving = join(service.gateway.release_followers(), membership.leave());
-    // If this fails, the other gateways drop this one when it has been silent.
-    let _ = tokio::time::timeout(CLOSE_TIMEOUT, Box::pin(leaving)).await;
+    shutdown.await;
+    // If this fails, the other gateways take over when their links break.
+    let _ =
+        tokio::time::timeout(CLOSE_TIMEOUT, Box::pin(service.gateway.release_followers())).await;
     service.stop();
     tokio::time::sleep(CLOSE_TIMEOUT).await;
 }
 
 struct Opened {
     client: Client,
-    registration: Registration,
+    heartbeat: Heartbeat,
     gateway: Gateway,
     work: BoxFuture<'static, ()>,
 }
@@ -198,13 +197,16 @@ async fn open(
         let opened = async {
             let Config { schedulers, prefix, .. } = config;
             let client = Client::connect_with(schedulers, Settings::default(), as_client).await?;
+            let registration = Registration::new(&client, own.clone(), config.main_scheme());
             // A command that begins later is refused, and the break of an earlier one is seen.
-            let registration = Registration::start(&client, own.clone(), log).await?;
+            let heartbeat = Heartbeat::start(registration, log).await?;
             let network = Arc::new(GrpcNetwork::new(config, at).await);
-            match crate::cluster::open(&client, Some(network), prefix, limits).await {
-                Ok((gateway, work)) => Ok(Opened { client, registration, gateway, work }),
+            let store =
+                crate::cluster::store(&client, prefix, Arc::clone(&heartbeat.registration.breaks));
+            match Gateway::open(store, Some(network), limits, crate::cluster::random()).await {
+                Ok((gateway, work)) => Ok(Opened { client, heartbeat, gateway, work }),
                 Err(error) => {
-                    registration.leave(LEAVE_TIMEOUT).await;
+                    heartbeat.leave(LEAVE_TIMEOUT).await;
                     Err(error)
                 }
             }

@@ -18,8 +18,9 @@ use super::auth::passwords::Passwords;
 use super::auth::web_tokens::WebTokens;
 use super::call_metrics::CallMetrics;
 use super::config::Config;
+use super::heartbeat::Known;
 use super::json::FromJson;
-use super::members::{Known, Members};
+use super::members::Members;
 use super::memory::UnsentEvents;
 use crate::api::link::Login;
 use crate::api::link::login::Proof;
@@ -185,7 +186,7 @@ impl Service {
     /// Adds the identity of this gateway.
     pub(super) fn sign(&self, header: &mut Option<Header>) {
         let Header { revision, .. } = header.unwrap_or_default();
-        let cluster_id = self.members.membership.cluster_id;
+        let cluster_id = self.client.cluster_id();
         let member_id = self.members.own_id();
         *header = Some(Header { cluster_id, member_id, revision, raft_term: TERM });
     }

@@ -45,17 +45,10 @@ impl Lease {
         Lease { ttl: self.ttl, deadline_ms: draft.view.head.clock_ms + left_ms, kept_since: 0 }
     }
 
-    /// The lease with its full time.
+    /// The lease with its full time, kept by this gateway.
     fn renewed(self, draft: &Draft) -> Lease {
         let View { loaded, head, .. } = draft.view;
-        if draft.keeps_leases {
-            Lease { ttl: self.ttl, deadline_ms: kept_by(loaded), kept_since: head.sequence }
-        } else if self.is_kept() {
-            self.released(draft, self.granted())
-        } else {
-            let stored = Lease::new(draft, self.ttl, self.ttl);
-            Lease { deadline_ms: stored.deadline_ms.max(self.deadline_ms), ..stored }
-        }
+        Lease { ttl: self.ttl, deadline_ms: kept_by(loaded), kept_since: head.sequence }
     }
 }
 

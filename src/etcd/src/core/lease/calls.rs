@@ -23,7 +23,7 @@ use crate::core::store::{PAGE_PAIRS_FIRST, decode};
 impl Gateway {
     /// Renews a lease that this gateway keeps. Returns `None` if the renewal needs a record.
     pub(crate) async fn renew_kept(&self, id: i64, login: &Login) -> Result<Option<Reply>> {
-        if !self.tail.may_keep_leases() || self.renew_in_memory(id, login).await.is_none() {
+        if self.renew_in_memory(id, login).await.is_none() {
             return Ok(None);
         }
         // That renewal keeps the lease from expiring during the sync. Only one after the sync may

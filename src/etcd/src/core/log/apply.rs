@@ -112,8 +112,8 @@ impl Applier {
     }
 
     /// The writer also applies the records of its predecessors, or a full backlog would stall it
-    /// once for each. Gateways before version 0.1.2 leave the oldest record to the one that wrote
-    /// it.
+    /// once for each. The gateway of the oldest record is in charge too, because it may write in
+    /// turns with others, and then waits for that record.
     fn is_in_charge(&self, view: &View) -> bool {
         let Some(oldest) = view.records_after(&self.applied).next() else { return false };
         self.has_taken_over || [view.head.writer, oldest.head.writer].contains(&self.tail.writer)

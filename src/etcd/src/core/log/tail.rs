@@ -2,8 +2,6 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -84,10 +82,6 @@ pub(crate) struct Tail {
     pub(crate) catch_ups: mpsc::UnboundedSender<Vec<SyncRequest>>,
     pub(crate) contact: Mutex<Contact>,
     pub(crate) links: Links,
-    /// Whether each renewal of a lease passes the log.
-    pub(crate) stores_renewals: AtomicBool,
-    /// Whether all gateways of the prefix can read blobs.
-    pub(crate) allows_blobs: AtomicBool,
     /// Limits the watches that read the stored log at one time, and so their memory.
     pub(crate) log_reads: Semaphore,
     /// It has a permit for each byte of `Limits::scan_window_bytes`.
@@ -122,16 +116,6 @@ impl Tail {
 
     pub(crate) fn note_contact(&self) {
         self.contact.lock().note(self.store.now());
-    }
-
-    pub(crate) fn may_keep_leases(&self) -> bool {
-        !self.stores_renewals.load(Relaxed)
-    }
-
-    /// The size from which values become blobs; `None` while that would stop an earlier gateway.
-    pub(crate) fn blob_bytes_min(&self) -> Option<usize> {
-        let is_allowed = self.allows_blobs.load(Relaxed) || self.head().may_have_blobs();
-        is_allowed.then_some(self.limits.blob_bytes_min)
     }
 
     /// A gateway that cannot move to newer bases would hold all pushed records.

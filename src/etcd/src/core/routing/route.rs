@@ -180,7 +180,7 @@ impl Gateway {
         request.add_rows(&mut rows);
         let rehearsal = async {
             view.prefetch(&rows).await?;
-            request.execute(&mut Draft::new(view, self.tail.limits.change_weight_max), caller).await
+            request.execute(&mut Draft::new(view, &self.tail.limits), caller).await
         };
         match rehearsal.await {
             Err(error @ Error::Cluster(_)) if !error.is_too_old() => Err(error),

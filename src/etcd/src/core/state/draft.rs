@@ -6,6 +6,7 @@ use super::record::{event_weight, row_weight, rows_of};
 use super::stored::{BlobId, StoredEvent, StoredKv};
 use super::view::View;
 use crate::core::error::{Error, Result};
+use crate::core::limits::Limits;
 use crate::core::store::Row;
 
 pub(crate) struct Draft {
@@ -13,12 +14,10 @@ pub(crate) struct Draft {
     pub(crate) events: Vec<StoredEvent>,
     /// Changes of rows that do not follow from the events.
     pub(crate) rows: Vec<Row>,
-    /// Whether this gateway becomes the keeper of the leases that it grants or renews.
-    pub(crate) keeps_leases: bool,
     /// Whether the record belongs to a large deletion, and so takes no other events.
     pub(crate) has_deletion: bool,
-    /// Values of this size or more become blobs; with `None`, none does.
-    pub(crate) blob_bytes_min: Option<usize>,
+    /// Values of this size or more become blobs.
+    blob_bytes_min: usize,
     change_weight_max: u64,
     /// A request that can work in steps ends one at this weight.
     step_weight: u64,
@@ -44,13 +43,13 @@ pub(crate) struct Savepoint {
 }
 
 impl Draft {
-    pub(crate) fn new(mut view: View, change_weight_max: u64) -> Draft {
+    pub(crate) fn new(mut view: View, limits: &Limits) -> Draft {
+        let Limits { change_weight_max, blob_bytes_min, .. } = *limits;
         view.add_layer();
         Draft {
             events: Vec::new(),
             rows: Vec::new(),
-            keeps_leases: false,
-            blob_bytes_min: None,
+            blob_bytes_min,
             has_deletion: view.head.is_deleting,
             change_weight_max,
             step_weight: change_weight_max / 2,
@@ -110,7 +109,7 @@ impl Draft {
 
     /// Moves the value of a new version into a blob, if it is large.
     fn move_large_value(&mut self, kv: StoredKv) -> StoredKv {
-        if self.blob_bytes_min.is_none_or(|bytes_min| kv.value.len() < bytes_min) {
+        if kv.value.len() < self.blob_bytes_min {
             return kv;
         }
         let View { head, drafted_blobs, .. } = &mut self.view;

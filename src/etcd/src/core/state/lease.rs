@@ -15,8 +15,7 @@ use std::time::Duration;
 use prost::Message;
 
 pub(crate) const TTL_SECONDS_MAX: i64 = 9_000_000_000;
-/// The deadlines from this one on name keepers. A gateway of an earlier version takes them for a
-/// distant time, so it does not expire such a lease, and stores it with its next renewal.
+/// The deadlines from this one on name keepers.
 pub(crate) const KEPT: u64 = 1 << 63;
 
 pub(crate) fn kept_by(keeper: u64) -> u64 {

@@ -1,7 +1,7 @@
 //! Lets a gateway write beside a busy writer. No invariant depends on this.
 //!
-//! Three kinds of gateways need it: one that takes over, one that cannot reach the writer, and one
-//! of version 0.1.0 or 0.1.1, which never forwards. Each would lose every race for the next record.
+//! Three kinds of gateways need it: one that takes over, one that cannot reach the writer, and
+//! that of a command, which never forwards. Each would lose every race for the next record.
 //! So after some losses it asks for a *turn*. While any gateway waits for one, all others ask too,
 //! and the oldest request goes first. A turn ends with a record of its gateway, or lapses when the
 //! log has stood still for the time that it has asked for.

@@ -328,10 +328,7 @@ impl Writer {
         prefetch_values(&view, &batch.valued_keys).await?;
         view.head = view.head.next(place.moment, self.tail.writer, place.turn_bits);
         view.stamped_by = place.moment.stamped_by;
-        let mut draft = Draft::new(view, self.tail.limits.change_weight_max);
-        draft.keeps_leases = self.tail.may_keep_leases();
-        draft.blob_bytes_min = self.tail.blob_bytes_min();
-        Ok(Some(draft))
+        Ok(Some(Draft::new(view, &self.tail.limits)))
     }
 
     /// Settles a batch that has changed nothing. No commit shows that its view was the newest.

@@ -1,103 +1,58 @@
-//! Keeps a gateway's copy of the roster up to date, and changes the one that the scheduler stores.
+//! Changes the roster of etcd's members, which the scheduler stores.
 //!
-//! The copy answers while the cluster does not. `nodes` adds what a change means for a node.
+//! The heartbeat's copy answers while the cluster does not. `nodes` adds what a change means for a
+//! node.
 
 pub(super) mod nodes;
 
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::Arc;
 use std::time::Duration;
-
-use client::Client;
-use parking_lot::Mutex;
-use prost::Message;
-use proto::flotillapb::history_request::GatewayReport;
-use proto::flotillapb::{GatewayRoster, HistoryRequest};
-use tokio::time::Instant;
 
 use self::nodes::Nodes;
 use super::config::Config;
+use super::heartbeat::{Known, Registration};
 use crate::api::Member;
-use crate::core::{Error, Gateway, MemberError, Membership, Presence, Result, Roster, RosterEntry};
+use crate::core::{Error, Gateway, MemberError, Presence, Result, Roster, RosterEntry};
 
-const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+const MEND_INTERVAL: Duration = Duration::from_secs(1);
 /// A call that can use the copy waits this long for the scheduler.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
-/// Gateways on several machines may share an address, and so one declaration of a format. One of
-/// version 0.1.3 among them drops it every second, so it counts only in a roster of this age.
-const SETTLING_TIME: Duration = Duration::from_secs(10);
-
-/// The roster and the running gateways, as the scheduler has last reported them.
-#[derive(Clone, Default)]
-pub(super) struct Known {
-    stored: GatewayRoster,
-    pub(super) roster: Roster,
-    pub(super) presence: Presence,
-    /// The addresses of the gateways that run or may come back: silent ones, and those of nodes.
-    expected: Vec<String>,
-    /// When this version of the roster was first seen.
-    changed_at: Duration,
-}
-
-impl Known {
-    pub(super) fn list(&self) -> Vec<Member> {
-        self.roster.list(&self.presence)
-    }
-}
 
 pub(super) struct Members {
     gateway: Gateway,
-    client: Client,
-    report: GatewayReport,
-    pub(super) membership: Membership,
+    pub(super) registration: Arc<Registration>,
     /// It is `None` at a separate gateway.
     pub(super) nodes: Option<Nodes>,
     pub(super) own: RosterEntry,
-    own_id: AtomicU64,
     /// Whether a change of the nodes needs most of them healthy.
     is_strict: bool,
-    /// Whether the prefix had no log when this gateway started, so that no upgrade is under way.
-    is_prefix_new: bool,
-    known: Mutex<Known>,
-    started: Instant,
 }
 
 impl Members {
-    /// `report` is that by which the gateway has registered.
     pub(super) fn new(
         gateway: &Gateway,
-        client: &Client,
+        registration: Arc<Registration>,
         config: &Config,
-        report: GatewayReport,
         is_node: bool,
     ) -> Members {
-        let membership = Membership::new(gateway.clone(), &report.address, config.main_scheme());
-        let member = config.describe(membership.own.clone());
-        let address = report.address.clone();
-        let mut known = Known::default();
-        known.presence.update(membership.running(&[]), Duration::ZERO);
+        let address = registration.name().to_owned();
+        let member = config.describe(registration.member(&address));
         Members {
             gateway: gateway.clone(),
-            client: client.clone(),
-            report,
-            membership,
+            registration,
             nodes: is_node
                 .then(|| Nodes { address: address.clone(), security: config.security.clone() }),
-            own_id: member.id.into(),
             own: RosterEntry { member, address, is_node },
             is_strict: config.strict_reconfig_check,
-            is_prefix_new: gateway.heads().0.sequence == 0,
-            known: Mutex::new(known),
-            started: Instant::now(),
         }
     }
 
     pub(super) fn own_id(&self) -> u64 {
-        self.own_id.load(Relaxed)
+        self.registration.member_id()
     }
 
     pub(super) fn known(&self) -> Known {
-        self.known.lock().clone()
+        self.registration.known()
     }
 
     /// The id of the member that counts as the leader; 0 without a cluster.
@@ -109,7 +64,7 @@ impl Members {
     }
 
     pub(super) async fn refresh(&self) -> Result<Known> {
-        self.exchange(None).await
+        self.registration.refresh().await
     }
 
     /// Returns the copy if the scheduler does not answer soon.
@@ -120,65 +75,31 @@ impl Members {
         }
     }
 
-    /// Reads the stored roster, after it has proposed another if there is one.
-    async fn exchange(&self, proposed: Option<GatewayRoster>) -> Result<Known> {
-        let gateway =
-            proposed.map(|roster| GatewayReport { roster: Some(roster), ..self.report.clone() });
-        let request = HistoryRequest { gateway, ..HistoryRequest::default() };
-        let records = Box::pin(self.client.history(request)).await?;
-        let mut prefixes = records.registrations.unwrap_or_default().gateways.into_iter();
-        let registered = prefixes.find(|own| own.prefix == self.report.prefix).unwrap_or_default();
-
-        let mut known = self.known.lock();
-        let now = self.started.elapsed();
-        let stored = registered.roster.unwrap_or_default();
-        if stored.version != known.stored.version {
-            known.changed_at = now;
-        }
-        known.stored = stored;
-        // The running gateways enter an unreadable roster anew.
-        known.roster = Roster::decode(known.stored.members.clone()).unwrap_or_default();
-        known.presence.update(self.membership.running(&registered.running), now);
-        if let Some(own) = known.roster.at(&self.own.address) {
-            self.own_id.store(own.member.id, Relaxed);
-        }
-        known.expected = [registered.running, registered.silent, known.roster.nodes()].concat();
-        // A scheduler that keeps no roster lacks even this gateway's own declaration.
-        let mut gateways = known.expected.iter().chain([&self.own.address]);
-        let are_current = gateways.all(|address| known.roster.knows_newest_format(address));
-        let has_settled = self.is_prefix_new || now - known.changed_at >= SETTLING_TIME;
-        self.membership.note_formats(are_current && has_settled);
-        Ok(known.clone())
-    }
-
     /// Changes the roster. `edit` runs again if another gateway has changed it meanwhile.
     pub(super) async fn change<T>(
         &self,
         edit: &(dyn Fn(&mut Roster, &Presence) -> Result<T> + Sync),
     ) -> Result<(T, Known)> {
-        let mut known = self.refresh().await?;
-        loop {
+        self.change_from(self.refresh().await?, edit).await
+    }
+
+    /// Calls the scheduler only if the result differs from `known`.
+    async fn change_from<T>(
+        &self,
+        known: Known,
+        edit: &(dyn Fn(&mut Roster, &Presence) -> Result<T> + Sync),
+    ) -> Result<(T, Known)> {
+        let edit_all = |known: &mut Known| {
             let outcome = edit(&mut known.roster, &known.presence)?;
-            known.roster.declare_format(&self.own.address, &known.expected);
+            known.declare_format(&self.own.address);
             // A gateway that lags behind the log may have old accounts, and keeps the stored flag.
             let lags = self.gateway.is_cut_off() || self.gateway.refusal().is_some();
-            let requires_login =
-                if lags { known.stored.requires_login } else { self.gateway.requires_login() };
-            let members = known.roster.encode_to_vec().into();
-            let mut proposed = GatewayRoster { members, requires_login, ..known.stored.clone() };
-            if proposed == known.stored {
-                return Ok((outcome, known));
+            if !lags {
+                known.requires_login = self.gateway.requires_login();
             }
-            proposed.version += 1;
-            known = self.exchange(Some(proposed.clone())).await?;
-            if known.stored == proposed {
-                return Ok((outcome, known));
-            }
-            if known.stored.version < proposed.version {
-                let reason = "the schedulers are too old to keep members: upgrade them";
-                return Err(Error::Refused(reason.to_owned()));
-            }
-        }
+            Ok(outcome)
+        };
+        self.registration.change(known, &edit_all).await
     }
 
     /// Lists this gateway, also if an earlier one at its address was removed.
@@ -198,7 +119,7 @@ impl Members {
     /// Never ends.
     pub(super) async fn keep_current(&self, mut has_entered: bool) {
         loop {
-            tokio::time::sleep(REFRESH_INTERVAL).await;
+            tokio::time::sleep(MEND_INTERVAL).await;
             if !has_entered {
                 has_entered = self.enter().await.is_ok();
             }
@@ -214,7 +135,8 @@ impl Members {
             let is_known = roster.at(own).is_some() || roster.has_removed(own);
             if is_known { Ok(()) } else { self.enter_into(roster, presence) }
         };
-        let ((), Known { roster, presence, .. }) = self.change(&enter_again).await?;
+        let ((), Known { roster, presence, .. }) =
+            self.change_from(self.known(), &enter_again).await?;
         let Some(nodes) = &self.nodes else { return Ok(()) };
         for entry in roster.entries.iter().filter(|entry| entry.is_node && !presence.has(entry)) {
             let mut exists = false;
