@@ -2,13 +2,15 @@
 //!
 //! Each of its `ports` has a `router`. `service` has what all calls share, `memory` the budget, and
 //! `encoding` the frames of watches. The `heartbeat` registers the gateway, `members` changes the
-//! roster, and `auth` checks passwords. `previous_release` serves gateways of version 0.1.4. The
-//! other modules translate the calls of one service for the core.
+//! roster, and `auth` checks passwords. `previous_release` serves gateways of version 0.1.4, and
+//! `earlier_releases` detects older ones. The other modules translate the calls of one service for
+//! the core.
 
 mod auth;
 mod call_metrics;
 mod cluster;
 mod config;
+mod earlier_releases;
 mod elections;
 mod encoding;
 mod heartbeat;
@@ -44,6 +46,7 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
 pub use self::config::{Config, REQUEST_BYTES_MAX};
+use self::earlier_releases::EarlierGateways;
 use self::heartbeat::{Heartbeat, Registration};
 use self::link::GrpcNetwork;
 use self::members::Members;
@@ -195,15 +198,12 @@ async fn open(
     let mut last_reason = String::new();
     loop {
         let opened = async {
-            let Config { schedulers, prefix, .. } = config;
+            let schedulers = &config.schedulers;
             let client = Client::connect_with(schedulers, Settings::default(), as_client).await?;
             let registration = Registration::new(&client, own.clone(), config.main_scheme());
             // A command that begins later is refused, and the break of an earlier one is seen.
             let heartbeat = Heartbeat::start(registration, log).await?;
-            let network = Arc::new(GrpcNetwork::new(config, at).await);
-            let store =
-                crate::cluster::store(&client, prefix, Arc::clone(&heartbeat.registration.breaks));
-            match Gateway::open(store, Some(network), limits, crate::cluster::random()).await {
+            match open_core(&client, &heartbeat.registration, config, limits, at).await {
                 Ok((gateway, work)) => Ok(Opened { client, heartbeat, gateway, work }),
                 Err(error) => {
                     heartbeat.leave(LEAVE_TIMEOUT).await;
@@ -223,6 +223,38 @@ async fn open(
             opened => return opened.map_err(|error| error.to_string()),
         }
     }
+}
+
+/// Opens the core of a registered gateway, unless one runs beside it that is too old.
+async fn open_core(
+    client: &Client,
+    registration: &Registration,
+    config: &Config,
+    limits: Limits,
+    at: SocketAddr,
+) -> Result<(Gateway, BoxFuture<'static, ()>), Error> {
+    // This comes first, so that gateways which start together do not take each other for old ones.
+    let can_declare = match registration.declare_format().await {
+        Err(Error::Cluster(error)) if error.is_retryable() => return Err(error.into()),
+        declared => declared.is_ok(),
+    };
+    let network = Arc::new(GrpcNetwork::new(config, at).await);
+    let store = crate::cluster::store(client, &config.prefix, Arc::clone(&registration.breaks));
+    let writer = crate::cluster::random();
+    let (gateway, work) = Gateway::open(Arc::clone(&store), Some(network), limits, writer).await?;
+
+    // During a recovery the rows may be unreadable, and registrations may not lapse.
+    let is_at_break = matches!(gateway.refusal(), Some(Error::Break(_)));
+    let earlier =
+        EarlierGateways { client, store: &*store, registration, security: &config.security };
+    if can_declare
+        && !is_at_break
+        && let Err(refusal) = Box::pin(earlier.require_none()).await
+    {
+        registration.withdraw_format().await?;
+        return Err(refusal);
+    }
+    Ok((gateway, work))
 }
 
 /// While watches are open and no writer pushes its records here, reads the log after each write.

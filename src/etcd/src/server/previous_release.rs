@@ -3,10 +3,26 @@
 //! Those write no first blob until all gateways that run, or may come back, have declared that they
 //! can read it. Gateways before version 0.1.4 declare nothing.
 
-use super::heartbeat::Known;
-use crate::core::id_of;
+use super::heartbeat::{Known, Registration};
+use crate::core::{Result, id_of};
 
 const FORMAT_WITH_BLOBS: u32 = 3;
+
+impl Registration {
+    pub(super) async fn declare_format(&self) -> Result {
+        let declare = |known: &mut Known| {
+            known.declare_format(self.name());
+            Ok(())
+        };
+        self.change(self.known(), &declare).await.map(drop)
+    }
+
+    /// After a refused start, the gateway of an earlier release may return to this address.
+    pub(super) async fn withdraw_format(&self) -> Result {
+        let withdraw = |known: &mut Known| Ok(known.roster.formats.remove(&id_of(self.name())));
+        self.change(self.known(), &withdraw).await.map(drop)
+    }
+}
 
 impl Known {
     /// Also forgets the declarations of the gateways that are gone.
@@ -21,7 +37,15 @@ impl Known {
         self.roster.formats.insert(id_of(name), FORMAT_WITH_BLOBS);
     }
 
-    pub(super) fn has_declared_format(&self, name: &str) -> bool {
+    /// The running gateways that could have declared a format, and have not.
+    pub(super) fn running_without_format(&self) -> Vec<String> {
+        // Version 0.1.4 declares nothing while it cannot enter the roster.
+        let has_room = |name| !self.roster.is_full() || self.roster.at(name).is_some();
+        let undeclared = self.running.iter().filter(|name| !self.has_declared_format(name));
+        undeclared.filter(|name| has_room(name.as_str())).cloned().collect()
+    }
+
+    fn has_declared_format(&self, name: &str) -> bool {
         self.roster.formats.get(&id_of(name)).is_some_and(|format| *format >= FORMAT_WITH_BLOBS)
     }
 }
