@@ -6,12 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{
-    ChainedCommit, ChainedOutcome, Client, DiskFullOpt, Pair, ScanOptions, Settings, Snapshot,
-    TransactionScanner, TxnOptions,
+    Client, DiskFullOpt, Pair, ScanOptions, Settings, Snapshot, TransactionScanner, TxnOptions,
 };
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use proto::chain::Chain;
 use proto::flotillapb::HistoryBreaks;
 use tokio::sync::RwLock;
 use tokio::time::Instant;
@@ -129,16 +127,6 @@ impl Store for Cluster {
             let rows = pairs.map(|(key, value)| (key, Some(value))).collect();
             self.keys.commit(txn, rows, append.space).await
         })
-    }
-
-    fn append_chained(&self, mut commit: ChainedCommit) -> BoxFuture<'_, ChainedOutcome> {
-        for (key, _) in &mut commit.pairs {
-            *key = self.keys.absolute(key);
-        }
-        if let Chain::After(previous) = &mut commit.chain {
-            previous.primary = self.keys.absolute(&previous.primary);
-        }
-        Box::pin(self.client.commit_chained(commit))
     }
 
     fn get_newest(&self, keys: Vec<Bytes>) -> BoxFuture<'_, Result<Vec<Pair>>> {

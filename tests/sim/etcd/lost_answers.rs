@@ -1,5 +1,4 @@
-//! A world in which many commits get no answer while several records are in flight. No put may take
-//! effect twice, also if both attempts at the record before its own were unanswered.
+//! A world in which many commits get no answer. No put may take effect twice.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,7 +16,6 @@ const COMMIT_TIME: Duration = Duration::from_millis(20);
 const LOST_PER_MILLE: u64 = 500;
 const BURSTS: u32 = 10;
 const BURST_PUTS: u32 = 4;
-/// After this time the writer tries chains again.
 const PAUSE: Duration = Duration::from_millis(400);
 /// Within this time the gateway starts, and each unanswered commit arrives.
 const SETTLING: Duration = Duration::from_secs(4);
@@ -53,7 +51,6 @@ pub(super) async fn phases(world: Rc<World>) {
 }
 
 async fn write_burst(world: &World, burst: u32) -> Vec<SentPut> {
-    // A chain begins only after a record that the writer knows to be committed.
     let first = send_put(world, format!("{burst}/first").into()).await;
     world.require(first.is_acknowledged, || "a put fails between the bursts".to_owned());
 

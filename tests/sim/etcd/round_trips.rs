@@ -11,7 +11,6 @@ use bytes::Bytes;
 use etcd::api::election::Candidate;
 use etcd::api::{Op, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use etcd::core::{Gateway, Limits, Request, Result};
-use futures::future::join_all;
 
 use super::clients::anonymous;
 use super::store::Distances;
@@ -47,9 +46,6 @@ pub(super) async fn phases(world: Rc<World>) {
     world.sleep(SETTLING).await;
 
     expect(&world, "a put", [1, 2, 2], async |gateway| execute(&gateway, put("key")).await).await;
-    expect_overlap(&world, 20, ROUND_TRIP * 6 / 10).await;
-    // If each put of this burst had a record of its own, the last would find no room.
-    expect_overlap(&world, 4, ROUND_TRIP / 20).await;
     expect_event(&world).await;
     expect(&world, "a lock and its release", [2, 4, 4], lock_and_unlock).await;
     expect(&world, "a get", [0, 1, 1], async |gateway| read(&gateway, "key", "").await).await;
@@ -78,20 +74,6 @@ async fn expect(
             });
         }
     }
-}
-
-/// A put does not wait for the commit of one that has begun before it.
-async fn expect_overlap(world: &World, puts: u32, interval: Duration) {
-    let timed_put = async |delay| {
-        world.sleep(delay).await;
-        let began = world.now();
-        let outcome = world.call(0, async |gateway| execute(&gateway, put("key")).await).await;
-        let taken = (world.now() - began).div_duration_f64(ROUND_TRIP);
-        world.require(outcome.is_ok() && taken < 1.1, || {
-            format!("a put beside another gets {outcome:?} in {taken} round trips")
-        });
-    };
-    join_all((0..puts).map(|number| timed_put(interval * number))).await;
 }
 
 /// A follower has the event of a put when the follower that has sent it has its response.

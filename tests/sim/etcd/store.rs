@@ -10,11 +10,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::core::txn::LOGICAL_BITS;
-use client::{ChainedCommit, ChainedOutcome, Pair, ScanOptions};
+use client::{Pair, ScanOptions};
 use etcd::core::{Append, Error, Page, Result, Row, Space, Store, Transaction};
 use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
-use proto::chain::{Chain, TxnName};
 use proto::flotillapb::HistoryBreaks;
 
 use super::blobs::{self, kind_of_part};
@@ -39,14 +38,6 @@ struct Write {
     /// It appends a record, so its first key must not exist.
     is_record: bool,
     commit_ts_min: Option<u64>,
-    chain: Option<Chain>,
-}
-
-impl Write {
-    fn of_record(pairs: Vec<Pair>, start_ts: u64, commit_ts_min: Option<u64>) -> Write {
-        let rows = pairs.into_iter().map(|(key, value)| (key, Some(value))).collect();
-        Write { start_ts, rows, space: Space::Free, is_record: true, commit_ts_min, chain: None }
-    }
 }
 
 /// A commit on its way. It arrives also if its gateway is killed.
@@ -91,10 +82,6 @@ pub(super) struct State {
     read_ts: u64,
     /// The commit timestamp of the last record.
     record_ts: u64,
-    /// The commit timestamps of all records, by their start timestamps.
-    records: BTreeMap<u64, u64>,
-    /// The last chained commit, unless the leader has changed since.
-    chain_end: Option<TxnName>,
     /// Timestamps are ahead of the clock, and advance at half of its speed until this time.
     ahead_until: Duration,
     safe_point: u64,
@@ -131,8 +118,6 @@ impl Cluster {
             last_ts: 0,
             read_ts: 0,
             record_ts: 0,
-            records: BTreeMap::new(),
-            chain_end: None,
             ahead_until: Duration::ZERO,
             safe_point: 0,
         };
@@ -174,7 +159,7 @@ impl Cluster {
     }
 
     fn write(&self, write: Write) -> Result<u64> {
-        let Write { start_ts, rows, space, is_record, commit_ts_min, chain } = write;
+        let Write { start_ts, rows, space, is_record, commit_ts_min } = write;
         let state = &mut *lock(&self.state);
         state.durable_calls += 1;
         let is_newer = |(key, _): &Row| {
@@ -185,27 +170,17 @@ impl Cluster {
         }
         if start_ts < state.safe_point {
             return Err(too_old());
-        } else if let Some(commit_ts) = state.earlier_commit(start_ts, &rows) {
-            return Ok(commit_ts);
         } else if rows.iter().any(is_newer) {
             return Err(client::Error::RolledBack("a conflict".into()).into());
         } else if is_record && state.value(&rows[0].0, u64::MAX).is_some() {
             return Err(client::Error::AlreadyExists { key: rows[0].0.clone() }.into());
         }
-        let has_one_phase = chain.is_some() || state.is_steady || state.rng.chance(950);
+        let has_one_phase = state.is_steady || state.rng.chance(950);
         let commit_ts = match commit_ts_min.filter(|_| has_one_phase) {
             Some(least) => least.max(start_ts.max(state.read_ts) + 1),
             None => self.timestamp(state),
         };
-        if let Some(chain) = chain {
-            state.extend_chain(
-                chain,
-                TxnName { primary: rows[0].0.clone(), start_ts },
-                commit_ts,
-            )?;
-        }
         if is_record {
-            state.records.insert(start_ts, commit_ts);
             // After a loss or damage, a record may continue a log that a repair has replaced.
             let is_in_order = commit_ts >= state.record_ts || state.breaks.revision > 0;
             assert!(is_in_order, "a snapshot has a record without an earlier one");
@@ -254,24 +229,6 @@ fn visible(versions: &[(u64, Option<Bytes>)], timestamp: u64) -> Option<Bytes> {
 }
 
 impl State {
-    /// The timestamp at which the same record was committed, if its summary still has that version.
-    fn earlier_commit(&self, start_ts: u64, rows: &[Row]) -> Option<u64> {
-        let commit_ts = *self.records.get(&start_ts)?;
-        let (summary, value) = rows.first()?;
-        self.versions.get(summary)?.contains(&(commit_ts, value.clone())).then_some(commit_ts)
-    }
-
-    fn extend_chain(&mut self, chain: Chain, name: TxnName, commit_ts: u64) -> Result {
-        if let Chain::After(previous) = chain
-            && (self.chain_end != Some(previous) || commit_ts < self.record_ts)
-        {
-            return Err(client::Error::RolledBack("a broken chain".into()).into());
-        }
-        let changes_leader = !self.is_steady && self.rng.chance(10);
-        self.chain_end = (!changes_leader).then_some(name);
-        Ok(())
-    }
-
     /// Whether a repair is under way, or has begun a log after this summary.
     fn is_of_replaced_log(&self, summary: &Bytes) -> bool {
         let applied = self.value(&"applied".into(), u64::MAX).unwrap_or_default();
@@ -309,8 +266,6 @@ pub(super) struct Connection {
     breaks: Arc<Mutex<Arc<HistoryBreaks>>>,
     /// The time at which all pages that are on their way have arrived.
     busy_until: Arc<Mutex<Duration>>,
-    /// The time at which the last chained commit arrives.
-    chained_until: Arc<Mutex<Duration>>,
 }
 
 impl Connection {
@@ -322,7 +277,6 @@ impl Connection {
             cut_until: Arc::default(),
             breaks: Arc::default(),
             busy_until: Arc::default(),
-            chained_until: Arc::default(),
         })
     }
 
@@ -338,14 +292,6 @@ impl Connection {
     fn occupy(&self, time: Duration) {
         let mut busy_until = lock(&self.busy_until);
         *busy_until = self.cluster.clock.now().max(*busy_until) + time;
-    }
-
-    /// Prolongs the delay of a chained commit, so that it arrives after the one before.
-    fn keep_order(&self, delay: Duration) -> Duration {
-        let now = self.cluster.clock.now();
-        let mut arrival = lock(&self.chained_until);
-        *arrival = (now + delay).max(*arrival + Duration::from_nanos(1));
-        *arrival - now
     }
 
     fn fails(&self) -> bool {
@@ -416,10 +362,7 @@ impl Connection {
         let lateness = lock(&self.cluster.state).rng.pick(&[0, 0, 5, 300, 3_000]).to_owned();
         let late = Duration::from_millis(if is_lost { lateness } else { 0 });
         let (outcome, committed) = oneshot::channel();
-        let mut delay = self.delay(self.distances.store) + self.cluster.commit_time(&write.rows);
-        if write.chain.is_some() {
-            delay = self.keep_order(delay);
-        }
+        let delay = self.delay(self.distances.store) + self.cluster.commit_time(&write.rows);
         let commit = Commit { write, delay: delay + late, outcome };
         self.cluster.commits.unbounded_send(commit).expect("the cluster runs");
         let outcome = match is_lost {
@@ -442,19 +385,8 @@ impl Store for Connection {
 
     fn append(&self, append: Append) -> BoxFuture<'_, Result<u64>> {
         let Append { pairs, start_ts, commit_ts_min, space, .. } = append;
-        Box::pin(self.commit(Write { space, ..Write::of_record(pairs, start_ts, commit_ts_min) }))
-    }
-
-    fn append_chained(&self, commit: ChainedCommit) -> BoxFuture<'_, ChainedOutcome> {
-        let ChainedCommit { pairs, start_ts, commit_ts_min, chain } = commit;
-        let write = Write::of_record(pairs, start_ts, Some(commit_ts_min));
-        Box::pin(async move {
-            match self.commit(Write { chain: Some(chain), ..write }).await {
-                Ok(commit_ts) => ChainedOutcome::Committed(commit_ts),
-                Err(Error::Cluster(client::Error::Undetermined(_))) => ChainedOutcome::Undetermined,
-                Err(_) => ChainedOutcome::Refused,
-            }
-        })
+        let rows = pairs.into_iter().map(|(key, value)| (key, Some(value))).collect();
+        Box::pin(self.commit(Write { start_ts, rows, space, is_record: true, commit_ts_min }))
     }
 
     fn get_newest(&self, keys: Vec<Bytes>) -> BoxFuture<'_, Result<Vec<Pair>>> {
@@ -574,8 +506,7 @@ impl Transaction for Snapshot {
         Box::pin(async move {
             assert!(!self.is_over.swap(true, Ordering::Relaxed), "a transaction commits twice");
             let start_ts = self.timestamp;
-            let write =
-                Write { start_ts, rows, space, is_record: false, commit_ts_min: None, chain: None };
+            let write = Write { start_ts, rows, space, is_record: false, commit_ts_min: None };
             self.connection.commit(write).await.map(drop)
         })
     }

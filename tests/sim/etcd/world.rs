@@ -73,7 +73,6 @@ impl World {
             trim_weight: *rng.pick(&[0, 20_000]),
             trim_delay: Duration::from_secs(3),
             repair_keys: [8, 2048][(seed % 2) as usize],
-            chained_weight_max: [0, 2_500, 2_500, 100_000, 100_000][(seed % 5) as usize],
             blob_bytes_min: BLOB_BYTES_MIN,
             blob_cache_weight: [0, 2_000, 100_000][(seed % 3) as usize],
             lost_lease_seconds: 2,

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{ChainedCommit, ChainedOutcome, Pair, ScanOptions};
-use futures::future::{BoxFuture, FutureExt};
+use client::{Pair, ScanOptions};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use prost::Message;
 use proto::flotillapb::history_break::Cause;
@@ -127,19 +127,6 @@ impl CheckedStore {
 
     pub(crate) async fn append(&self, position: HistoryPosition, append: Append) -> Result<u64> {
         self.commit(position, self.store.append(append)).await
-    }
-
-    /// After a break the outcome is not `Committed`, and the repetition reports the cause.
-    pub(crate) async fn append_chained(
-        &self,
-        position: HistoryPosition,
-        commit: ChainedCommit,
-    ) -> ChainedOutcome {
-        match self.commit(position, self.store.append_chained(commit).map(Ok)).await {
-            Ok(outcome) => outcome,
-            Err(error) if error.is_undetermined() => ChainedOutcome::Undetermined,
-            Err(_) => ChainedOutcome::Refused,
-        }
     }
 
     pub(crate) async fn get_newest(

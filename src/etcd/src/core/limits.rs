@@ -24,11 +24,6 @@ pub struct Limits {
     pub change_weight_max: u64,
     /// A batch takes no further request once it has this weight.
     pub batch_weight: u64,
-    /// Records up to this weight are chained, so that several can be in flight. A store processes
-    /// requests of less than 64 KiB in their order, unless one of them has to wait.
-    pub chained_weight_max: u64,
-    /// More records in flight shorten the wait of a write, but each costs processor time.
-    pub records_in_flight_max: usize,
     /// A record, or a response of a watch, is cut into parts of about this size.
     pub part_bytes: usize,
     /// The log is applied as soon as this weight of it is waiting.
@@ -74,8 +69,6 @@ impl Default for Limits {
             quota_bytes: None,
             change_weight_max: 56 << 20,
             batch_weight: 1 << 20,
-            chained_weight_max: 48 << 10,
-            records_in_flight_max: 3,
             part_bytes: 1 << 20,
             apply_weight: 4 << 20,
             backlog_weight_max: 128 << 20,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::core::txn::LOGICAL_BITS;
-use client::{ChainedCommit, ChainedOutcome, Pair, ScanOptions};
+use client::{Pair, ScanOptions};
 use futures::future::{BoxFuture, Either, select};
 use proto::flotillapb::HistoryBreaks;
 
@@ -58,10 +58,6 @@ pub trait Store: Send + Sync {
     /// Fails like [`Transaction::commit`], or because the first key exists. Returns the commit
     /// timestamp.
     fn append(&self, append: Append) -> BoxFuture<'_, Result<u64>>;
-
-    /// Tries to commit a small record, which may follow one that is still under way. Unless that
-    /// succeeds, [`Store::append`] may repeat it with the same start timestamp.
-    fn append_chained(&self, commit: ChainedCommit) -> BoxFuture<'_, ChainedOutcome>;
 
     /// Reads the newest committed versions, without a timestamp and past all locks. Of a commit
     /// with two phases it may see only the primary key.

@@ -283,8 +283,7 @@ impl RangeReader {
             }
         };
         let is_page = request.limit > 0 && !range.is_one_key();
-        // A draft and the records in flight before it may never be committed, so the counts at
-        // their revisions must not be cached.
+        // The revisions of a draft may never be committed, so their counts must not be cached.
         let paging = (is_page && !view.is_of_draft()).then(|| {
             let revision = if request.revision > 0 { request.revision } else { head.revision };
             Paging { cache: Arc::clone(&view.cache), revision, keys: None }

@@ -46,9 +46,9 @@ metrics::counters! {
     pub(crate) struct Counters {
         /// Records of the log that this gateway has written.
         log_records,
-        /// Records that were sent while the previous one was in flight.
+        /// Always 0. Version 0.1.4 counted records sent before the previous one was committed.
         log_early_records,
-        /// Records that were sent again, because the store did not commit them in their chain.
+        /// Always 0. Version 0.1.4 counted records sent again after a failed chained commit.
         log_repeated_records,
         /// Batches that were executed again, because another gateway wrote their record.
         log_conflicts,

@@ -7,14 +7,11 @@
 //!    own it has both, because `timestamps` are fetched ahead. Otherwise it reads the end of the
 //!    log, and may have to wait for its turn (`turns`).
 //! 4. **Execute** (`writer`). The requests change a draft of the record, one after another.
-//! 5. **Commit** (`commit`). One call inserts the record. If its place is taken, the batch starts
-//!    again. Behind a small record, the next batch begins without waiting (`pipeline`).
+//! 5. **Commit.** One call inserts the record. If its place is taken, the batch starts again.
 //!
 //! Step 5 alone keeps the history in one line, however many gateways take themselves for the
 //! writer.
 
-mod commit;
-mod pipeline;
 mod place;
 pub(super) mod queue;
 mod timestamps;

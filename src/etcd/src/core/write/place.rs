@@ -7,7 +7,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::commit::Sealed;
 use super::timestamps::{Stamp, Timestamps};
 use super::turns::{Decision, Slots, Turns};
 use crate::core::error::Result;
@@ -29,7 +28,7 @@ pub(super) struct Place {
 /// Why the previous head counts as the last one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Evidence {
-    /// This gateway has written it, or has it in flight. Another may have written since.
+    /// This gateway has written it. Another may have written since.
     Written,
     /// It was the last one after the requests had arrived.
     Read,
@@ -48,44 +47,34 @@ pub(super) struct Committed {
 pub(super) struct PlaceFinder {
     pub(super) timestamps: Arc<Timestamps>,
     pub(super) turns: Turns,
-    /// The record of the last commit that has ended, unless that has failed.
+    /// The record of the last commit, unless that has failed.
     pub(super) last: Option<Committed>,
 }
 
 impl PlaceFinder {
-    /// Returns `None` after a step towards a turn, or if the records in flight have to end first.
-    /// `in_flight` is the newest of them.
-    pub(super) async fn find(
-        &mut self,
-        tail: &Tail,
-        in_flight: Option<&Sealed>,
-    ) -> Result<Option<Place>> {
+    /// Returns `None` after a step towards a turn.
+    pub(super) async fn find(&mut self, tail: &Tail) -> Result<Option<Place>> {
         self.timestamps.want(tail.store.now());
-        match self.after_own_record(tail, in_flight) {
-            None if in_flight.is_none() => Box::pin(self.at_end_of_log(tail)).await,
-            place => Ok(place),
+        match self.after_own_record(tail) {
+            Some(place) => Ok(Some(place)),
+            None => Box::pin(self.at_end_of_log(tail)).await,
         }
     }
 
-    fn after_own_record(&self, tail: &Tail, in_flight: Option<&Sealed>) -> Option<Place> {
+    fn after_own_record(&self, tail: &Tail) -> Option<Place> {
         let contact_time = tail.contact_time();
         let now = tail.store.now();
         let stamp = self.timestamps.take(now)?;
         let (head, _) = tail.position().ok()?;
-        let last = self.last.filter(|_| !self.turns.is_contested(now))?;
-        let (previous, last_moment) = match in_flight {
-            Some(sealed) => (sealed.record.head, sealed.moment),
-            None if last.head == head => (head, tail.view.borrow().last_moment()),
-            None => return None,
-        };
+        let last = self.last.filter(|last| last.head == head && !self.turns.is_contested(now))?;
         let age = now.saturating_sub(stamp.asked_at);
         Some(Place {
-            previous,
+            previous: head,
             evidence: Evidence::Written,
             stamp,
             commit_ts_min: last.commit_ts,
-            moment: last_moment.next_at(contact_time, stamp.timestamp, age),
-            turn_bits: previous.turns,
+            moment: tail.view.borrow().last_moment().next_at(contact_time, stamp.timestamp, age),
+            turn_bits: head.turns,
         })
     }
 

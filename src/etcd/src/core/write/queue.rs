@@ -51,7 +51,7 @@ impl Pending {
         drop(self.reply.send(outcome));
     }
 
-    pub(crate) fn is_renewal(&self) -> bool {
+    fn is_renewal(&self) -> bool {
         matches!(*self.request, Request::Renew { .. })
     }
 }
@@ -93,10 +93,6 @@ pub(crate) struct WriteQueue {
 }
 
 impl WriteQueue {
-    pub(crate) fn len(&self) -> usize {
-        self.waiting.len()
-    }
-
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
@@ -114,11 +110,6 @@ impl WriteQueue {
         let pending = self.waiting.pop_front().expect("the batch is in the queue");
         self.has_served_renewal = pending.is_renewal();
         pending
-    }
-
-    /// Takes back the requests of records that have failed, ahead of all others.
-    pub(crate) fn put_back(&mut self, requests: Vec<Pending>) {
-        requests.into_iter().rev().for_each(|pending| self.waiting.push_front(pending));
     }
 
     /// Removes the requests whose callers have stopped waiting.

@@ -7,21 +7,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{ready, select, try_join};
+use futures::future::{select, try_join};
 use tokio::sync::mpsc;
 
-use super::commit::Sealed;
-use super::pipeline::{AttemptTimes, Ended, Executed, Pipeline};
 use super::place::{Committed, Evidence, Place, PlaceFinder};
 use super::queue::{Batch, Pending, Room, WriteQueue};
+use super::timestamps::AGE_MAX;
 use crate::core::error::{Error, Result};
 use crate::core::kv::prefetch::prefetch_values;
 use crate::core::kv::request::Outcome;
 use crate::core::log::tail::Tail;
+use crate::core::state::clock::CLOCK_STEP_MAX;
 use crate::core::state::draft::Draft;
+use crate::core::state::record::{self, Record};
 use crate::core::state::view::{Prefetched, View};
-use crate::core::store::Space;
-use crate::core::tasks::Tasks;
+use crate::core::store::{Append, Space};
 
 /// The first batch after a pause takes this many requests, and each later one about as many as fit.
 /// So the large values that many waiting requests replace are not read all at once.
@@ -33,10 +33,8 @@ const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How an attempt at a batch has ended.
 enum Attempt {
-    /// Its first requests have left the queue, and their record has to be committed.
-    Executed(Box<Executed>),
-    /// Its first requests have these outcomes, and need no record.
-    Unchanged(Vec<Result<Outcome>>),
+    /// These are the outcomes of its first requests.
+    Settled(Vec<Result<Outcome>>),
     /// Another gateway has written the record.
     Lost,
     /// Nothing is decided, and the next batch may differ.
@@ -55,13 +53,11 @@ pub(crate) struct Writer {
     /// The weight of the renewals that were written during the present wait for the backlog.
     excess_weight: u64,
     places: PlaceFinder,
-    pipeline: Pipeline,
 }
 
 impl Writer {
     pub(crate) fn new(tail: Arc<Tail>) -> Writer {
         Writer {
-            pipeline: Pipeline::new(Arc::clone(&tail)),
             tail,
             waiting: WriteQueue::default(),
             prefetched: None,
@@ -80,18 +76,7 @@ impl Writer {
     }
 
     async fn write_batches(mut self, mut arrivals: mpsc::UnboundedReceiver<Pending>) {
-        let mut commits = Tasks::default();
-        while let Some(batch) = commits.run_until(self.execute_next(&mut arrivals)).await {
-            commits.start(self.pipeline.push(*batch));
-        }
-    }
-
-    /// Executes batches until one has a record. Returns `None` at the end.
-    async fn execute_next(
-        &mut self,
-        arrivals: &mut mpsc::UnboundedReceiver<Pending>,
-    ) -> Option<Box<Executed>> {
-        while self.collect(arrivals).await {
+        while self.collect(&mut arrivals).await {
             if self.yields_to_writer() {
                 continue;
             }
@@ -100,22 +85,21 @@ impl Writer {
                 continue;
             };
             match self.attempt(&mut batch).await {
-                Ok(Attempt::Executed(executed)) => return Some(executed),
-                Ok(Attempt::Unchanged(outcomes)) => self.answer(outcomes),
+                Ok(Attempt::Settled(outcomes)) => self.answer(outcomes),
                 Ok(Attempt::Lost) => self.places.turns.note_loss(),
                 Ok(Attempt::Postponed) => {}
-                Err(error) => self.recover_or_fail(batch.len(), error).await,
+                Err(error) => {
+                    if let Err(error) = Box::pin(self.tail.recover(error)).await {
+                        self.answer((0..batch.len()).map(|_| Err(error.clone())).collect());
+                    }
+                }
             }
-            // The records in flight may be the reason why the attempt has none.
-            self.pipeline.await_fates().await;
         }
-        None
     }
 
-    /// Waits until there is work and room for it, and queues what has arrived. Returns `false` at
-    /// the end.
+    /// Waits until there is work, and queues what has arrived. Returns `false` at the end.
     async fn collect(&mut self, arrivals: &mut mpsc::UnboundedReceiver<Pending>) -> bool {
-        self.follow_pipeline(arrivals).await;
+        self.waiting.remove_abandoned();
         // Other gateways would wait for a turn that is not taken.
         if self.waiting.is_empty() && !self.places.turns.has_asked() {
             self.prefetched = None;
@@ -127,85 +111,10 @@ impl Writer {
             }
             self.waiting.push(first);
         }
-        self.queue_arrived(arrivals);
-        true
-    }
-
-    fn queue_arrived(&mut self, arrivals: &mut mpsc::UnboundedReceiver<Pending>) {
         while let Ok(pending) = arrivals.try_recv() {
             self.waiting.push(pending);
         }
-    }
-
-    /// Takes the ends of commits, until no record is in flight, or the next can go early.
-    async fn follow_pipeline(&mut self, arrivals: &mut mpsc::UnboundedReceiver<Pending>) {
-        loop {
-            self.waiting.remove_abandoned();
-            let has_room = self.pipeline.has_room();
-            let goes_early = has_room && self.pipeline.is_worth_record(self.waiting.len());
-            tokio::select! {
-                biased;
-                ended = self.pipeline.pop() => match ended {
-                    Some(ended) => self.on_commit_ended(ended).await,
-                    None => return,
-                },
-                () = ready(()), if goes_early => return,
-                Some(pending) = arrivals.recv(), if has_room => {
-                    self.waiting.push(pending);
-                    self.queue_arrived(arrivals);
-                }
-            }
-        }
-    }
-
-    async fn on_commit_ended(&mut self, ended: Ended) {
-        let Ended { sealed, times, report } = ended;
-        self.places.turns.note_attempt(self.tail.store.now() - times.began, times.execution);
-        match report.result {
-            Ok(commit_ts) => {
-                let head = sealed.record.head;
-                self.places.last = Some(Committed { head, commit_ts });
-                self.places.turns.end_race();
-                self.note_record(sealed.previous.log_weight, head.log_weight);
-            }
-            Err(error) => Box::pin(self.on_commit_failed(report.unanswered, error)).await,
-        }
-    }
-
-    /// All later records in flight fail too. The error concerns those that the store may have
-    /// accepted. The requests of the others have had no effect, and are executed again.
-    async fn on_commit_failed(&mut self, mut requests: Vec<Pending>, error: Error) {
-        self.places.last = None;
-        let mut count = requests.len();
-        while let Some(mut later) = self.pipeline.pop().await {
-            requests.append(&mut later.report.unanswered);
-            if later.report.may_be_chained() {
-                count = requests.len();
-            }
-        }
-        let are_all_renewals = requests[..count].iter().all(Pending::is_renewal);
-        self.waiting.put_back(requests);
-        match error {
-            error if error.is_conflict() => {
-                self.tail.counters.log_conflicts.increment();
-                self.places.turns.note_loss();
-            }
-            // A request must not fail for the size or the kind of the others in its batch.
-            Error::NoSpace if count > 1 && !are_all_renewals => self.room = Room::Exclusive,
-            error if error.is_undetermined() => self.fail(count, &Error::Timeout),
-            error => self.recover_or_fail(count, error).await,
-        }
-    }
-
-    /// Ends the first `count` requests with an error, unless a newer view mends it.
-    async fn recover_or_fail(&mut self, count: usize, error: Error) {
-        if let Err(error) = Box::pin(self.tail.recover(error)).await {
-            self.fail(count, &error);
-        }
-    }
-
-    fn fail(&mut self, count: usize, error: &Error) {
-        self.answer((0..count).map(|_| Err(error.clone())).collect());
+        true
     }
 
     /// Hands the requests back if another gateway can execute them. Returns whether any has left.
@@ -252,6 +161,7 @@ impl Writer {
     /// Notes a record that has taken the log from one weight to another. Renewals that pass a full
     /// backlog do not prolong the wait of the other requests.
     fn note_record(&mut self, weight_before: u64, weight_after: u64) {
+        self.tail.counters.log_records.increment();
         match self.written {
             Some(_) => self.excess_weight += weight_after - weight_before,
             None => self.written = Some(weight_after),
@@ -270,7 +180,7 @@ impl Writer {
         batch.others = others;
     }
 
-    /// Executes a batch and drafts its record. The batch is cut to the requests that fit, so an
+    /// Executes a batch and commits its record. The batch is cut to the requests that fit, so an
     /// error concerns exactly those that it has afterwards.
     async fn attempt(&mut self, batch: &mut Batch) -> Result<Attempt> {
         let began = self.tail.store.now();
@@ -293,24 +203,30 @@ impl Writer {
             return self.confirm(&place, outcomes).await;
         }
 
-        let space = space_for(&draft, uses_reserve);
-        let sealed = Sealed::new(&self.tail, draft, place.previous, place.stamp, space)?;
-        Ok(Attempt::Executed(Box::new(Executed {
-            sealed,
-            requests: outcomes.iter().map(|_| self.waiting.pop()).collect(),
-            outcomes,
-            commit_ts_min: place.commit_ts_min,
-            is_uncontested: place.evidence == Evidence::Written,
-            times: AttemptTimes { began, execution: execution_time },
-        })))
+        let committed = self.commit(&place, draft, uses_reserve).await;
+        self.places.turns.note_attempt(self.tail.store.now() - began, execution_time);
+        match committed {
+            Ok(()) => Ok(Attempt::Settled(outcomes)),
+            Err(error) if error.is_conflict() => {
+                self.tail.counters.log_conflicts.increment();
+                Ok(Attempt::Lost)
+            }
+            // A request must not fail for the size or the kind of the others in its batch.
+            Err(Error::NoSpace) if batch.len() > 1 && batch.others > 0 => {
+                self.room = Room::Exclusive;
+                Ok(Attempt::Postponed)
+            }
+            Err(error) if error.is_undetermined() => Err(Error::Timeout),
+            Err(error) => Err(error),
+        }
     }
 
     /// Finds the place of the record, and meanwhile reads the rows of its requests.
     async fn find_place(&mut self, batch: &Batch) -> Result<Option<Place>> {
         let mut view = self.view();
         view.prefetched = self.prefetched.take();
-        let finding = self.places.find(&self.tail, self.pipeline.newest());
-        let (place, ()) = try_join(finding, view.prefetch(&batch.rows)).await?;
+        let (place, ()) =
+            try_join(self.places.find(&self.tail), view.prefetch(&batch.rows)).await?;
         self.prefetched = view.prefetched;
         Ok(place)
     }
@@ -318,7 +234,6 @@ impl Writer {
     /// Returns `None` if the place is known to be taken.
     async fn begin_draft(&mut self, place: &Place, batch: &Batch) -> Result<Option<Draft>> {
         let mut view = self.view();
-        self.pipeline.extend(&mut view);
         if view.head != place.previous {
             return Ok(None);
         }
@@ -334,13 +249,12 @@ impl Writer {
     /// Settles a batch that has changed nothing. No commit shows that its view was the newest.
     async fn confirm(&self, place: &Place, outcomes: Vec<Result<Outcome>>) -> Result<Attempt> {
         if place.evidence == Evidence::Written {
-            self.pipeline.await_fates().await;
             self.tail.sync().await?;
             if self.tail.head() != place.previous {
                 return Ok(Attempt::Lost);
             }
         }
-        Ok(Attempt::Unchanged(outcomes))
+        Ok(Attempt::Settled(outcomes))
     }
 
     /// Executes the renewals of a batch, its first other request, and as many more as fit.
@@ -385,19 +299,50 @@ impl Writer {
         Ok(outcomes)
     }
 
+    async fn commit(&mut self, place: &Place, draft: Draft, uses_reserve: bool) -> Result {
+        let space = match uses_reserve {
+            false => Space::Free,
+            // These are compactions, and renewals, which must succeed while the lease clock ticks.
+            true if draft.events.is_empty() => Space::LastReserve,
+            true => Space::Reserve,
+        };
+        let tail = &self.tail;
+        let head = draft.view.head;
+        let position = draft.view.history_position();
+        let address = &tail.links.own_address;
+        let blobs = &draft.view.drafted_blobs;
+        let part_bytes = tail.limits.part_bytes;
+        let mut pairs =
+            record::encode(&head, address, &draft.events, blobs, &draft.rows, part_bytes);
+        drop(draft);
+        // What no gateway could read is not committed.
+        let mut record = Record::default();
+        for (key, value) in &pairs {
+            record.add_part(key, value)?;
+        }
+        // The summary becomes the primary key.
+        pairs.reverse();
+
+        let age = tail.store.now() - place.stamp.asked_at;
+        let commit_ts_min = (age < AGE_MAX).then_some(place.commit_ts_min);
+        let append = Append { pairs, start_ts: place.stamp.timestamp, age, commit_ts_min, space };
+        self.places.last = None;
+        let appended = tail.store.append(position, append).await;
+        let commit_ts = appended.inspect_err(|error| tail.space.note_failure(error))?;
+        self.places.last = Some(Committed { head, commit_ts });
+
+        tail.note_contact();
+        // A commit that has stalled takes at most one step of the lease clock from the leases.
+        let stall_end = tail.contact_time().saturating_sub(CLOCK_STEP_MAX);
+        tail.append(&place.previous, Arc::new(record), place.moment.stamped_by.max(stall_end));
+        self.note_record(place.previous.log_weight, head.log_weight);
+        Ok(())
+    }
+
     fn answer(&mut self, outcomes: Vec<Result<Outcome>>) {
         self.places.turns.end_race();
         for outcome in outcomes {
             self.waiting.pop().end(outcome);
         }
-    }
-}
-
-fn space_for(draft: &Draft, uses_reserve: bool) -> Space {
-    match uses_reserve {
-        false => Space::Free,
-        // These are compactions, and renewals, which must succeed while the lease clock ticks.
-        true if draft.events.is_empty() => Space::LastReserve,
-        true => Space::Reserve,
     }
 }
