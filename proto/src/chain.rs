@@ -1,4 +1,5 @@
-//! Chained commits, as the crates of a store pass them on. This module may change in any release.
+//! Chained commits, which only stores of version 0.1.4 serve. Later stores refuse them, and these
+//! types remain for the programs that name them.
 //!
 //! A *chain* is a sequence of one-phase commits in one region, of which each takes effect only if
 //! the previous one does. So a client can have several under way that build on each other.

@@ -76,9 +76,6 @@ pub enum RegionError {
     /// The store has too little disk space for writes that add data.
     #[error("disk full: store {store} accepts no more data")]
     DiskFull { store: StoreId },
-    /// A chained commit does not follow one that this leader has accepted. Nothing was proposed.
-    #[error("the leader has not just accepted the previous commit of the chain")]
-    ChainBroken,
     /// An admin command that cannot be executed. Nothing was proposed.
     #[error("refused: {reason}")]
     Refused { reason: String },
@@ -181,9 +178,7 @@ impl From<RegionError> for errorpb::Error {
             RegionError::ServerIsBusy => wire.server_is_busy = Some(Default::default()),
             // The protocol has no variant for these. After an error with only a message, clients
             // drop their route and ask again elsewhere.
-            RegionError::ChainBroken
-            | RegionError::Refused { .. }
-            | RegionError::StoreStopped { .. } => {}
+            RegionError::Refused { .. } | RegionError::StoreStopped { .. } => {}
         }
         wire
     }

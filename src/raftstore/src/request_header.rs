@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use proto::boundary::{View, rounded_version, views_agree_on};
-use proto::chain::ChainLink;
 use proto::ids::{PeerId, RegionId, StoreId};
 use proto::metapb;
 use raft::Term;
@@ -25,23 +24,14 @@ pub struct RequestHeader {
     /// The bounds of the keys, if the request is for ranges of raw keys. Boxed, because most
     /// requests are not.
     pub raw_range: Option<Box<(Bytes, Bytes)>>,
-    /// The write is this chained commit.
-    pub link: Option<Box<ChainLink>>,
 }
 
 impl RequestHeader {
     /// A header with only a region and its epoch.
     pub fn new(region: RegionId, epoch: metapb::RegionEpoch) -> RequestHeader {
-        RequestHeader {
-            region,
-            epoch,
-            peer: None,
-            store: None,
-            term: None,
-            view: View::Exact,
-            raw_range: None,
-            link: None,
-        }
+        let view = View::Exact;
+        let raw_range = None;
+        RequestHeader { region, epoch, peer: None, store: None, term: None, view, raw_range }
     }
 
     /// The header of a write that must be applied under the leadership under which it has read.

@@ -69,14 +69,14 @@ fn split(run: &mut Run) -> Result<u64> {
     Ok(run.region_of(RIGHT).id)
 }
 
-pub(super) fn request_split(run: &mut Run) -> Result {
+fn request_split(run: &mut Run) -> Result {
     let region = run.region_of(LEFT);
     let keys = vec![proto::codec::encode(BOUNDARY)];
     run.cluster.send_admin(&region, AdminCommand::Split { keys });
     Ok(())
 }
 
-pub(super) fn request_merge(run: &mut Run) -> Result {
+fn request_merge(run: &mut Run) -> Result {
     let source = run.region_of(RIGHT);
     let target = (*run.region_of(LEFT)).clone();
     run.cluster.send_admin(&source, AdminCommand::Merge { target });

@@ -1,14 +1,13 @@
 //! Scenarios: short runs that construct a situation which random faults rarely produce.
 //!
 //! A scenario replaces the configuration and the fault phase of a run. The invariants, the recovery
-//! and the final checks are those of every run: only `chains` checks safety itself. A script
+//! and the final checks are those of every run: a script asserts nothing about safety. It
 //! waits for states instead of times where it can, and fails with [`NOT_REACHED`] if one does not
 //! occur. The seed determines delays, election timeouts and the clients' calls.
 //!
 //! Files: `script` and `scripted_txn` have the steps; the others have the scenarios of a topic.
 
 mod boundaries;
-mod chains;
 mod elections;
 mod hibernation;
 mod leases;
@@ -31,7 +30,6 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
         boundaries::ALL,
         transactions::ALL,
         transfers::ALL,
-        chains::ALL,
     ]
     .into_iter()
     .flatten()

@@ -3,6 +3,8 @@
 //! A chained commit is a single request, which resolves no lock and waits for no disk space. If it
 //! does not succeed, its caller awaits the previous commit, and then repeats the same writes at the
 //! same start timestamp in an ordinary transaction. Stores recognize that repetition.
+//!
+//! Stores after version 0.1.4 refuse every chained commit, so there the caller always repeats it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +19,7 @@ use crate::core::txn::{Answer, Command, Task, TaskOutput};
 use crate::core::{Pair, Request};
 use crate::error::Error;
 
-/// A small transaction in one region. It is public only for the gateway, and may change.
+/// A small transaction in one region.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct ChainedCommit {

@@ -39,7 +39,6 @@
 //! 4. While a snapshot is installed, no entries are handed over.
 
 mod apply;
-mod chains;
 mod conf_change;
 mod consistency;
 mod context;

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use proto::limits::ENTRY_BYTES_MAX;
 use raft::Error;
 
-use super::chains::Chains;
 use super::{Context, Peer};
 use crate::command::{Command, Epoch, Mutation, Request, WriteResult};
 use crate::config::{MERGED_BYTES_MAX, MERGED_REQUESTS_MAX, QUEUED_WRITES_BYTES_MAX};
@@ -48,7 +47,6 @@ pub(super) struct WriteQueue {
     refused: Option<Box<MergedWrites>>,
     waiting: VecDeque<QueuedWrite>,
     size_bytes: usize,
-    chains: Chains,
 }
 
 impl WriteQueue {
@@ -82,7 +80,6 @@ impl WriteQueue {
     /// Takes every reply, for an answer that ends the wait.
     pub(super) fn take_replies(&mut self) -> Vec<Reply<WriteResult>> {
         self.size_bytes = 0;
-        self.chains.forget();
         let refused = self.refused.take().into_iter().flat_map(|merged| merged.replies);
         refused.chain(self.waiting.drain(..).map(|queued| queued.reply)).collect()
     }
@@ -159,15 +156,9 @@ impl Peer {
         if !self.requests.writes.has_room() {
             return reply.fail(RegionError::ServerIsBusy);
         }
-        let version = self.epoch().version;
-        if let Some(link) = header.link
-            && let Err(error) = self.requests.writes.chains.extend(*link, self.raft.term(), version)
-        {
-            return reply.fail(error);
-        }
         self.load.on_write(&request);
         self.announce_safe_point(&request);
-        self.requests.writes.push(version, request, size_bytes, reply);
+        self.requests.writes.push(self.epoch().version, request, size_bytes, reply);
     }
 
     /// Marks sessions as used. A write with the sequence number 0 does that and nothing else;
@@ -231,8 +222,7 @@ impl Peer {
             }
             Err(_) => {
                 let error = self.not_leader();
-                let later = self.requests.writes.take_replies();
-                merged.replies.into_iter().chain(later).for_each(|reply| reply.fail(error.clone()));
+                merged.replies.into_iter().for_each(|reply| reply.fail(error.clone()));
             }
         }
         true

@@ -3,7 +3,6 @@
 //! Each fault is staged here; the simulator (`tests/sim`) creates faults at random.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
-mod chains;
 mod cluster;
 mod column_families;
 mod compact_messages;

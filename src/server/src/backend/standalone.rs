@@ -19,7 +19,6 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 use engine::Engine;
 use parking_lot::Mutex;
-use proto::chain::Chain;
 use proto::ids::RegionId;
 use proto::metapb;
 use raftstore::apply::mutate_unreplicated;
@@ -93,11 +92,7 @@ impl Backend for StandaloneBackend {
         Err(RegionError::StaleCommand)
     }
 
-    fn write(&self, header: RequestHeader, request: Request, reply: Reply<WriteResult>) {
-        // Without replication there is no round trip to save, so this store remembers no chains.
-        if header.link.is_some_and(|link| link.chain != Chain::First) {
-            return reply.fail(RegionError::ChainBroken);
-        }
+    fn write(&self, _header: RequestHeader, request: Request, reply: Reply<WriteResult>) {
         let Request::Mutate { mutations, session: None } = request else {
             let reason = "sessions need a replicated store".to_owned();
             return reply.send(Ok(WriteResult::Refused { reason }));

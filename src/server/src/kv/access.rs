@@ -66,10 +66,6 @@ fn covers_locks(rights: &Rights, primary: &[u8], mutations: &[Mutation]) -> bool
     rights.covers_key(primary) && mutations.iter().all(|mutation| rights.covers_key(&mutation.key))
 }
 
-fn covers_chain(rights: &Rights, chain: &CommitChain) -> bool {
-    chain.previous_start_version == 0 || rights.covers_key(&chain.previous_primary)
-}
-
 fn covers_op(rights: &Rights, context: Option<&Context>, op: Option<&Op>) -> bool {
     match op {
         Some(Op::Put(put)) => rights.covers_key(&put.key),
@@ -125,8 +121,7 @@ data_access! { reads: false, |r, rights|
         r.mutations.iter().all(|m| covers_op(rights, r.context.as_ref(), m.op.as_ref())),
     OpenSessionRequest => true,
     PrewriteRequest => covers_locks(rights, &r.primary_lock, &r.mutations)
-        && covers_keys(rights, &r.secondaries)
-        && r.chain.as_ref().is_none_or(|chain| covers_chain(rights, chain)),
+        && covers_keys(rights, &r.secondaries),
     PessimisticLockRequest => covers_locks(rights, &r.primary_lock, &r.mutations),
     // Without keys, the request means all keys within the prefix.
     PessimisticRollbackRequest => covers_keys(rights, &r.keys),

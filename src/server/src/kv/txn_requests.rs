@@ -204,10 +204,6 @@ impl KvHandlers {
                 self.counters.report_corruption(&error);
                 sink.send(R::failed(error));
             }
-            // After a region error, the client would repeat the request in vain.
-            CommandResult::WriteFailed(error @ RegionError::ChainBroken) => {
-                sink.send(R::failed(KeyError::Abort(error.to_string())));
-            }
             // The next leader may still apply the write, and so commit the transaction.
             CommandResult::WriteFailed(error) if command.may_commit && error.is_undetermined() => {
                 self.send_undetermined(error, sink);

@@ -1,4 +1,4 @@
-//! Chained commits of the client library, and their repetition as ordinary transactions.
+//! Stores refuse the chained commits of version 0.1.4, whose callers then repeat them.
 
 use std::time::Duration;
 
@@ -25,31 +25,16 @@ async fn repeat(client: &Client, name: &TxnName) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_commit_follows_only_one_that_has_succeeded_and_can_be_repeated() {
-    // A single store keeps its leadership, and so its chains.
+async fn a_chained_commit_is_refused_and_can_be_repeated_as_a_transaction() {
     let cluster = Cluster::start(1).await;
     let client = connect(&cluster).await;
     let first = name(&client, "a").await;
     let second = name(&client, "b").await;
-    client.commit_chained(commit_of(&first, None)).await;
-    let outcome = client.commit_chained(commit_of(&second, Some(&first))).await;
-    assert_eq!(outcome, ChainedOutcome::Committed(repeat(&client, &second).await));
-
-    let conflicting = name(&client, "a").await;
-    let orphan = name(&client, "c").await;
-    for commit in [commit_of(&conflicting, Some(&second)), commit_of(&orphan, Some(&conflicting))] {
-        assert_eq!(client.commit_chained(commit).await, ChainedOutcome::Refused);
-    }
-    assert_eq!(client.newest_versions().get("c").await, Ok(None));
-    assert!(repeat(&client, &orphan).await > orphan.start_ts);
-}
-
-#[test]
-fn a_store_that_does_not_know_chains_refuses_a_commit_that_depends_on_another() {
-    let name = |start_ts| TxnName { primary: "key".into(), start_ts };
-    for previous in [None, Some(name(1))] {
-        let mut request = commit_of(&name(2), previous.as_ref()).into_prewrite();
-        request.chain = None;
-        assert_eq!(txn::wire::Rpc::parse(request).is_err(), previous.is_some());
+    for (name, previous) in [(&first, None), (&second, Some(&first))] {
+        let read = async || client.newest_versions().get(name.primary.clone()).await;
+        assert_eq!(client.commit_chained(commit_of(name, previous)).await, ChainedOutcome::Refused);
+        assert_eq!(read().await, Ok(None));
+        assert!(repeat(&client, name).await > name.start_ts);
+        assert_eq!(read().await, Ok(Some("value".into())));
     }
 }

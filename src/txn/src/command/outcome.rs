@@ -1,7 +1,6 @@
 //! What a command decides: changes to replicate and a reply, or a lock to wait for.
 
 use bytes::Bytes;
-use proto::chain::ChainLink;
 
 use super::batch::NextBatch;
 use crate::key::Key;
@@ -31,8 +30,6 @@ pub struct Done {
     /// If this is not zero, applying the changes raises the region's safe point to this, on every
     /// replica.
     pub safe_point: TimeStamp,
-    /// The changes are those of this chained commit.
-    pub link: Option<Box<ChainLink>>,
 }
 
 impl Done {
@@ -43,7 +40,6 @@ impl Done {
             released: Vec::new(),
             memory_locks: Vec::new(),
             safe_point: TimeStamp::ZERO,
-            link: None,
         }
     }
 

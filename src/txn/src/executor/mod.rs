@@ -50,8 +50,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::chain::ChainLink;
-
 use self::task::{LockChanges, Stage, Task};
 use crate::command::{Command, Done, Next, Outcome, Reply};
 use crate::concurrency::{Concurrency, ConcurrencyManager, Leadership};
@@ -98,8 +96,6 @@ pub enum Effect<T, E, H> {
         modifies: Modifies,
         /// If this is not zero, the write also raises the region's safe point to it.
         safe_point: TimeStamp,
-        /// The write is this chained commit, and must be refused if its chain is broken.
-        link: Option<Box<ChainLink>>,
     },
     /// Pass the result to the callback.
     Reply { callback: T, result: CommandResult<E> },
@@ -205,7 +201,7 @@ impl<T, E, H> Executor<T, E, H> {
         self.processed_at = now;
         match outcome {
             Outcome::Wait(wait) => self.wait(id, leadership, wait, now),
-            Outcome::Done(Done { modifies, next, released, safe_point, link, memory_locks: _ }) => {
+            Outcome::Done(Done { modifies, next, released, safe_point, memory_locks: _ }) => {
                 let woken_at = self.running(id).woken_at.clone();
                 let watched =
                     |key: &Key| woken_at.as_ref() == Some(key) || self.queue.has_waiters(key);
@@ -222,7 +218,6 @@ impl<T, E, H> Executor<T, E, H> {
                         leadership,
                         modifies,
                         safe_point,
-                        link,
                     });
                 }
             }

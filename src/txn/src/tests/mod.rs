@@ -366,7 +366,6 @@ fn prewrite_of(primary: &str, changes: &[(&str, MutationOp)], start_ts: u64) -> 
         async_commit: None,
         try_one_pc: false,
         check_assertions: false,
-        chain: None,
     }
 }
 

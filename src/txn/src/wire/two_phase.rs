@@ -1,7 +1,6 @@
 //! KvPrewrite, KvCommit, KvBatchRollback.
 
 use bytes::Bytes;
-use proto::chain::{Chain, TxnName};
 use proto::kvrpcpb::prewrite_request::PessimisticAction as WireAction;
 use proto::kvrpcpb::{
     self, AssertionLevel, BatchRollbackRequest, BatchRollbackResponse, CommitRequest,
@@ -26,9 +25,8 @@ impl Rpc for PrewriteRequest {
     type Response = PrewriteResponse;
 
     fn parse(self) -> Result<ParsedRequest, InvalidRequest> {
-        let chain = chain(&self)?;
-        let has_previous = matches!(chain, Some(Chain::After(_)));
-        unset("skip_constraint_check", self.skip_constraint_check && !has_previous)?;
+        unset("chain", self.chain.is_some())?;
+        unset("skip_constraint_check", self.skip_constraint_check)?;
         unset("for_update_ts_constraints", !self.for_update_ts_constraints.is_empty())?;
         unset("txn_file_chunks", !self.txn_file_chunks.is_empty())?;
         count("mutations", self.mutations.len(), KEYS_MAX)?;
@@ -68,7 +66,6 @@ impl Rpc for PrewriteRequest {
             async_commit: self.use_async_commit.then_some(self.secondaries),
             try_one_pc: self.try_one_pc,
             check_assertions: level != AssertionLevel::Off,
-            chain,
         })
         .into())
     }
@@ -91,24 +88,6 @@ impl Rpc for PrewriteRequest {
     fn failed(error: KeyError) -> PrewriteResponse {
         PrewriteResponse { errors: vec![key_error(error)], ..PrewriteResponse::default() }
     }
-}
-
-fn chain(request: &PrewriteRequest) -> Result<Option<Chain>, InvalidRequest> {
-    let Some(chain) = &request.chain else { return Ok(None) };
-    if !request.try_one_pc || request.max_commit_ts != 0 {
-        let why = "needs try_one_pc, and allows no max_commit_ts".to_owned();
-        return Err(InvalidRequest::new("chain", why));
-    }
-    let writes = |mutation: &kvrpcpb::Mutation| mutation.op() != Op::CheckNotExists;
-    if !request.mutations.iter().any(writes) {
-        return Err(InvalidRequest::new("chain", "needs a mutation that writes".to_owned()));
-    }
-    if chain.previous_start_version == 0 {
-        return Ok(Some(Chain::First));
-    }
-    user_key_bytes("previous_primary", &chain.previous_primary)?;
-    let primary = chain.previous_primary.clone();
-    Ok(Some(Chain::After(TxnName { primary, start_ts: chain.previous_start_version })))
 }
 
 /// Validates the secondaries of an async commit. Returns their total size.

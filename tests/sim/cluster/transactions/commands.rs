@@ -158,10 +158,8 @@ impl Cluster {
                 Effect::Run { id, target, command } => {
                     self.run_on_worker(store, TxnEvent::Run(id, target, command));
                 }
-                Effect::Write { id, leadership, modifies, safe_point, link, .. } => {
-                    let Leadership { region, term, version } = leadership;
-                    let header = RequestHeader::in_term(region, version, raft::Term(term));
-                    self.propose(store, id, RequestHeader { link, ..header }, modifies, safe_point);
+                Effect::Write { id, leadership, modifies, safe_point, .. } => {
+                    self.propose(store, (id, leadership), modifies, safe_point);
                 }
                 Effect::Reply { callback, result } => self.answer(callback, result),
                 Effect::WaitStarted(wait) => {
@@ -271,11 +269,12 @@ impl Cluster {
     fn propose(
         &mut self,
         store: usize,
-        id: CommandId,
-        header: RequestHeader,
+        (id, leadership): (CommandId, Leadership),
         modifies: Modifies,
         safe_point: TimeStamp,
     ) {
+        let Leadership { region, term, version } = leadership;
+        let header = RequestHeader::in_term(region, version, raft::Term(term));
         let deleted = modifies.deleted_range().cloned();
         let request = Request::transactional(deleted, modifies.into_vec(), safe_point.get());
         let reply_sender = self.processes[store].reply_sender();

@@ -215,10 +215,8 @@ impl Inner {
                     RunOn::Worker => self.run_on_worker(Job::Run { id, target, command }),
                     RunOn::WorkerLast => self.run_on_worker(Job::RunLarge { id, target, command }),
                 },
-                Effect::Write { id, target, leadership, modifies, safe_point, link } => {
-                    let Leadership { region, term, version } = leadership;
-                    let header = RequestHeader::in_term(region, version, raft::Term(term));
-                    self.write(id, &target, RequestHeader { link, ..header }, modifies, safe_point);
+                Effect::Write { id, target, leadership, modifies, safe_point } => {
+                    self.write(id, &target, leadership, modifies, safe_point);
                 }
                 Effect::Reply { callback, result } => callback(result),
                 Effect::WaitStarted(wait) => {
@@ -323,10 +321,12 @@ impl Inner {
         self: &Arc<Self>,
         id: CommandId,
         target: &Target,
-        header: RequestHeader,
+        leadership: Leadership,
         modifies: Modifies,
         safe_point: TimeStamp,
     ) {
+        let Leadership { region, term, version } = leadership;
+        let header = RequestHeader::in_term(region, version, raft::Term(term));
         let mut written_keys: Vec<_> = put_keys(&modifies, Cf::Write).collect();
         if !written_keys.is_empty() {
             self.counters.future_garbage.add(written_keys.len() as u64);

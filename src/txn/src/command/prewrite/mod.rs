@@ -13,9 +13,6 @@
 //! `max_commit_ts`, or if an earlier two-phase form of the request has already locked a key; then
 //! the reply has no timestamp.
 //!
-//! **Chained commits** ([`proto::chain`]) have one phase, and never fall back. Their changes come
-//! with a link, by which the region's leader accepts or refuses them.
-//!
 //! **Repeated requests.** A key that the transaction has already locked stays as it is. If a key is
 //! already committed, the reply is its commit timestamp: the commit implies that all keys had been
 //! locked. A request that adds a key to a committed transaction fails.
@@ -25,7 +22,6 @@ mod check;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use proto::chain::{Chain, ChainLink, TxnName};
 
 use super::commit::{commit_lock, write_of};
 use super::outcome::{Done, Outcome};
@@ -64,8 +60,6 @@ pub struct Prewrite {
     /// Commit in one phase if possible: the request has all keys of the transaction.
     pub try_one_pc: bool,
     pub check_assertions: bool,
-    /// A chained commit has `try_one_pc`, and no `max_commit_ts`.
-    pub chain: Option<Chain>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -196,19 +190,7 @@ impl Prewrite {
         if one_pc {
             return self.commit_in_one_phase(&mut reader, new_locks, concurrency);
         }
-        if self.chain.is_some() {
-            let why = format!("transaction {} has begun a commit in two phases", self.start_ts);
-            return Ok(Reply::Prewrite(Err(vec![KeyError::Abort(why)])).into());
-        }
         Ok(self.lock_keys(new_locks, async_floor, concurrency))
-    }
-
-    fn chain_link(&self, commit_ts: TimeStamp) -> Option<Box<ChainLink>> {
-        let chain = self.chain.clone()?;
-        // The leader keeps the name, which must not keep the buffer of the request alive.
-        let primary = Bytes::copy_from_slice(&self.primary);
-        let name = TxnName { primary, start_ts: self.start_ts.get() };
-        Some(Box::new(ChainLink { name, commit_ts: commit_ts.get(), chain }))
     }
 
     fn last_of_each_key(&self) -> impl Iterator<Item = &Mutation> {
@@ -322,7 +304,6 @@ impl Prewrite {
         let reply = PrewriteReply { one_pc_commit_ts: commit_ts, ..PrewriteReply::default() };
         let mut done = Done::new(modifies, Reply::Prewrite(Ok(reply))).releasing(released);
         done.memory_locks = locks.iter().map(|new| new.key.clone()).collect();
-        done.link = self.chain_link(commit_ts);
         Ok(done.into())
     }
 
