@@ -76,6 +76,17 @@ pub trait Engine: Send + Sync + Debug {
     fn memory_pressure(&self) -> MemoryPressure {
         MemoryPressure::default()
     }
+
+    /// The oldest version of this crate that may open the data, if they record one. A version is
+    /// its major, minor and patch number.
+    fn required_version(&self) -> Option<[u16; 3]> {
+        None
+    }
+
+    /// Raises [`Engine::required_version`] durably. An engine that keeps no such record ignores it.
+    fn require_version(&self, _version: [u16; 3]) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// The signs that an engine has too little memory. The sums count since it was opened.

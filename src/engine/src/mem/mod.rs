@@ -78,6 +78,7 @@ struct State {
     unsynced: VecDeque<Image>,
     /// Number of batches that are durable.
     synced_end: u64,
+    required_version: Option<[u16; 3]>,
     counters: Counters,
     poison: Option<String>,
     write_fault: Option<String>,
@@ -125,7 +126,7 @@ impl MemEngine {
             kept => state.unsynced[kept - 1].clone(),
         };
         state.poison.get_or_insert_with(|| "the machine lost power".to_owned());
-        Self::with_image(surviving)
+        Self::with_image(surviving, state.required_version)
     }
 
     /// Simulates a restart of the process on a running machine: no write is lost.
@@ -135,7 +136,8 @@ impl MemEngine {
 
     /// Returns a copy that contains only the durable data. This engine remains usable.
     pub fn clone_durable(&self) -> Self {
-        Self::with_image(self.state.lock().durable.clone())
+        let state = self.state.lock();
+        Self::with_image(state.durable.clone(), state.required_version)
     }
 
     /// Number of batches that a loss of power could lose.
@@ -168,8 +170,9 @@ impl MemEngine {
         self.state.lock().current.tombstones[cf.index()].range(&[], None).count()
     }
 
-    fn with_image(image: Image) -> Self {
-        let state = State { current: image.clone(), durable: image, ..State::default() };
+    fn with_image(image: Image, required_version: Option<[u16; 3]>) -> Self {
+        let state =
+            State { current: image.clone(), durable: image, required_version, ..State::default() };
         Self { state: Mutex::new(state), meter: Arc::default() }
     }
 }
@@ -197,6 +200,17 @@ impl Engine for MemEngine {
 
     fn sync(&self) -> Result<()> {
         self.finish_sync(self.begin_sync()?)
+    }
+
+    fn required_version(&self) -> Option<[u16; 3]> {
+        self.state.lock().required_version
+    }
+
+    fn require_version(&self, version: [u16; 3]) -> Result<()> {
+        let mut state = self.state.lock();
+        state.check_poisoned()?;
+        state.required_version = state.required_version.max(Some(version));
+        Ok(())
     }
 
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>> {

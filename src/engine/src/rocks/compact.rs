@@ -1,11 +1,11 @@
 //! Compacts a range down to the last level, in parts, and measures the use of the disk.
 
 use bytes::Bytes;
-use rocksdb::{BottommostLevelCompaction, CompactOptions, DB, properties};
+use rocksdb::{BottommostLevelCompaction, CompactOptions, properties};
 
 use super::errors::{classify, io_error};
 use super::files::Files;
-use super::open_databases::cf_handle;
+use super::open_databases::{Database, cf_handle};
 use super::recovery::log_files;
 use crate::{Cf, Error, KeyRange, Result};
 
@@ -13,7 +13,7 @@ use crate::{Cf, Error, KeyRange, Result};
 /// rest begins. A failure does not poison the engine, but after a failed flush or compaction
 /// RocksDB refuses the next write.
 pub(super) fn compact_part(
-    db: &DB,
+    db: &Database,
     cf: Cf,
     range: &KeyRange,
     part_bytes: u64,
@@ -41,7 +41,7 @@ pub(super) fn compact_part(
     Ok(rest)
 }
 
-fn check_free_space(db: &DB, needed_bytes: u64) -> Result<()> {
+fn check_free_space(db: &Database, needed_bytes: u64) -> Result<()> {
     let system = nix::sys::statvfs::statvfs(db.path());
     let system = system.map_err(|error| io_error("measure the free space", &error.into()))?;
     let free_bytes = system.blocks_available().saturating_mul(system.fragment_size());
@@ -54,13 +54,13 @@ fn check_free_space(db: &DB, needed_bytes: u64) -> Result<()> {
 }
 
 /// Size of the files of the write-ahead log.
-pub(super) fn wal_bytes(db: &DB) -> Result<u64> {
+pub(super) fn wal_bytes(db: &Database) -> Result<u64> {
     // RocksDB may delete a file after it was listed.
     let files = log_files(db.path())?;
     Ok(files.iter().filter_map(|(_, path)| path.metadata().ok()).map(|file| file.len()).sum())
 }
 
-pub(super) fn int_property(db: &DB, cf: Cf, name: &properties::PropName) -> Result<u64> {
+pub(super) fn int_property(db: &Database, cf: Cf, name: &properties::PropName) -> Result<u64> {
     let value = db.property_int_value_cf(cf_handle(db, cf), name);
     Ok(value.map_err(|error| classify("read a property", error))?.unwrap_or(0))
 }

@@ -3,13 +3,12 @@
 //! RocksDB's C API has these sums only in the text of a property: that of flushes in thousandths of
 //! a GiB, and that of all files in hundredths.
 
-use rocksdb::DB;
 use rocksdb::properties::CFSTATS_NO_FILE_HISTOGRAM;
 
-use super::open_databases::cf_handle;
+use super::open_databases::{Database, cf_handle};
 use crate::{Cf, FileWrites};
 
-pub(super) fn read(db: &DB, cf: Cf) -> Option<FileWrites> {
+pub(super) fn read(db: &Database, cf: Cf) -> Option<FileWrites> {
     let text = db.property_value_cf(cf_handle(db, cf), CFSTATS_NO_FILE_HISTOGRAM).ok()??;
     let flushed_bytes = bytes_after(&text, "Flush(GB): cumulative ")?;
     // RocksDB counts a flush as a compaction into level 0.

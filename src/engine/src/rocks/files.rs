@@ -6,9 +6,9 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use rocksdb::DB;
 
 use super::errors::classify;
+use super::open_databases::Db;
 use crate::{Cf, KeyRange, Result};
 
 /// Data are compacted if one part in this many is garbage. This bounds both the space that garbage
@@ -40,7 +40,7 @@ pub(super) struct Files(Vec<File>);
 
 impl Files {
     /// The files of each column family, by [`Cf::index`].
-    pub(super) fn list(db: &DB) -> Result<[Files; Cf::COUNT]> {
+    pub(super) fn list(db: &Db) -> Result<[Files; Cf::COUNT]> {
         let mut all: [Files; Cf::COUNT] = Default::default();
         for file in db.live_files().map_err(|error| classify("list the data files", error))? {
             let cf = Cf::ALL.into_iter().find(|cf| cf.name() == file.column_family_name);

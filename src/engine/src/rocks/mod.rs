@@ -20,6 +20,8 @@
 //! that RocksDB can move the file instead of copying it. Files left over by a crash are removed
 //! when the engine is opened.
 //!
+//! **Versions.** A database may record the oldest version that opens it ([`required_version`]).
+//!
 //! **Memory.** Cached blocks, indexes, filters and memtables share one budget, see
 //! [`RocksConfig::memory_budget_bytes`].
 //!
@@ -44,6 +46,7 @@ mod open_databases;
 mod options;
 mod recovery;
 mod reports;
+mod required_version;
 mod sampling;
 mod snapshot;
 mod stalls;
@@ -55,7 +58,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use rocksdb::{ColumnFamilyDescriptor, DB, Range, ReadOptions, WriteOptions, properties};
+use parking_lot::Mutex;
+use rocksdb::{ColumnFamilyDescriptor, Range, ReadOptions, WriteOptions, properties};
 
 use crate::{
     Cf, Counters, Engine, Error, FileWrites, KeyRange, MemoryPressure, Result, Snapshot, WriteBatch,
@@ -65,7 +69,7 @@ pub use open_databases::wait_until_closed;
 use cleaner::CleanerThread;
 use errors::{classify, io_error, open_error};
 use files::Files;
-use open_databases::{Database, cf_handle};
+use open_databases::{Database, Db, cf_handle};
 use options::OptionsFactory;
 use recovery::LastSync;
 use snapshot::RocksSnapshot;
@@ -104,6 +108,9 @@ pub struct RocksEngine {
     path: PathBuf,
     options: OptionsFactory,
     last_sync: LastSync,
+    required_version: Mutex<Option<[u16; 3]>>,
+    /// This lock is held while the version is raised, which those who read it must not wait for.
+    raising_version: Mutex<()>,
     sync_delay: Duration,
     read_options: DefaultReadOptions,
     poison: OnceLock<String>,
@@ -139,9 +146,9 @@ impl RocksEngine {
     fn open_without_cleaner(path: &Path, config: &RocksConfig) -> Result<Self> {
         assert!(config.memory_budget_bytes >= MEMORY_BUDGET_BYTES_MIN, "the budget is validated");
         std::fs::create_dir_all(path).map_err(|e| io_error("create the data directory", &e))?;
-        check_layout(path)?;
+        let versions = check_layout(path)?;
         let options = OptionsFactory::new(config);
-        let (db, last_sync) = open_database(path, &options)?;
+        let (db, last_sync) = open_database(path, &options, &versions)?;
         // The database lock must be held here, or another process may be ingesting files.
         ingest::remove_unfinished_files(path)?;
         let engine = Self {
@@ -150,6 +157,8 @@ impl RocksEngine {
             path: path.to_owned(),
             options,
             last_sync,
+            required_version: Mutex::new(versions.into_iter().max()),
+            raising_version: Mutex::default(),
             sync_delay: config.sync_delay,
             read_options: DefaultReadOptions(ReadOptions::default()),
             poison: OnceLock::new(),
@@ -256,6 +265,23 @@ impl Engine for RocksEngine {
         Ok(())
     }
 
+    fn required_version(&self) -> Option<[u16; 3]> {
+        *self.required_version.lock()
+    }
+
+    /// RocksDB syncs its manifest when it adds a family.
+    fn require_version(&self, version: [u16; 3]) -> Result<()> {
+        self.check_poisoned()?;
+        let _raising = self.raising_version.lock();
+        if self.required_version() < Some(version) {
+            let name = required_version::family_name(version);
+            let created = self.db.create_cf(name, &required_version::family_options());
+            created.map_err(|error| self.fail("record the required version", error))?;
+            *self.required_version.lock() = Some(version);
+        }
+        Ok(())
+    }
+
     /// Only flushes the memtables: RocksDB itself compacts the files that delete much data. A
     /// manual compaction could need more space than is left.
     fn reclaim_space(&self) -> Result<()> {
@@ -330,11 +356,20 @@ impl Engine for RocksEngine {
 }
 
 /// Opens the database; drops what a loss of power has torn.
-fn open_database(path: &Path, options: &OptionsFactory) -> Result<(DB, LastSync)> {
+fn open_database(
+    path: &Path,
+    options: &OptionsFactory,
+    versions: &[[u16; 3]],
+) -> Result<(Db, LastSync)> {
     let open = |chain_logs| {
         let families =
             Cf::ALL.map(|cf| ColumnFamilyDescriptor::new(cf.name(), options.family_options(cf)));
-        DB::open_cf_descriptors(&options.database_options(chain_logs)?, path, families)
+        let records = versions.iter().map(|version| {
+            let name = required_version::family_name(*version);
+            ColumnFamilyDescriptor::new(name, required_version::family_options())
+        });
+        let families = families.into_iter().chain(records);
+        Db::open_cf_descriptors(&options.database_options(chain_logs)?, path, families)
             .map_err(|error| open_error(path, error))
     };
     if LastSync::exists(path) {
@@ -363,9 +398,10 @@ fn open_database(path: &Path, options: &OptionsFactory) -> Result<(DB, LastSync)
 }
 
 /// Refuses directories that RocksDB would open while losing or ignoring data.
-fn check_layout(path: &Path) -> Result<()> {
+/// Returns the versions that the database requires.
+fn check_layout(path: &Path) -> Result<Vec<[u16; 3]>> {
     if path.join("CURRENT").exists() {
-        let list = || DB::list_cf(&rocksdb::Options::default(), path);
+        let list = || Db::list_cf(&rocksdb::Options::default(), path);
         let stored = match list() {
             Err(error)
                 if error.kind() == rocksdb::ErrorKind::Corruption
@@ -377,13 +413,8 @@ fn check_layout(path: &Path) -> Result<()> {
         };
         let stored = stored.map_err(|error| open_error(path, error))?;
         let known = |name: &String| Cf::ALL.iter().any(|cf| cf.name() == name);
-        return match stored.iter().find(|name| !known(name)) {
-            None => Ok(()),
-            Some(name) => {
-                let detail = format!("it holds a column family {name:?}");
-                Err(Error::Incompatible { path: path.to_owned(), detail })
-            }
-        };
+        let others = stored.iter().filter(|name| !known(name));
+        return others.map(|name| check_other_family(path, name)).collect();
     }
     // A crash during the first start may leave only `MANIFEST-000001`.
     let entries = std::fs::read_dir(path).map_err(|e| io_error("read the data directory", &e))?;
@@ -396,5 +427,15 @@ fn check_layout(path: &Path) -> Result<()> {
             return Err(Error::Corruption { action: "open the data directory", detail });
         }
     }
-    Ok(())
+    Ok(Vec::new())
+}
+
+/// A family that is no [`Cf`] must record a version that this program has reached.
+fn check_other_family(path: &Path, name: &str) -> Result<[u16; 3]> {
+    let detail = match required_version::recorded_by(name) {
+        Some(version) if required_version::is_met(version) => return Ok(version),
+        Some(_) => format!("it {name}, and this is {}", env!("CARGO_PKG_VERSION")),
+        None => format!("it holds a column family {name:?}"),
+    };
+    Err(Error::Incompatible { path: path.to_owned(), detail })
 }

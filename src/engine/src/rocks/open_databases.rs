@@ -6,11 +6,11 @@
 
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use rocksdb::{DB, ReadOptions};
+use rocksdb::{BoundColumnFamily, DBWithThreadMode, MultiThreaded, ReadOptions};
 
 use super::errors::classify;
 use super::reports::{Reports, block_reads};
@@ -24,11 +24,31 @@ pub fn wait_until_closed(timeout: Duration) -> bool {
     OPEN.wait_for_none(timeout)
 }
 
+/// In this mode a column family can be added while the database is shared.
+pub(super) type Db = DBWithThreadMode<MultiThreaded>;
+
+type Handles<'a> = [Arc<BoundColumnFamily<'a>>; Cf::COUNT];
+
+self_cell::self_cell! {
+    /// A database with the handles of its families, because looking one up takes a lock.
+    struct WithHandles {
+        owner: Db,
+        #[covariant]
+        dependent: Handles,
+    }
+}
+
+impl std::fmt::Debug for WithHandles {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.borrow_owner().fmt(f)
+    }
+}
+
 /// An open database, which is counted until it is closed. The order of the fields matters: the
 /// first one is dropped first.
 #[derive(Debug)]
 pub(super) struct Database {
-    db: DB,
+    db: WithHandles,
     pub(super) reports: Reports,
     /// The point reads that have read a block from a file.
     pub(super) uncached_gets: AtomicU64,
@@ -36,7 +56,10 @@ pub(super) struct Database {
 }
 
 impl Database {
-    pub(super) fn new(db: DB) -> Database {
+    pub(super) fn new(db: Db) -> Database {
+        let db = WithHandles::new(db, |db| {
+            Cf::ALL.map(|cf| db.cf_handle(cf.name()).expect("every family is open"))
+        });
         Database {
             db,
             reports: Reports::default(),
@@ -62,16 +85,16 @@ impl Database {
 }
 
 impl Deref for Database {
-    type Target = DB;
+    type Target = Db;
 
-    fn deref(&self) -> &DB {
-        &self.db
+    fn deref(&self) -> &Db {
+        self.db.borrow_owner()
     }
 }
 
 /// The RocksDB handle of a column family. All of them are created on open and never dropped.
-pub(super) fn cf_handle(db: &DB, cf: Cf) -> &rocksdb::ColumnFamily {
-    db.cf_handle(cf.name()).expect("every family is open")
+pub(super) fn cf_handle(db: &Database, cf: Cf) -> &Arc<BoundColumnFamily<'_>> {
+    &db.db.borrow_dependent()[cf.index()]
 }
 
 #[derive(Debug)]

@@ -9,19 +9,21 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rocksdb::{DBRawIterator, ReadOptions};
+use rocksdb::{DBRawIteratorWithThreadMode, ReadOptions};
 use self_cell::self_cell;
 
 use super::errors::classify;
 use super::files::successor;
-use super::open_databases::{Database, cf_handle};
+use super::open_databases::{Database, Db, cf_handle};
 use super::reports::{SLOW_MOVEMENT_COMPARISONS, comparisons};
 use super::sampling::Sampler;
 use crate::{Cf, Iter, KeyRange, Result, Sample, Snapshot};
 
+type RawIterator<'a> = DBRawIteratorWithThreadMode<'a, Db>;
+
 /// A RocksDB snapshot and the read options for it.
 struct SnapshotAndOptions<'db> {
-    snapshot: rocksdb::Snapshot<'db>,
+    snapshot: rocksdb::SnapshotWithThreadMode<'db, Db>,
     options: ReadOptions,
 }
 
@@ -106,7 +108,7 @@ pub(super) enum Scope {
 const COMPARISONS_PER_DELETED_KEY: u64 = 32;
 
 pub(super) struct RocksIter<'a> {
-    inner: DBRawIterator<'a>,
+    inner: RawIterator<'a>,
     is_valid: bool,
     db: &'a Database,
     cf: Cf,
@@ -152,7 +154,7 @@ impl<'a> RocksIter<'a> {
     fn step(
         &mut self,
         direction: Direction,
-        movement: impl FnOnce(&mut DBRawIterator<'a>),
+        movement: impl FnOnce(&mut RawIterator<'a>),
     ) -> Result<bool> {
         let before = comparisons();
         movement(&mut self.inner);
@@ -194,12 +196,12 @@ impl<'a> RocksIter<'a> {
 impl Iter for RocksIter<'_> {
     fn seek_to_first(&mut self) -> Result<bool> {
         self.origin = None;
-        self.step(Direction::Forward, DBRawIterator::seek_to_first)
+        self.step(Direction::Forward, RawIterator::seek_to_first)
     }
 
     fn seek_to_last(&mut self) -> Result<bool> {
         self.origin = None;
-        self.step(Direction::Backward, DBRawIterator::seek_to_last)
+        self.step(Direction::Backward, RawIterator::seek_to_last)
     }
 
     fn seek(&mut self, key: &[u8]) -> Result<bool> {
@@ -214,12 +216,12 @@ impl Iter for RocksIter<'_> {
 
     fn next(&mut self) -> Result<bool> {
         assert!(self.is_valid, "the iterator must be valid");
-        self.step(Direction::Forward, DBRawIterator::next)
+        self.step(Direction::Forward, RawIterator::next)
     }
 
     fn prev(&mut self) -> Result<bool> {
         assert!(self.is_valid, "the iterator must be valid");
-        self.step(Direction::Backward, DBRawIterator::prev)
+        self.step(Direction::Backward, RawIterator::prev)
     }
 
     fn valid(&self) -> bool {

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use rocksdb::DB;
 use rocksdb::properties::DBSTATS;
+
+use super::open_databases::Db;
 
 /// The time for which RocksDB has delayed or stopped writers. Its C API has this sum only in the
 /// text of a property.
-pub(super) fn write_stalls(db: &DB) -> Option<Duration> {
+pub(super) fn write_stalls(db: &Db) -> Option<Duration> {
     parse_stalls(&db.property_value(DBSTATS).ok()??)
 }
 
@@ -28,7 +29,7 @@ mod tests {
     #[test]
     fn the_time_of_stalls_is_read_from_the_statistics() {
         let directory = tempfile::tempdir().unwrap();
-        let db = DB::open_default(directory.path()).unwrap();
+        let db = Db::open_default(directory.path()).unwrap();
         assert_eq!(write_stalls(&db), Some(Duration::ZERO));
         let text = "Cumulative stall: 01:02:3.500 H:M:S, 0.4 percent\n";
         assert_eq!(parse_stalls(text), Some(Duration::from_millis(3_723_500)));
