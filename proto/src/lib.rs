@@ -9,7 +9,8 @@
 //! - **Written by hand**: [`ids`] (typed ids), [`codec`] (memcomparable keys), [`boundary`] (region
 //!   boundaries as callers see them), [`escape`] (keys as text), [`limits`] (limits of requests and
 //!   messages), [`cause`] (codes of refusals), [`barriers`] (names of barriers of garbage
-//!   collection) and [`history`] (which positions a break in history makes invalid).
+//!   collection), [`history`] (which positions a break in history makes invalid) and [`version`]
+//!   (the version of a release).
 //!
 //! Invariant: a field number never changes and is never reused. `tests/wire.rs` checks this with
 //! encodings written by hand.
@@ -30,6 +31,7 @@ pub mod history;
 pub mod ids;
 pub mod limits;
 mod store;
+pub mod version;
 
 /// gRPC metadata key by which the client library of this project identifies itself. Stores send it
 /// large results in pages; every other client gets the whole result in one response, as from TiKV.

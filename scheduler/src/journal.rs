@@ -16,6 +16,7 @@
 
 use bytes::Bytes;
 use engine::{Cf, Engine, KeyRange, Op};
+use internal::version::{ClusterVersion, PREVIOUS_RELEASE};
 use proto::ids::{RegionId, StoreId};
 use proto::metapb;
 use raft::Term;
@@ -123,13 +124,25 @@ fn read(snapshot: &dyn engine::Snapshot, rows: KeyRange) -> Result<Vec<Record>, 
 
 /// The cluster id, if there is one yet. Only a recovery changes it, so any member may return it.
 pub fn cluster_id(engine: &dyn Engine) -> Result<Option<u64>, JournalError> {
-    let key = Key::ClusterId.encode();
-    let Some(value) = engine.get(Cf::Raw, &row(key.clone()))? else { return Ok(None) };
-    let stored = raw_value::decode_slice(&value).map_err(engine::Error::from)?;
-    match Record::decode(&key, stored.value)? {
-        Record::ClusterId(id) => Ok(Some(id)),
+    match read_one(engine, Key::ClusterId)? {
+        Some(Record::ClusterId(id)) => Ok(Some(id)),
         _ => Ok(None),
     }
+}
+
+/// The cluster's version in this member's copy of the records, which may be outdated.
+pub fn cluster_version(engine: &dyn Engine) -> Result<ClusterVersion, JournalError> {
+    match read_one(engine, Key::Settings)? {
+        Some(Record::Settings(settings)) => Ok(ClusterVersion::recorded_in(&settings)),
+        _ => Ok(ClusterVersion::at(PREVIOUS_RELEASE)),
+    }
+}
+
+fn read_one(engine: &dyn Engine, key: Key) -> Result<Option<Record>, JournalError> {
+    let key = key.encode();
+    let Some(value) = engine.get(Cf::Raw, &row(key.clone()))? else { return Ok(None) };
+    let stored = raw_value::decode_slice(&value).map_err(engine::Error::from)?;
+    Ok(Some(Record::decode(&key, stored.value)?))
 }
 
 /// The key of a record in the engine.

@@ -48,5 +48,6 @@ mod test_cluster;
 mod tls;
 mod transactions;
 mod verbs;
+mod versions;
 mod watch;
 mod written_bytes;

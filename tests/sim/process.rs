@@ -13,6 +13,7 @@ use super::time::Nanos;
 use super::txn::node::{Node, TxnStoreReply};
 use engine::Engine;
 use engine::mem::{MemEngine, SyncToken};
+use internal::version::Version;
 use raftstore::apply::{Applier, ApplyTask};
 use raftstore::command::WriteResult;
 use raftstore::error::RegionError;
@@ -81,6 +82,8 @@ pub struct Process {
     /// Received snapshots.
     files: MemFiles,
     pub clock: Clock,
+    /// The version of its binary. Without one it has the current version, and reports none.
+    pub version: Option<Version>,
     /// Number of starts.
     pub incarnation: u64,
     pub running: Option<RunningProcess>,
@@ -138,6 +141,7 @@ impl Process {
             engine: Arc::new(MemEngine::new()),
             files: MemFiles::new(),
             clock,
+            version: None,
             incarnation: 0,
             running: None,
             joined: false,

@@ -32,6 +32,7 @@ mod settings;
 mod test_leader;
 mod time_jumps;
 mod tso;
+mod upgrade;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -48,11 +49,12 @@ use self::ids::IdAllocator;
 use self::monotonic_time::MonotonicTime;
 use self::overview::history::History;
 use self::placement::schedule::ScheduleState;
-use self::record::FORMAT_ANY_BOUNDARY;
+use self::record::FORMAT_VERSION_CHECKS;
 use self::recovery::checkpoints::StoreReports;
 use self::settings::Settings;
 use self::time_jumps::TimeJumps;
 use self::tso::TimestampOracle;
+use self::upgrade::ServerVersions;
 
 pub use self::breaks::restrict_history;
 pub use self::cluster::bootstrap::sentinel;
@@ -66,6 +68,7 @@ pub use self::recovery::{RecoveryPlan, plan_recovery};
 pub use self::settings::config::Config;
 pub(crate) use self::tso::TIME_MS_MAX;
 pub use self::tso::{Timestamp, TimestampError};
+pub use self::upgrade::ServerId;
 
 /// Why a scheduler cannot start from the records it found.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -92,8 +95,9 @@ pub struct Scheduler {
     /// together, and only when every key's region has reported, so that the records always cover
     /// the key space.
     unsaved: BTreeMap<RegionId, Option<metapb::Region>>,
-    /// Whether regions may have boundaries that are not memcomparable encodings.
-    allows_any_boundary: bool,
+    /// The recorded version of the layout.
+    format: u64,
+    server_versions: ServerVersions,
     plan: Option<InitialPlan>,
     safe_point: u64,
     barriers: Barriers,
@@ -144,7 +148,8 @@ impl Scheduler {
             stores: Stores::default(),
             regions: RegionTree::default(),
             unsaved: BTreeMap::new(),
-            allows_any_boundary: false,
+            format: FORMAT,
+            server_versions: ServerVersions::default(),
             plan: None,
             safe_point: 0,
             barriers: Barriers::default(),
@@ -164,6 +169,10 @@ impl Scheduler {
         };
         for record in records {
             scheduler.apply_record(record, now_ms);
+        }
+        let needed = scheduler.cluster_version().active;
+        if needed > scheduler.config.version {
+            return Err(OpenError::Foreign(format!("it needs Flotilla {needed} or later")));
         }
         scheduler.history.begin(&scheduler.stores, &scheduler.settings, now_ms);
         scheduler.ids.skip_window();
@@ -191,7 +200,7 @@ impl Scheduler {
 
     fn apply_record(&mut self, record: Record, now_ms: u64) {
         match record {
-            Record::Format(format) => self.allows_any_boundary |= format == FORMAT_ANY_BOUNDARY,
+            Record::Format(format) => self.format = format,
             Record::ClusterId(id) => self.cluster_id = id,
             Record::IdWindow(end) => self.ids.apply(end),
             Record::TimestampWindow(end_ms) => self.timestamps.apply(end_ms),
@@ -208,8 +217,6 @@ impl Scheduler {
                 self.stores.apply(store, now_ms);
             }
             Record::Region(region) => {
-                // Records that were recovered from the stores have the first format.
-                self.allows_any_boundary |= !proto::boundary::is_encoded(&region);
                 self.skip_used_ids(&region);
                 self.regions.restore(region, now_ms);
             }
@@ -236,6 +243,7 @@ impl Scheduler {
             self.timestamps.cover_present(&mut change);
         }
         self.record_flags(&mut change);
+        self.maintain_upgrade(now_ms, &mut change);
         self.check_wait(now_ms, &mut change);
         self.maintain_history(now_ms, &mut change)?;
         Ok(change)
@@ -289,8 +297,8 @@ fn check_foreign(records: &[Record]) -> Result<(), OpenError> {
     });
     let has_cluster = records.iter().any(|record| matches!(record, Record::ClusterId(1..)));
     match format {
-        Some(FORMAT | FORMAT_ANY_BOUNDARY) if has_cluster => Ok(()),
-        Some(FORMAT | FORMAT_ANY_BOUNDARY) => {
+        Some(FORMAT..=FORMAT_VERSION_CHECKS) if has_cluster => Ok(()),
+        Some(FORMAT..=FORMAT_VERSION_CHECKS) => {
             Err(OpenError::Foreign("it has no cluster id".into()))
         }
         Some(format) => Err(OpenError::Foreign(format!("its format is {format}"))),

@@ -17,6 +17,9 @@ pub const FORMAT: u64 = 1;
 /// memcomparable encodings.
 pub(super) const FORMAT_ANY_BOUNDARY: u64 = 2;
 
+/// Version of the same layout in a cluster whose leader must refuse servers that are too old.
+pub(super) const FORMAT_VERSION_CHECKS: u64 = 3;
+
 /// Key of a record. Tags are never renumbered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Key {
@@ -33,7 +36,7 @@ pub enum Key {
     SafePoint,
     /// `05` → `flotilla.InitialPlan`: the first regions.
     Plan,
-    /// `06` → `flotilla.Settings`: settings that differ from their defaults.
+    /// `06` → `flotilla.Settings`: settings that differ from their defaults, and the version.
     Settings,
     /// `07` → `flotilla.Pauses`: paused balancers.
     Pauses,

@@ -1,6 +1,6 @@
 //! Settings of a scheduler process.
 
-use security::Security;
+use security::{Address, Security};
 use settings::{ConfigError, Declared};
 
 use super::error::MembersError;
@@ -63,6 +63,7 @@ impl Config {
             max_store_down_ms: self.max_store_down_ms,
             region_ids_above: REGION_IDS.start
                 + self.fresh_cluster_id() % (REGION_IDS.end - REGION_IDS.start),
+            ..core::Config::default()
         }
     }
 
@@ -81,6 +82,16 @@ impl Config {
             });
         }
         ConfiguredMembers::parse(&self.name, &self.peers)?.with_join(&self.join)
+    }
+
+    /// The addresses at which a scheduler that listens on `bound` may reach its group.
+    pub fn group_addresses(&self, bound: &str) -> Result<Vec<String>, MembersError> {
+        let members = self.members(bound)?;
+        let own = members.own();
+        let mut urls = vec![own.client_url.clone(), own.peer_address.clone()];
+        urls.extend(members.other_addresses());
+        let addresses = urls.iter().flat_map(|url| Address::parse_url(url));
+        Ok(addresses.map(|address| address.connectable().to_string()).collect())
     }
 
     /// Checks the settings without starting a scheduler.

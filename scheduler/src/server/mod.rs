@@ -14,6 +14,7 @@
 //!   errors of the protocol.
 //! - `replica` is this member's copy of the scheduler's region.
 //! - `members` knows the members of the group, and which one this process is.
+//! - `versions` is this member's part in an upgrade.
 //!
 //! # Invariants
 //! 1. An answer is sent only if the leadership was confirmed after the answer was computed.
@@ -38,6 +39,7 @@ mod metrics;
 mod middleware;
 mod page;
 mod replica;
+mod versions;
 
 use std::future::{Future, ready};
 use std::sync::Arc;
@@ -50,6 +52,7 @@ use admission::{
 use axum::middleware::{from_fn, from_fn_with_state};
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use internal::internalpb::upgrade_server::UpgradeServer;
 use proto::etcdserverpb::cluster_server::ClusterServer;
 use proto::etcdserverpb::kv_server::KvServer;
 use proto::flotillapb::bootstrap_server::BootstrapServer;
@@ -160,6 +163,7 @@ async fn run(
         }
     };
     let outcome = supervise(&driver, &changes, &health, serving, (shutdown, failed), &logger).await;
+    let outcome = outcome.and(driver.record_required_version().await);
 
     // Stopping the replica blocks until its threads have ended.
     let stopping = Arc::clone(&driver);
@@ -220,6 +224,7 @@ fn routes(
         .add_service(ClusterServer::new(service.clone()))
         .add_service(KeyspaceServer::new(service.clone()))
         .add_service(BootstrapServer::new(service.clone()))
+        .add_service(UpgradeServer::new(service.clone()))
         .add_service(OperationsServer::new(service.clone()));
     // A request passes the layers from the last to the first.
     let router = http::routes(grpc.into_axum_router(), service, acceptor, doctor)
@@ -304,6 +309,7 @@ async fn transfer_on_shutdown(driver: &Arc<Driver>, shutdown: impl Future<Output
 async fn tick(driver: &Arc<Driver>) {
     loop {
         tokio::time::sleep(TICK_INTERVAL).await;
+        driver.note_own_group();
         match driver.tick().await {
             Ok(()) | Err(Refusal::NotLeader) => {}
             Err(refusal) => return driver.stop(&refusal.to_string()),

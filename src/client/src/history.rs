@@ -7,7 +7,8 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use proto::flotillapb::operations_client::OperationsClient;
 use proto::flotillapb::{HistoryBreaks, HistoryRequest, HistoryResponse};
-use tonic::{Code, Status};
+use proto::version::{CLUSTER_VERSION_KEY, VERSION_KEY, Version};
+use tonic::{Code, Request, Status};
 
 use crate::client::Client;
 use crate::error::{Error, Result};
@@ -25,8 +26,14 @@ impl Scheduler {
         Box::pin(async move {
             let request = &request;
             let rpc = |channel| async move {
-                let client = OperationsClient::new(channel);
-                client.max_decoding_message_size(RESPONSE_BYTES_MAX).history(request.clone()).await
+                let mut request = Request::new(request.clone());
+                Version::CURRENT.add_to(request.metadata_mut(), VERSION_KEY);
+                let mut client =
+                    OperationsClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
+                let response = client.history(request).await?;
+                *self.cluster_version.lock() =
+                    Version::from_metadata(response.metadata(), CLUSTER_VERSION_KEY);
+                Ok(response)
             };
             match self.call_within(budget, CALL_TIMEOUT, rpc).await {
                 Err(CallError::Status(_, status)) if is_of_earlier_version(&status) => {
@@ -52,6 +59,12 @@ impl Client {
     pub async fn history(&self, request: HistoryRequest) -> Result<HistoryResponse> {
         let request = HistoryRequest { header: self.driver.scheduler.header(), ..request };
         self.driver.scheduler.history(request, self.settings.budget).await.map_err(operation_error)
+    }
+
+    /// The cluster's version as of the last [`Client::history`]. A scheduler before version 0.1.5
+    /// tells none.
+    pub fn cluster_version(&self) -> Option<Version> {
+        *self.driver.scheduler.cluster_version.lock()
     }
 
     /// The breaks in history, at least as of the last timestamp that this client or one of its

@@ -42,7 +42,7 @@ const USED: &[(&[&str], &[Options])] = &[
        "balance show", "balance pause", "balance resume",
        "gc status", "gc run", "gc set-life",
        "gc barriers", "gc barriers ls", "gc barriers set", "gc barriers rm",
-       "recover plan", "recover apply", "recover show",
+       "recover plan", "recover apply", "recover show", "upgrade status", "upgrade finish",
        "store ls", "store status", "store safe-to-stop", "store drain", "store remove",
        "store replace", "store restore", "store label",
        "node remove", "scheduler recover", "scheduler remove",

@@ -188,7 +188,7 @@ const BATCH_RESULT_BYTES_MIN: usize = 128 << 20;
 ///
 /// The queues fill up under different faults, so their shares overlap. So do those of the engine
 /// and of calls (`process/cache_loan.rs`). What is left is for the program, connections, regions,
-/// the buffers of flushes and compactions, and what the allocator rounds up or has not yet returned.
+/// the buffers of flushes and compactions, and what the allocator rounds up or has not returned.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemoryShares {
     /// The block cache and the memtables.

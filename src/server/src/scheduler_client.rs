@@ -11,6 +11,7 @@ use admission::ConnectionKind;
 use bytes::Bytes;
 use client::scheduler::{CallError, HasHeader, Rpc, Scheduler, get_members};
 use futures::{TryStreamExt, stream};
+use internal::version::VersionReport;
 use proto::flotillapb::bootstrap_client::BootstrapClient;
 use proto::flotillapb::operations_client::OperationsClient;
 use proto::flotillapb::{
@@ -19,7 +20,6 @@ use proto::flotillapb::{
     SchedulerCheckpoint, gc_request,
 };
 use proto::ids::StoreId;
-use proto::kvrpcpb::KeyRange;
 use proto::limits::LOGICAL_BITS;
 use proto::metapb;
 use proto::pdpb::pd_client::PdClient;
@@ -32,7 +32,7 @@ use proto::pdpb::{
 use security::{Security, host_port};
 use tokio::runtime::Handle;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 use transport::{Resolve, ResolveError, ResolveFuture};
 use txn::TimeStamp;
 
@@ -178,18 +178,19 @@ impl SchedulerClient {
         self.call(rpc).await
     }
 
-    /// Reports this store's checkpoint and returns the current one; `None` from a scheduler of an
-    /// earlier version.
+    /// Reports this store's checkpoint and version, and returns the current checkpoint.
     pub(crate) async fn exchange_checkpoint(
         &self,
         mut report: CheckpointReport,
-    ) -> Result<Option<SchedulerCheckpoint>, SchedulerError> {
+        version: VersionReport,
+    ) -> Result<SchedulerCheckpoint, SchedulerError> {
         report.id_max = report.id_max.max(self.split_id_max.load(Ordering::Relaxed));
         let request = ExchangeCheckpointRequest { header: self.header(), report: Some(report) };
         let rpc = |channel| async move {
-            empty_if_unimplemented(BootstrapClient::new(channel).exchange_checkpoint(request).await)
+            BootstrapClient::new(channel).exchange_checkpoint(version.attach_to(request)).await
         };
-        Ok(self.call(rpc).await?.checkpoint)
+        let checkpoint = self.call(rpc).await?.checkpoint;
+        checkpoint.ok_or_else(|| SchedulerError::Refused("it sent no checkpoint".to_owned()))
     }
 
     async fn get_store(&self, id: StoreId) -> Result<GetStoreResponse, SchedulerError> {
@@ -258,10 +259,6 @@ impl SchedulerClient {
         };
         let rpc = |channel| async move { PdClient::new(channel).ask_batch_split(request).await };
         let response = self.call(rpc).await?;
-        if any_boundary && !response.any_boundary {
-            let reason = "a split between these keys needs the current release; upgrade it";
-            return Err(SchedulerError::Refused(reason.to_owned()));
-        }
         let peer_ids = response.ids.iter().flat_map(|split| &split.new_peer_ids);
         self.split_id_max.fetch_max(peer_ids.copied().max().unwrap_or(0), Ordering::Relaxed);
         Ok(response.ids)
@@ -319,19 +316,11 @@ impl SchedulerClient {
         self.call(rpc).await
     }
 
-    /// Opens or closes a break in history. A scheduler before version 0.1.2 gets only its range.
+    /// Opens or closes a break in history.
     pub(crate) async fn report_break(&self, request: HistoryRequest) -> Result<(), SchedulerError> {
-        let reported = request.open.as_ref().or(request.close.as_ref());
-        let range = reported
-            .map(|one| KeyRange { start_key: one.start_key.clone(), end_key: one.end_key.clone() });
         let request = HistoryRequest { header: self.header(), ..request };
-        let rpc = |channel| async move {
-            empty_if_unimplemented(OperationsClient::new(channel).history(request).await)
-        };
-        if self.call(rpc).await?.breaks.is_none() {
-            self.gc(range.map(gc_request::Change::HistoryBreak), false).await?;
-        }
-        Ok(())
+        let rpc = |channel| async move { OperationsClient::new(channel).history(request).await };
+        self.call(rpc).await.map(drop)
     }
 
     pub(crate) fn header(&self) -> Option<RequestHeader> {
@@ -370,16 +359,6 @@ impl Resolve for StoreResolver {
             let asked = self.runtime.spawn(async move { scheduler.resolve(store).await }).await;
             asked.map_err(|error| ResolveError::Unavailable { store, reason: error.to_string() })?
         })
-    }
-}
-
-/// Gives an empty response for a method that a scheduler of an earlier version does not have.
-fn empty_if_unimplemented<R: Default>(
-    outcome: Result<Response<R>, Status>,
-) -> Result<Response<R>, Status> {
-    match outcome {
-        Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(R::default())),
-        outcome => outcome,
     }
 }
 

@@ -15,7 +15,7 @@
 //! Files: `store_loop`, `log_writer`, `apply_worker` and `snapshots` run a store; `calls`,
 //! `call_state` and `call_wire` are the raw clients; `transactions/` the transactional clients;
 //! `scheduler_nodes` and `scheduler_client` the scheduler and its callers; `lifecycle` applies
-//! faults; `view`, `audit` and `*_checks` inspect the cluster.
+//! faults; `versions` replaces binaries; `view`, `audit` and `*_checks` inspect the cluster.
 
 mod apply_worker;
 mod audit;
@@ -43,6 +43,7 @@ mod store_loop;
 mod timeline_columns;
 mod timestamps;
 mod transactions;
+mod versions;
 mod view;
 mod wall_clocks;
 

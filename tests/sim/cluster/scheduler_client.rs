@@ -47,7 +47,16 @@ impl Cluster {
         let known = self.processes[store].scheduler_leader.filter(|node| nodes.contains(node));
         let node = known.unwrap_or(nodes.start);
         let request = SchedulerRequest { from: Requester::Store(store), call };
-        for at in self.network.deliveries(self.now(), store, node) {
+        self.send_to_scheduler_node(store, node, &request);
+    }
+
+    pub(super) fn send_to_scheduler_node(
+        &mut self,
+        from: usize,
+        node: usize,
+        request: &SchedulerRequest,
+    ) {
+        for at in self.network.deliveries(self.now(), from, node) {
             let event = StoreEvent::SchedulerRequest(Box::new(request.clone()));
             self.queue.at(at, Event::Store { store: node, incarnation: None, event });
         }
@@ -108,6 +117,7 @@ impl Cluster {
         let pause = Nanos(self.config.election_timeout().0 / 2);
         self.schedule(store, pause, StoreEvent::Heartbeat);
         self.report_checkpoint(store);
+        self.exchange_versions(store);
         let is_connected =
             |node| !self.network.is_cut(store, node) && !self.network.is_cut(node, store);
         let is_reachable = self.leader_of(SCHEDULER_REGION).is_some_and(is_connected);
@@ -121,6 +131,7 @@ impl Cluster {
             let meta = metapb::Store {
                 id: store_id(store).get(),
                 address: store_address(store),
+                version: process.version.map(|version| version.to_string()).unwrap_or_default(),
                 boundary_format: proto::boundary::FORMAT_ANY_BYTES,
                 ..Default::default()
             };

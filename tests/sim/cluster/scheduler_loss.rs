@@ -31,9 +31,10 @@ impl Cluster {
         read_inventory(self.processes[store].engine.as_ref()).ok()
     }
 
-    /// Reports a store's checkpoint. In other profiles the stores keep none, like earlier versions.
+    /// Reports a store's checkpoint, in the runs that lose the schedulers or upgrade the servers.
     pub(super) fn report_checkpoint(&mut self, store: usize) {
-        if self.config.profile == Profile::LostSchedulers
+        let has_version = self.processes[store].version.is_some();
+        if (has_version || self.config.profile == Profile::LostSchedulers)
             && let Some(report) = self.inventory(store).and_then(|inventory| inventory.report)
         {
             self.send_scheduler_call(store, SchedulerCall::Checkpoint(Box::new(report)));

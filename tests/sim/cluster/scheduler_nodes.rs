@@ -13,6 +13,7 @@ use crate::scheduler::{
     Step,
 };
 use crate::time::Nanos;
+use internal::version::Version;
 use raft::Term;
 use raftstore::command::WriteResult;
 use raftstore::error::RegionError;
@@ -32,7 +33,7 @@ impl Cluster {
         place >= self.store_count
     }
 
-    fn scheduler_config(&self) -> Config {
+    fn scheduler_config(&self, node: usize) -> Config {
         let election_ms = self.config.election_timeout().0 / 1_000_000;
         Config {
             initial_stores: self.config.stores as u32,
@@ -40,11 +41,12 @@ impl Cluster {
             store_down_ms: election_ms * 8,
             max_store_down_ms: election_ms * 40,
             region_ids_above: 0,
+            version: self.processes[node].version.unwrap_or(Version::CURRENT),
         }
     }
 
     pub(super) fn start_scheduler_node(&mut self, node: usize) {
-        let config = self.scheduler_config();
+        let config = self.scheduler_config(node);
         // Without records, a node creates another cluster.
         let cluster_id = self.store_config.cluster_id + 100;
         let delays = self.clock_delays();
@@ -84,6 +86,7 @@ impl Cluster {
         let pause = self.process_rng.span(Nanos(election.0 / 8), Nanos(election.0 / 2));
         self.schedule(node, pause, StoreEvent::SchedulerTick);
         self.read_scheduler_clock(node);
+        self.exchange_versions(node);
         let status = self.status(node, SCHEDULER_REGION);
         if let Some(led) = status.as_ref().filter(|status| status.raft.leader.is_some()) {
             self.processes[node].scheduler_node.observe_leader(led.raft.term);

@@ -17,12 +17,14 @@ mod script;
 mod scripted_txn;
 mod transactions;
 mod transfers;
+mod upgrade;
 
 pub use script::{NOT_REACHED, Scenario};
 
 pub fn all() -> impl Iterator<Item = &'static Scenario> {
     [
         log::ALL,
+        upgrade::ALL,
         elections::ALL,
         leases::ALL,
         hibernation::ALL,

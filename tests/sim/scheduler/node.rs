@@ -333,13 +333,6 @@ fn ask_split(
 ) -> (Change, Vec<OutgoingReply>) {
     let region: &metapb::Region = &request.region;
     let Requester::Store(place) = from else { return (Change::default(), Vec::new()) };
-    if !request.keys.iter().all(|key| proto::codec::is_boundary(key)) {
-        // The request is lost if the format has to change first; it is repeated.
-        match core.allow_any_boundary(&[]) {
-            Ok(change) if change.is_empty() => {}
-            refused_or_changed => return (refused_or_changed.unwrap_or_default(), Vec::new()),
-        }
-    }
     let (change, ids) = match core.ask_split(region, request.keys.len() as u32) {
         Ok((change, splits)) => {
             let new = |split: pdpb::SplitId| NewRegion {

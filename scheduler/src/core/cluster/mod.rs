@@ -4,11 +4,10 @@
 //! - [`store`] is one store and [`stores`] the registry. [`directory_check`] decides whether a
 //!   store may start from its data directory.
 //! - [`region_info`] is one region and [`regions`] the tree of all. [`region_lookup`] shows them to
-//!   clients, and [`boundary_format`] decides which boundaries they may have.
+//!   clients.
 //! - [`bootstrap`] plans the first regions.
 
 pub(super) mod bootstrap;
-mod boundary_format;
 mod directory_check;
 pub(super) mod region_info;
 pub(super) mod region_lookup;
@@ -16,6 +15,7 @@ pub(super) mod regions;
 pub(super) mod store;
 pub(super) mod stores;
 
+use internal::version::Version;
 use proto::boundary::View;
 use proto::ids::{RegionId, StoreId};
 use proto::{metapb, pdpb};
@@ -33,7 +33,10 @@ impl Scheduler {
     pub fn put_store(&mut self, store: metapb::Store, unix_ms: u64) -> Result<Change, Error> {
         let now_ms = self.time.observe(unix_ms);
         let mut change = Change::default();
-        self.check_boundary_format(&store)?;
+        // The stores of all releases name their version.
+        if let Some(version) = Version::parse(&store.version) {
+            self.admit_version(&format!("store {} of version {version}", store.id), version)?;
+        }
         let id = StoreId::new(store.id);
         let disconnect_ms = self.settings.store_disconnect_ms;
         let mut serving: Vec<_> = self.stores.serving().collect();
@@ -71,6 +74,7 @@ impl Scheduler {
                 change.put(Record::Region(region.clone()));
             }
             change.put(Record::Plan(plan));
+            self.set_first_version(change);
         }
     }
 
@@ -274,7 +278,7 @@ impl Scheduler {
             let reason = format!("{count} is not between 1 and {SPLIT_COUNT_MAX}");
             return Err(Error::invalid("split_count", reason));
         }
-        self.note_split_ids(region.id.into(), Ok(()));
+        self.note_split_ids(region.id.into());
         self.skip_used_ids(region);
         let peers = region.peers.len() as u64;
         let (change, mut ids) = self.alloc_ids(u64::from(count) * (1 + peers));

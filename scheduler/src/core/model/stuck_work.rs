@@ -51,8 +51,6 @@ fn a_region_that_stays_too_large_is_listed_with_the_cause() {
     model.run(35);
     model.assert_stuck(Kind::Split, 2, "41943040 bytes, the limit is 33554432");
     model.assert_stuck(Kind::Split, 2, "finds no key to split at");
-    model.core.note_split_ids(2.into(), Err("upgrade store 3".to_owned()));
-    model.assert_stuck(Kind::Split, 2, "; upgrade store 3");
     let (change, _) = model.core.ask_split(&model.regions[&2].meta, 1).unwrap();
     model.core.apply(change, model.now_ms);
     model.assert_stuck(Kind::Split, 2, "the split is not applied");

@@ -235,8 +235,8 @@ pub(super) struct DueSplit {
     pub(crate) version: u64,
     /// All heartbeats since this time have shown the region above a limit.
     pub(super) oversized_ms: Option<u64>,
-    /// The answer to the leader's last request for ids, which it makes once it has split keys.
-    pub(crate) ids: Option<Result<(), String>>,
+    /// Whether the leader has asked for ids, which it does once it has split keys.
+    pub(crate) has_ids: bool,
 }
 
 impl DueSplits {

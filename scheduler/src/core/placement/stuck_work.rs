@@ -75,10 +75,10 @@ impl ClusterView<'_> {
 }
 
 impl Scheduler {
-    /// Notes that a region's leader gets the ids for a split, or why not.
-    pub fn note_split_ids(&mut self, region: RegionId, answer: Result<(), String>) {
+    /// Notes that a region's leader gets the ids for a split.
+    pub(crate) fn note_split_ids(&mut self, region: RegionId) {
         if let Some(info) = self.regions.by_id(region) {
-            self.schedule.due_splits.entry(info).ids = Some(answer);
+            self.schedule.due_splits.entry(info).has_ids = true;
         }
     }
 
@@ -117,17 +117,9 @@ impl Scheduler {
             return None;
         }
         let excess = view.excess(info)?;
-        let no_key = "its leader finds no key to split at: one key, or its versions, fill it";
-        let cause = match &due.ids {
-            // A leader of an earlier release finds no key between two with a common prefix.
-            None => match self.allow_any_boundary(&[]) {
-                Ok(_) => no_key.to_owned(),
-                Err(refusal) => format!("{no_key}, or {refusal}"),
-            },
-            Some(Ok(())) => {
-                "its leader has split keys and ids, but the split is not applied".into()
-            }
-            Some(Err(refusal)) => refusal.clone(),
+        let cause = match due.has_ids {
+            true => "its leader has split keys and ids, but the split is not applied",
+            false => "its leader finds no key to split at: one key, or its versions, fill it",
         };
         Some(StuckWork {
             kind: Kind::Split.into(),

@@ -1,5 +1,6 @@
 //! Settings that a scheduler process starts with.
 
+use internal::version::Version;
 use proto::limits::REGION_PEERS_MAX;
 
 use crate::core::error::Error;
@@ -20,6 +21,8 @@ pub struct Config {
     /// The first regions and their peers get greater ids than this. A client that does not name its
     /// cluster is refused by a store of another one only if their regions have different ids.
     pub region_ids_above: u64,
+    /// The version of this process. Only simulations of an upgrade set an earlier one.
+    pub version: Version,
 }
 
 impl Default for Config {
@@ -30,6 +33,7 @@ impl Default for Config {
             store_down_ms: 10_000,
             max_store_down_ms: 600_000,
             region_ids_above: 0,
+            version: Version::CURRENT,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The services `Keyspace`, with a single default keyspace, and `Bootstrap`, which returns the
 //! first regions, checks data directories and exchanges checkpoints.
 
+use internal::version::VersionReport;
 use proto::flotillapb::bootstrap_server::Bootstrap;
 use proto::flotillapb::{
     CheckDirectoryRequest, CheckDirectoryResponse, ExchangeCheckpointRequest,
@@ -12,7 +13,7 @@ use proto::pdpb::ErrorType;
 use tonic::{Request, Response, Status};
 
 use super::{Service, check_cluster};
-use crate::core::Scheduler;
+use crate::core::{Scheduler, ServerId};
 use crate::server::error_map::pd_error;
 
 /// The only keyspace.
@@ -78,6 +79,7 @@ impl Bootstrap for Service {
         &self,
         request: Request<ExchangeCheckpointRequest>,
     ) -> Result<Response<ExchangeCheckpointResponse>, Status> {
+        let version = VersionReport::of(&request);
         let ExchangeCheckpointRequest { header, report } = request.into_inner();
         let report = report.unwrap_or_default();
         if check_cluster(&self.driver, header.as_ref()).is_err() {
@@ -91,6 +93,7 @@ impl Bootstrap for Service {
                 slog::warn!(self.logger, "the records were an older copy: updated from a store";
                     "store_id" => store_id);
             }
+            self.driver.note_version(ServerId::Store(store_id.into()), version);
             let checkpoint = Some(self.driver.with_core(|core, _| core.checkpoint()).await?);
             Ok(ExchangeCheckpointResponse { header: None, checkpoint })
         };

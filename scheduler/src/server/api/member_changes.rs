@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use internal::version::VersionReport;
 use proto::flotillapb::members_server::Members as MembersService;
 use proto::flotillapb::{JoinRequest, JoinResponse, MemberView};
 use raft::Term;
@@ -13,7 +14,7 @@ use slog::Logger;
 use tonic::{Request, Response, Status};
 
 use super::member_exchange::MemberExchange;
-use crate::core;
+use crate::core::{self, ServerId};
 use crate::membership::{self, ChangeError, Member, MemberList, ReadError, Step};
 use crate::server::driver::{Driver, Refusal, Role};
 use crate::server::error::Error;
@@ -52,13 +53,14 @@ impl MemberChanges {
         }
     }
 
-    /// Follows the replica's list; on the leader, takes one step.
+    /// Follows the replica's list and version; on the leader, takes one step.
     async fn step(&self) -> Result<(), Error> {
         let Driver { members, replica, .. } = &*self.driver;
         let region = replica.region_status().await;
         let list = self.stored_list()?;
         self.exchange.adopt(list.clone()).await;
         members.check_not_removed()?;
+        self.driver.record_required_version().await?;
         let Some(region) = region else { return Ok(()) };
         let term = region.raft.term;
         if self.serving() != Some(term) || list.version == 0 {
@@ -150,18 +152,10 @@ impl MemberChanges {
         decide: impl FnOnce(&MemberList, &[u64]) -> Result<Option<MemberList>, ChangeError>,
     ) -> Result<MemberList, Refusal> {
         let term = self.serving().ok_or(Refusal::NotLeader)?;
-        let answers = self.exchange.ask_all().await;
+        let running = self.exchange.ask_all().await;
         let list = self.stored_list().map_err(refused)?;
         self.driver.replica.confirm(term).await.map_err(|_| Refusal::NotLeader)?;
-        if list.version == 0
-            && let Some(address) = answers.outdated.first()
-        {
-            return Err(refused(format!(
-                "the member at {address} runs a version with a fixed list of members: upgrade it \
-                 first"
-            )));
-        }
-        let Some(next) = decide(&list, &answers.running).map_err(refused)? else { return Ok(list) };
+        let Some(next) = decide(&list, &running).map_err(refused)? else { return Ok(list) };
         // After `NotLeader` the request is repeated, and decided on the list that is stored by
         // then.
         if self.write(term, &list, next.clone()).await { Ok(next) } else { Err(Refusal::NotLeader) }
@@ -180,6 +174,10 @@ fn refused(reason: impl ToString) -> Refusal {
 #[tonic::async_trait]
 impl MembersService for MemberChanges {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+        let version = VersionReport::of(&request).version;
+        let admitted =
+            self.driver.with_core(|core, _| core.admit_version("this scheduler", version));
+        admitted.await.map_err(status)?.map_err(|too_old| status(too_old.into()))?;
         let JoinRequest { member, used_address } = request.into_inner();
         let new = member.filter(|member| member.join_token != 0);
         let new = new.ok_or_else(|| Status::invalid_argument("a member with a token is needed"))?;
@@ -207,9 +205,11 @@ impl MembersService for MemberChanges {
     }
 
     async fn exchange(&self, request: Request<MemberView>) -> Result<Response<MemberView>, Status> {
-        match self.exchange.receive(request.into_inner()).await {
-            Some(_) => Ok(Response::new(self.exchange.view())),
-            None => Err(Status::failed_precondition("the sender is not of this group")),
-        }
+        let version = VersionReport::of(&request);
+        let Some(id) = self.exchange.receive(request.into_inner()).await else {
+            return Err(Status::failed_precondition("the sender is not of this group"));
+        };
+        self.driver.note_version(ServerId::Scheduler(id), version);
+        Ok(Response::new(self.exchange.view()))
     }
 }

@@ -17,7 +17,6 @@ use proto::flotillapb::MemberView;
 use proto::flotillapb::members_client::MembersClient;
 use slog::{Logger, info};
 use tokio::time::Instant;
-use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::membership::{Member, MemberList};
@@ -46,15 +45,6 @@ struct ForeignMember {
     seen_at: Instant,
 }
 
-/// The result of asking all members.
-#[derive(Debug, Default)]
-pub(super) struct Answers {
-    /// The ids of the members that have answered, and of this member.
-    pub(super) running: Vec<u64>,
-    /// The addresses of members whose version does not know the call.
-    pub(super) outdated: Vec<String>,
-}
-
 impl MemberExchange {
     pub(crate) fn new(driver: Arc<Driver>, log: Logger) -> MemberExchange {
         MemberExchange { driver, channels: Mutex::default(), foreign: Mutex::default(), log }
@@ -69,7 +59,8 @@ impl MemberExchange {
     }
 
     /// Exchanges views with all members; without a leader also with the addresses in the settings.
-    pub(super) async fn ask_all(&self) -> Answers {
+    /// Returns the ids of the members that have answered, and of this member.
+    pub(super) async fn ask_all(&self) -> Vec<u64> {
         let members = &self.driver.members;
         let me = members.me().get();
         let others = members.all().into_iter().filter(|member| member.id != me);
@@ -83,29 +74,28 @@ impl MemberExchange {
         }
         self.channels.lock().retain(|address, _| addresses.contains(address));
         let outcomes = join_all(addresses.iter().map(|address| self.ask(address))).await;
-        let mut answers = Answers { running: vec![me], ..Answers::default() };
+        let mut running = vec![me];
         for (address, outcome) in addresses.into_iter().zip(outcomes) {
             match outcome {
-                Ok(id) => answers.running.push(id),
-                Err(Code::Unimplemented) => answers.outdated.push(address),
-                Err(_) => drop(self.channels.lock().remove(&address)),
+                Some(id) => running.push(id),
+                None => drop(self.channels.lock().remove(&address)),
             }
         }
-        answers
+        running
     }
 
     /// Returns the id of the member at `address`.
-    async fn ask(&self, address: &str) -> Result<u64, Code> {
+    async fn ask(&self, address: &str) -> Option<u64> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"));
-        let endpoint = endpoint.map_err(|_| Code::InvalidArgument)?.connect_timeout(ANSWER_TIMEOUT);
+        let endpoint = endpoint.ok()?.connect_timeout(ANSWER_TIMEOUT);
         let endpoint = ConnectionKind::Server.mark(endpoint);
         let connect = || self.driver.replica.security.connect_lazy(&endpoint);
         let channel =
             self.channels.lock().entry(address.to_owned()).or_insert_with(connect).clone();
         let mut client = MembersClient::new(channel);
-        let answer = tokio::time::timeout(ANSWER_TIMEOUT, client.exchange(self.view())).await;
-        let answer = answer.map_err(|_| Code::DeadlineExceeded)?.map_err(|status| status.code())?;
-        self.receive(answer.into_inner()).await.ok_or(Code::FailedPrecondition)
+        let request = self.driver.own_version().attach_to(self.view());
+        let answer = tokio::time::timeout(ANSWER_TIMEOUT, client.exchange(request)).await;
+        self.receive(answer.ok()?.ok()?.into_inner()).await
     }
 
     pub(crate) fn view(&self) -> MemberView {
@@ -169,7 +159,6 @@ impl MemberExchange {
         self.adopt(list).await;
         let id = sender.id;
         members.note_contact(id);
-        members.note_format(id, view.boundary_format);
         members.note_address(sender);
         Some(id)
     }

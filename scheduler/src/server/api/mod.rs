@@ -11,6 +11,7 @@ mod operations;
 mod pd;
 mod regions;
 mod streams;
+mod upgrade;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -52,6 +53,7 @@ macro_rules! with_header {
 }
 
 with_header!(
+    internal::internalpb::UpgradeStatus,
     pdpb::AdvanceGcSafePointResponse,
     pdpb::AdvanceTxnSafePointResponse,
     pdpb::AllocIdResponse,

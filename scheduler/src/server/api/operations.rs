@@ -1,6 +1,6 @@
 //! The service `flotilla.Operations`: requests of administrators.
 
-use proto::flotillapb::add_operator_request::Wish as OperatorRequest;
+use internal::version::{Version, VersionReport};
 use proto::flotillapb::operations_server::Operations;
 use proto::flotillapb::{
     AddOperatorRequest, AddOperatorResponse, BalanceRequest, BalanceResponse,
@@ -10,12 +10,41 @@ use proto::flotillapb::{
     ListStoresRequest, ListStoresResponse, RecoverSchedulerRequest, RecoverSchedulerResponse,
     RemoveMemberRequest, RemoveMemberResponse,
 };
+use proto::version::CLUSTER_VERSION_KEY;
 use tonic::{Request, Response, Status};
 
-use super::Service;
-use crate::core::{Scheduler, restrict_history};
+use super::{ResponseError, Service};
+use crate::core::{Change, Scheduler, ServerId, restrict_history};
 use crate::server::error_map::header_error;
 use crate::server::middleware::access::restricted_prefix;
+
+impl Service {
+    /// Returns the records and the cluster's version. The report of a running gateway also tells
+    /// its version.
+    async fn history_for(
+        &self,
+        caller: VersionReport,
+        request: HistoryRequest,
+    ) -> Result<(HistoryResponse, Version), ResponseError> {
+        let decide = move |core: &mut Scheduler, now_ms| {
+            let running = request.gateway.as_ref().filter(|own| !own.is_leaving && !own.is_deleted);
+            if running.is_some()
+                && let Err(too_old) = core.admit_version("this gateway", caller.version)
+            {
+                return Ok((Change::default(), Err(too_old)));
+            }
+            let (change, records) = core.history(&request, now_ms)?;
+            if let Some(gateway) = running {
+                core.note_version(ServerId::Gateway(gateway.address.clone()), caller, now_ms);
+            }
+            Ok((change, Ok((records, core.cluster_version().active))))
+        };
+        // A gateway starts in spite of a refusal in the header, but not without an answer.
+        let admitted = self.driver.change(decide).await?;
+        admitted
+            .map_err(|too_old| ResponseError::Transport(Status::unavailable(too_old.to_string())))
+    }
+}
 
 #[tonic::async_trait]
 impl Operations for Service {
@@ -70,15 +99,7 @@ impl Operations for Service {
         request: Request<AddOperatorRequest>,
     ) -> Result<Response<AddOperatorResponse>, Status> {
         let request = request.into_inner();
-        let header = request.header;
-        let work = async {
-            if let Some(OperatorRequest::Split(split)) = &request.wish {
-                self.allow_boundaries(&split.keys).await?;
-            }
-            let change = move |core: &mut Scheduler, now_ms| core.add_operator(request, now_ms);
-            Ok(self.driver.change(change).await?)
-        };
-        self.respond(header.as_ref(), work).await
+        self.change(request.header, move |core, now_ms| core.add_operator(request, now_ms)).await
     }
 
     async fn cancel_operator(
@@ -141,9 +162,19 @@ impl Operations for Service {
         request: Request<HistoryRequest>,
     ) -> Result<Response<HistoryResponse>, Status> {
         let prefix = restricted_prefix(request.metadata());
+        let caller = VersionReport::of(&request);
         let request = request.into_inner();
-        let mut response =
-            self.change(request.header, move |core, now_ms| core.history(&request, now_ms)).await?;
+        let header = request.header;
+        let mut cluster_version = None;
+        let work = async {
+            let (records, version) = self.history_for(caller, request).await?;
+            cluster_version = Some(version);
+            Ok(records)
+        };
+        let mut response = self.respond(header.as_ref(), work).await?;
+        if let Some(version) = cluster_version {
+            version.add_to(response.metadata_mut(), CLUSTER_VERSION_KEY);
+        }
         if let Some(prefix) = prefix {
             restrict_history(response.get_mut(), &prefix);
         }

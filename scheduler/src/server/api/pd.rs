@@ -259,9 +259,14 @@ impl Pd for Service {
         let request = request.into_inner();
         let stats = request.stats.unwrap_or_default();
         let work = async {
-            let state =
-                self.driver.with_core(|core, now_ms| core.store_heartbeat(stats, now_ms)).await??;
-            let cluster_version = env!("CARGO_PKG_VERSION").into();
+            let (state, version) = self
+                .driver
+                .with_core(|core, now_ms| {
+                    (core.store_heartbeat(stats, now_ms), core.cluster_version())
+                })
+                .await?;
+            let state = state?;
+            let cluster_version = version.active.to_string();
             Ok(pdpb::StoreHeartbeatResponse { cluster_version, state: state as i32, header: None })
         };
         self.respond(request.header.as_ref(), work).await

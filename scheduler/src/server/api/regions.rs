@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use proto::boundary::{BOUNDARY_BYTES_MAX, FORMAT_ANY_BYTES, View};
-use proto::{codec, pdpb};
+use proto::boundary::{BOUNDARY_BYTES_MAX, View};
+use proto::pdpb;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
@@ -135,34 +135,12 @@ const SPLIT_TIMEOUT: Duration = Duration::from_millis(2500);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Service {
-    async fn allow_any_boundary(&self) -> Result<(), ResponseError> {
-        let members = self.driver.members.without_format(FORMAT_ANY_BYTES);
-        let allow = move |core: &mut Scheduler, _| Ok((core.allow_any_boundary(&members)?, ()));
-        Ok(self.driver.change(allow).await?)
-    }
-
-    /// Fails if one of the keys cannot be a boundary in this cluster yet.
-    pub(super) async fn allow_boundaries(&self, keys: &[Bytes]) -> Result<(), ResponseError> {
-        match keys.iter().all(|key| codec::is_boundary(key)) {
-            true => Ok(()),
-            false => self.allow_any_boundary().await,
-        }
-    }
-
     pub(super) async fn ask_batch_split(
         &self,
         request: pdpb::AskBatchSplitRequest,
     ) -> Result<pdpb::AskBatchSplitResponse, ResponseError> {
         let pdpb::AskBatchSplitRequest { region, split_count, any_boundary, .. } = request;
         let region = region.unwrap_or_default();
-        if any_boundary && let Err(refusal) = self.allow_any_boundary().await {
-            if let ResponseError::Header(error) = &refusal {
-                let id = region.id.into();
-                let reason = error.message.clone();
-                self.driver.with_core(|core, _| core.note_split_ids(id, Err(reason))).await?;
-            }
-            return Err(refusal);
-        }
         let ask = move |core: &mut Scheduler, _| core.ask_split(&region, split_count);
         let ids = self.driver.change(ask).await?;
         Ok(pdpb::AskBatchSplitResponse { header: None, ids, any_boundary })
@@ -179,7 +157,6 @@ impl Service {
             return Err(core::Error::Invalid { field: "split_keys", reason }.into());
         }
         self.check_bootstrapped().await?;
-        self.allow_boundaries(&keys).await?;
         keys.sort_unstable();
         keys.dedup();
         let deadline = Instant::now() + SPLIT_TIMEOUT;

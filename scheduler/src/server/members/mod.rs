@@ -45,8 +45,6 @@ struct Known {
     list: MemberList,
     /// What members have said of themselves, by id.
     announced: BTreeMap<u64, Member>,
-    /// The boundary format that each member has reported last, by id.
-    formats: BTreeMap<u64, u32>,
     /// Since when each member owes an answer, by id.
     asked_at: BTreeMap<u64, Instant>,
     /// When the newest member became known to this process.
@@ -59,7 +57,6 @@ impl Members {
         let known = Known {
             list,
             announced: BTreeMap::new(),
-            formats: BTreeMap::new(),
             asked_at: BTreeMap::new(),
             grown_at: Instant::now(),
         };
@@ -142,21 +139,6 @@ impl Members {
 
     pub(super) fn is_silent(&self, id: u64) -> bool {
         self.known.read().asked_at.get(&id).is_some_and(|at| at.elapsed() >= SILENT_AFTER)
-    }
-
-    pub(super) fn note_format(&self, id: u64, boundary_format: u32) {
-        let mut known = self.known.write();
-        if membership::find(&known.list, id).is_some() {
-            known.formats.insert(id, boundary_format);
-        }
-    }
-
-    /// The names of the other members that have not reported this boundary format or a later one.
-    pub(super) fn without_format(&self, boundary_format: u32) -> Vec<String> {
-        let known = self.known.read();
-        let others = known.list.members.iter().filter(|member| member.id != self.me().get());
-        let lacks = |member: &&Member| known.formats.get(&member.id) < Some(&boundary_format);
-        others.filter(lacks).map(|member| member.name.clone()).collect()
     }
 
     /// A member as returned by `GetMembers`.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use admission::ConnectionKind;
 use engine::{Cf, Engine};
+use internal::version::VersionReport;
 use proto::flotillapb::members_client::MembersClient;
 use proto::flotillapb::{JoinRequest, SchedulerIdent};
 use raftstore::store::{IdentError, format, read_ident};
@@ -131,6 +132,7 @@ async fn ask_to_join(
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| Status::invalid_argument(format!("{address}: {error}")))?;
     let request = JoinRequest { member: Some(own.clone()), used_address: address.to_owned() };
+    let request = VersionReport::own(None).attach_to(request);
     let endpoint = ConnectionKind::Server.mark(endpoint);
     let response = MembersClient::new(security.connect_lazy(&endpoint)).join(request).await?;
     let list = response.into_inner().list.unwrap_or_default();

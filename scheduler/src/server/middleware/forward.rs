@@ -78,12 +78,13 @@ enum RequestKind {
 }
 
 fn request_kind(path: &str) -> RequestKind {
-    const SERVICES: [&str; 6] = [
+    const SERVICES: [&str; 7] = [
         "/pdpb.PD/",
         "/etcdserverpb.KV/",
         "/keyspacepb.Keyspace/",
         "/flotilla.Bootstrap/",
         "/flotilla.Operations/",
+        "/internalpb.Upgrade/",
         "/pd/api/v1/",
     ];
     const LOCAL: [&str; 3] =

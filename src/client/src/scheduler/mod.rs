@@ -26,6 +26,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{GetMembersRequest, GetMembersResponse, RequestHeader};
+use proto::version::Version;
 use security::Security;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
@@ -54,6 +55,8 @@ pub struct Scheduler {
     confirmed_leader: tokio::sync::watch::Sender<Option<String>>,
     /// The id of a named leader that could not be reached, and when that was tried.
     unreached_leader: Mutex<Option<(u64, Instant)>>,
+    /// The cluster's version in the last response of [`Scheduler::history`].
+    pub(crate) cluster_version: Mutex<Option<Version>>,
 }
 
 impl Scheduler {
@@ -73,6 +76,7 @@ impl Scheduler {
             search: Default::default(),
             confirmed_leader: Default::default(),
             unreached_leader: Mutex::default(),
+            cluster_version: Mutex::default(),
         })
     }
 

@@ -25,6 +25,7 @@ mod top;
 mod tso;
 mod ttl;
 pub(crate) mod txn;
+mod upgrade;
 mod wait;
 mod watch;
 mod write;
@@ -228,6 +229,9 @@ pub(crate) enum ClusterVerb {
     /// Make regions serve again whose majority is lost for good; may lose data
     #[command(subcommand)]
     Recover(recover::Verb),
+    /// Show the versions of the servers, and finish an upgrade
+    #[command(subcommand)]
+    Upgrade(upgrade::Verb),
     /// List the schedulers of the cluster
     Members,
     /// Print a timestamp from the scheduler, or decode one
@@ -246,6 +250,7 @@ impl ClusterVerb {
             ClusterVerb::Gc(verb) => gc::run(context, verb).await,
             ClusterVerb::Compact(args) => compact::run(context, args).await,
             ClusterVerb::Recover(verb) => recover::run(context, verb).await,
+            ClusterVerb::Upgrade(verb) => Box::pin(upgrade::run(context, verb)).await,
             ClusterVerb::Members => scheduler::members(context).await,
             ClusterVerb::Tso(args) => tso::run(context, args).await,
         }

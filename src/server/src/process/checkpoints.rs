@@ -4,14 +4,18 @@
 //! The store reports it and gets the current one: at intervals, and before it asks whether it may
 //! start or register. So a scheduler that was restored from a backup does not judge the store by
 //! old records. `flotilla scheduler recover` reads it through the service `StoreInventory`.
+//!
+//! The exchange also reports the store's version, and brings that of the cluster. So a store has
+//! closed its directory to older binaries before it gets its first region.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use engine::Engine;
+use internal::version::{ClusterVersion, VersionReport};
 use parking_lot::Mutex;
 use proto::flotillapb::store_inventory_server::StoreInventory;
-use proto::flotillapb::{CheckpointReport, InventoryRequest, InventoryResponse};
+use proto::flotillapb::{CheckpointReport, InventoryRequest, InventoryResponse, Settings};
 use raftstore::store::{read_inventory, save_checkpoint};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
@@ -65,15 +69,19 @@ impl Checkpoints {
     pub(super) async fn exchange(&self, scheduler: &SchedulerClient) -> Result<(), SchedulerError> {
         let _order = self.exchanging.lock().await;
         let mut report = self.report();
-        let current = match scheduler.exchange_checkpoint(report.clone()).await {
-            Ok(Some(current)) => current,
-            Ok(None) => return Ok(()),
+        let directory = self.engine.upgrade().and_then(|engine| engine.required_version());
+        let version = VersionReport::own(directory);
+        let current = match scheduler.exchange_checkpoint(report.clone(), version).await {
+            Ok(current) => current,
             Err(error) if error.is_transient() => return Err(error),
             Err(refusal) => {
                 slog::warn!(self.log, "the checkpoint was rejected"; "reason" => %refusal);
                 return Ok(());
             }
         };
+        if let Some(settings) = &current.settings {
+            self.record_required_version(settings, version).await;
+        }
         if report.checkpoint.as_ref() == Some(&current) {
             return Ok(());
         }
@@ -87,6 +95,19 @@ impl Checkpoints {
             }
         }
         Ok(())
+    }
+
+    /// Closes the directory to older binaries, if the cluster's settings say so.
+    async fn record_required_version(&self, settings: &Settings, own: VersionReport) {
+        let cluster = ClusterVersion::recorded_in(settings);
+        let Some(version) = cluster.due_in_directory(own) else { return };
+        let Some(engine) = self.engine.upgrade() else { return };
+        let record = move || engine.require_version(version.numbers());
+        // A failure poisons the engine, and its next write reports that.
+        if let Ok(Ok(())) = tokio::task::spawn_blocking(record).await {
+            slog::info!(self.log, "the data directory now refuses earlier versions";
+                "version" => %version);
+        }
     }
 
     /// Exchanges checkpoints at intervals, and calls `on_exchange` after each; never returns.

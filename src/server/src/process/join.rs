@@ -217,8 +217,7 @@ async fn check_directory(
                 }
                 Verdict::Wait => checked.reason,
             },
-            // The scheduler is down, or of a version that does not check. But a store that was
-            // once told to wait keeps waiting.
+            // The scheduler is down. But a store that was once told to wait keeps waiting.
             Err(error) if error.is_transient() && wait_reason.is_empty() => {
                 return Ok(Directory::Usable);
             }

@@ -5,6 +5,7 @@
 //! - [`Clock`] gives the time, so that the simulator can replace it.
 //! - [`recover`] brings a cluster back after the loss of a majority, or of its schedulers.
 //! - [`operators`] and [`safe_to_stop`] wait for a change of regions, and until a store may stop.
+//! - [`upgrade`] shows and finishes an upgrade.
 //! - [`barriers`] reads the marks of restores at the scheduler.
 //! - [`text`] formats numbers, times and keys for messages.
 //!
@@ -23,6 +24,7 @@ pub mod safe_to_stop;
 mod schedulers;
 pub mod text;
 mod timestamp_arg;
+pub mod upgrade;
 
 pub use self::clock::{Clock, Deadline, SystemClock};
 pub use self::connection::{CALL_TIMEOUT, RESPONSE_BYTES_MAX, connect_lazily, describe, is_store};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::scheduler::{HasHeader, Scheduler};
+use client::scheduler::{CallError, HasHeader, Rpc, Scheduler};
 use proto::flotillapb::add_operator_request::Wish as OperatorRequest;
 use proto::flotillapb::change_store_request::Change as StoreChange;
 use proto::flotillapb::gc_request::Change;
@@ -83,7 +83,7 @@ impl Admin {
         };
         let rpc =
             |channel| async move { PdClient::new(channel).ask_batch_split(request.clone()).await };
-        Ok(self.scheduler.call_within(self.timeout, CALL_TIMEOUT, rpc).await?.ids)
+        Ok(self.call_leader(rpc).await?.ids)
     }
 
     /// Asks for the state of garbage collection, and for a change if there is one.
@@ -116,7 +116,15 @@ impl Admin {
             let mut client = Operations::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
             method(&mut client, request.clone()).await
         };
-        self.scheduler.call_within(self.timeout, CALL_TIMEOUT, rpc).await.map_err(Error::from)
+        Ok(self.call_leader(rpc).await?)
+    }
+
+    /// Like [`Admin::call`], for a method of any service.
+    pub(crate) async fn call_leader<R: HasHeader, F: Rpc<R>>(
+        &self,
+        rpc: impl Fn(Channel) -> F,
+    ) -> Result<R, CallError> {
+        self.scheduler.call_within(self.timeout, CALL_TIMEOUT, rpc).await
     }
 
     /// Changes the settings in `set`, and returns all settings.

@@ -11,6 +11,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::error::Error;
+use crate::old_servers;
 
 /// The options of a gateway.
 pub struct Options {
@@ -71,5 +72,7 @@ pub async fn run(
     let Options { config } = options;
     let listener = TcpListener::bind(&config.listen).await;
     let listener = listener.map_err(Error::io(format!("cannot listen on {}", config.listen)))?;
-    etcd::server::serve(config, listener.into(), logger, stop).await.map_err(Error::Failed)
+    let (stop, verdict) = old_servers::check(config.schedulers.clone(), &config.security, stop);
+    let outcome = etcd::server::serve(config, listener.into(), logger, stop).await;
+    verdict.and(outcome.map_err(Error::Failed))
 }

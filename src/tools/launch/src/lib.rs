@@ -4,7 +4,8 @@
 //! [`store`], [`scheduler`] and [`gateway`] have the same parts: `Options`, which are read from a
 //! table of settings, and `run`, which serves until a future resolves. They handle no signals and
 //! create no logger, so a [`node`] can run all three. [`shutdown`] has what a process needs
-//! once. [`etcd_flags`] lets a node stand in for etcd.
+//! once. [`etcd_flags`] lets a node stand in for etcd. [`old_servers`] ends a server that
+//! finds itself beside much older ones.
 //!
 //! A [`playground`] is a whole cluster of child processes, with [`certificates`] if it uses TLS.
 //!
@@ -23,6 +24,7 @@ mod error;
 pub mod etcd_flags;
 pub mod gateway;
 pub mod node;
+mod old_servers;
 pub mod playground;
 pub mod scheduler;
 pub mod shutdown;

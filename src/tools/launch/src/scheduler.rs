@@ -11,6 +11,7 @@ use slog::Logger;
 use tokio::net::TcpListener;
 
 use crate::error::Error;
+use crate::old_servers;
 use crate::playground::registry;
 
 declare! {
@@ -64,8 +65,11 @@ pub async fn run(
     let Options { process, config } = options;
     let listener = TcpListener::bind(&process.addr).await;
     let listener = listener.map_err(Error::io(format!("cannot listen on {}", process.addr)))?;
+    let bound = listener.local_addr().map_err(Error::failed)?;
+    let group = config.group_addresses(&bound.to_string()).map_err(Error::failed)?;
+    let (stop, verdict) = old_servers::check(group, &config.security, stop);
     let environment = environment(&config, &process.data_dir, listener.into(), logger)?;
-    scheduler::server::serve(config, environment, stop).await.map_err(Error::failed)
+    verdict.and(scheduler::server::serve(config, environment, stop).await.map_err(Error::failed))
 }
 
 pub(crate) fn environment(

@@ -6,6 +6,7 @@ use settings::{Declared, Setting, Table};
 use slog::Logger;
 
 use crate::error::Error;
+use crate::old_servers;
 
 /// The options of a store.
 pub struct Options {
@@ -48,11 +49,12 @@ pub async fn run(
     logger: Logger,
     stop: BoxFuture<'static, ()>,
 ) -> Result<(), Error> {
-    let outcome = match options.standalone {
-        true => server::run_standalone(options.config, stop, logger).await,
-        false => server::run_store(options.config, stop, logger).await,
-    };
-    outcome.map_err(|error| Error::Failed(error.to_string()))
+    let Options { config, standalone } = options;
+    if standalone {
+        return server::run_standalone(config, stop, logger).await.map_err(Error::failed);
+    }
+    let (stop, verdict) = old_servers::check(config.schedulers.clone(), &config.security, stop);
+    verdict.and(server::run_store(config, stop, logger).await.map_err(Error::failed))
 }
 
 #[cfg(test)]

@@ -59,6 +59,8 @@ pub(crate) struct StoreReports {
     began_ms: u64,
     /// The last term whose leader had the reports.
     recorded_term: Option<u64>,
+    /// The recorded term when this leadership began.
+    previous_term: Option<u64>,
     /// When the wait ends at the latest, in monotonic time; `None` if this leader does not wait.
     wait_until_ms: Option<u64>,
     reported: BTreeSet<StoreId>,
@@ -73,6 +75,15 @@ impl StoreReports {
     pub(crate) fn apply(&mut self, term: u64) {
         self.recorded_term = Some(term);
         self.wait_until_ms = None;
+    }
+
+    pub(crate) fn term(&self) -> u64 {
+        self.term
+    }
+
+    /// Whether no other leader has served between that term and this one.
+    pub(crate) fn is_own_or_previous_term(&self, term: u64) -> bool {
+        term == self.term || Some(term) == self.previous_term
     }
 
     /// Whether the next ids may have been handed out after the records were copied.
@@ -94,6 +105,7 @@ impl Scheduler {
     /// which this process has seen a leader; `opening` is the change of [`Self::open`].
     pub(crate) fn begin_term(&mut self, term: u64, first_term: u64, opening: &mut Change) {
         self.reports.term = term;
+        self.reports.previous_term = self.reports.recorded_term;
         self.reports.began_ms = self.time.now_ms();
         self.reports.loaded_ends = self.window_ends();
         match self.reports.recorded_term {

@@ -26,13 +26,14 @@ fn required_role(path: &str) -> Option<Role> {
         ("pdpb.PD", _) => return pd_role(method),
         // A scheduler refuses all writes, and a gateway checks their keys.
         _ if is_etcd_path(path) => Role::Restricted,
-        ("gatewaypb.Writer", _) => Role::Restricted,
+        ("gatewaypb.Writer", _) | ("internalpb.Upgrade", "Status") => Role::Restricted,
+        ("internalpb.Upgrade", _) => Role::Admin,
         ("flotilla.Diagnostics", "StoreStatus")
         | ("flotilla.Operations", "ListRegions" | "ListStores" | "ListOperators")
         | ("flotilla.Operations", "Balance" | "Config" | "Gc" | "History") => Role::Restricted,
         ("flotilla.Diagnostics" | "flotilla.Operations" | "flotilla.Compaction", _)
         | ("flotilla.MajorityRecovery" | "flotilla.StoreInventory", _) => Role::Admin,
-        _ if service.starts_with("flotilla") => Role::Server,
+        _ if service.starts_with("flotilla") || service.starts_with("internalpb.") => Role::Server,
         _ => return None,
     })
 }
@@ -150,6 +151,12 @@ mod tests {
         for path in ["/", "/page.css", "/api/overview", "/metrics", "/v1.0/unknown"] {
             assert!(!is_refused(path, "text/plain"), "{path}");
         }
+    }
+
+    #[test]
+    fn only_an_admin_finishes_an_upgrade() {
+        assert_eq!(required_role("/internalpb.Upgrade/Finish"), Some(Role::Admin));
+        assert_eq!(required_role("/internalpb.Upgrade/Status"), Some(Role::Restricted));
     }
 
     #[test]

@@ -35,10 +35,13 @@ pub(crate) use self::options::has_cluster;
 pub use self::own_settings::NodeSettings;
 pub(crate) use self::own_settings::{PEER_COUNTS, Peer};
 use crate::error::Error;
+use crate::old_servers;
 
 /// The gateway's whole `etcdserverpb` comes last, and so replaces the scheduler's part of it.
 static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
-    Schema::decode(&[proto::FILE_DESCRIPTOR_SET, etcd::api::DESCRIPTORS].concat())
+    Schema::decode(
+        &[proto::FILE_DESCRIPTOR_SET, internal::DESCRIPTORS, etcd::api::DESCRIPTORS].concat(),
+    )
 });
 
 /// With this many schedulers, the cluster goes on without this node.
@@ -106,6 +109,8 @@ pub async fn run(
     if is_new {
         tokio::spawn(roles::replace(options.clone(), logger));
     }
+    let (stop, verdict) =
+        old_servers::check(options.store.schedulers.clone(), &options.store.security, stop);
     let mut parts = Parts { listening, scheduler, store, gateway };
     tokio::select! {
         () = stop => {}
@@ -113,7 +118,7 @@ pub async fn run(
     }
     announcing.abort_all();
     let schedulers = server::saved_scheduler_count(&options.store.data_dir);
-    parts.stop(schedulers >= SURVIVING_SCHEDULERS_MIN).await
+    verdict.and(parts.stop(schedulers >= SURVIVING_SCHEDULERS_MIN).await)
 }
 
 /// A node that was removed while it ran must not be restarted by a supervisor.

@@ -1,0 +1,27 @@
+//! Generates the package `internalpb` and its descriptors. The released messages that it embeds are
+//! the types of the crate `proto`.
+
+use std::error::Error;
+use std::path::PathBuf;
+use std::{env, fs};
+
+use protox::prost::Message as _;
+
+fn main() -> Result<(), Box<dyn Error>> {
+    println!("cargo:rerun-if-changed=proto");
+    let descriptors = protox::compile(["upgrade.proto"], ["proto", "../proto"])?;
+    let mut own = descriptors.clone();
+    own.file.retain(|file| file.package() == "internalpb");
+    let out_dir = PathBuf::from(env::var("OUT_DIR")?);
+    fs::write(out_dir.join("descriptors.bin"), own.encode_to_vec())?;
+
+    let services = env::var_os("CARGO_FEATURE_GRPC").is_some();
+    tonic_prost_build::configure()
+        .bytes(".")
+        .extern_path(".pdpb", "::proto::pdpb")
+        .build_client(services)
+        .build_server(services)
+        .emit_rerun_if_changed(false)
+        .compile_fds(descriptors)?;
+    Ok(())
+}

@@ -1,0 +1,23 @@
+//! The part of the protocol that is offered to no other program.
+//!
+//! The messages and services of the crate `proto` are frozen, because a new field breaks every
+//! literal that names all fields. New data travel in the messages of [`internalpb`], which may gain
+//! fields, and may embed released messages. A field number still never changes.
+//!
+//! [`version`] has the cluster's version and its features, and [`upgrade`] says what the versions
+//! of the servers mean for an upgrade.
+
+#![warn(missing_docs)]
+
+pub mod upgrade;
+pub mod version;
+
+/// The encoded descriptors of [`internalpb`]. They refer to [`proto::FILE_DESCRIPTOR_SET`].
+pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+/// The generated messages, and with the feature `grpc` the services.
+#[allow(missing_docs, unused_qualifications, unreachable_pub, clippy::all)]
+#[allow(clippy::too_many_lines, rustdoc::all)]
+pub mod internalpb {
+    include!(concat!(env!("OUT_DIR"), "/internalpb.rs"));
+}

@@ -1,0 +1,173 @@
+//! Raises the cluster's version ([`internal::version`]).
+//!
+//! **Life of an upgrade.** Servers restart with a new binary, and the cluster keeps its version, so
+//! each of them may go back. An administrator or the [`countdown`] then finishes the upgrade:
+//!
+//! 1. If all [`servers`] report the new version, it becomes *required*. From now on older servers
+//!    are refused, and stores and schedulers record the version in their directories.
+//! 2. When all of them have reported that record, the version becomes *active*.
+//!
+//! One step would not do. A store may go back just after its last report, and it serves without a
+//! scheduler. Such a store holds up the second step until it is upgraded again or removed.
+//!
+//! # Invariants
+//! 1. Before the first step, the previous release can read every record and directory.
+//! 2. After the second step, no directory of a member opens with an older binary. A server that
+//!    joins records the version before it gets data.
+//!
+//! A new cluster gets its version with its first regions, and not earlier, because an empty
+//! scheduler may be about to recover a cluster that has not finished its upgrade.
+//!
+//! Tests: `tests.rs`, `tests/sim/scenarios/upgrade.rs`, and `tests/upgrade` with real binaries.
+
+mod countdown;
+mod servers;
+#[cfg(test)]
+mod tests;
+
+use internal::internalpb::UpgradeStatus;
+use internal::upgrade::Stage;
+use internal::version::{ClusterVersion, Feature, PREVIOUS_RELEASE, Version};
+use proto::flotillapb::ConfigItem;
+use proto::metapb;
+
+use self::countdown::Countdown;
+pub use self::servers::ServerId;
+pub(super) use self::servers::ServerVersions;
+use super::error::refused;
+use super::record::{FORMAT, FORMAT_ANY_BOUNDARY, FORMAT_VERSION_CHECKS};
+use super::{Change, Error, Record, Scheduler};
+
+impl Scheduler {
+    /// The committed version of the cluster.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        ClusterVersion::recorded_in(&self.settings_record)
+    }
+
+    /// Refuses a command that needs a feature which the cluster does not support yet.
+    pub fn require(&self, feature: Feature, unix_ms: u64) -> Result<(), Error> {
+        if self.cluster_version().supports(feature) {
+            return Ok(());
+        }
+        let obstacles = self.upgrade_status(unix_ms).obstacles();
+        refused(format!(
+            "this needs version {} of the cluster, which `flotilla upgrade finish` sets{}",
+            feature.since(),
+            obstacles.map(|servers| format!(", but {servers}")).unwrap_or_default()
+        ))
+    }
+
+    /// Refuses a server that is too old for this cluster. `server` names it in the error.
+    pub fn admit_version(&self, server: &str, version: Version) -> Result<(), Error> {
+        let required = self.cluster_version().required.max(PREVIOUS_RELEASE);
+        if version >= required {
+            return Ok(());
+        }
+        refused(format!("{server} is too old: this cluster needs Flotilla {required} or later"))
+    }
+
+    pub fn upgrade_status(&self, unix_ms: u64) -> UpgradeStatus {
+        let version = self.cluster_version();
+        UpgradeStatus {
+            header: None,
+            cluster_version: version.active.to_string(),
+            required_version: version.required.to_string(),
+            servers: self.list_servers(unix_ms),
+            finish_at_ms: self.finish_at_ms().unwrap_or(0),
+            collector_version: self.config.version.to_string(),
+        }
+    }
+
+    /// Takes the first step of finishing, or names the servers that prevent it.
+    pub fn finish_upgrade(&self, unix_ms: u64) -> Result<Change, Error> {
+        let mut change = Change::default();
+        let status = self.upgrade_status(unix_ms);
+        if matches!(status.stage(), Stage::Finishing | Stage::Finished) {
+            return Ok(change);
+        }
+        if let Some(refusal) = status.refusal() {
+            return refused(refusal);
+        }
+        if !self.knows_all_servers() {
+            return refused("the scheduler has not heard from the servers of its cluster yet");
+        }
+        let version = ClusterVersion { required: status.target(), ..self.cluster_version() };
+        change.put(self.version_record(version, None));
+        Ok(change)
+    }
+
+    /// Gives a new cluster this scheduler's version, unless one of its first stores is older.
+    pub(super) fn set_first_version(&self, change: &mut Change) {
+        let registering = change.puts.iter().filter_map(|record| match record {
+            Record::Store(store) => Some(store),
+            _ => None,
+        });
+        let registered = self.member_stores().map(|store| &store.meta);
+        if registered.chain(registering).all(|store| runs_at_least(store, self.config.version)) {
+            change.put(self.version_record(ClusterVersion::at(self.config.version), None));
+        }
+    }
+
+    /// Takes the steps that need no command.
+    pub(super) fn maintain_upgrade(&mut self, unix_ms: u64, change: &mut Change) {
+        self.server_versions.forget_old_reports(self.time.at(unix_ms));
+        let format = self.due_format();
+        if format > self.format {
+            change.put(Record::Format(format));
+        }
+        let version = self.cluster_version();
+        if version.active >= self.config.version || !self.knows_all_servers() {
+            return;
+        }
+        let status = self.upgrade_status(unix_ms);
+        let is_unhindered = status.obstacles().is_none();
+        if status.stage() == Stage::Finishing {
+            if is_unhindered {
+                change.put(self.version_record(ClusterVersion::at(version.required), None));
+            }
+        } else if is_unhindered && is_finish_due(&status, unix_ms) {
+            let version = ClusterVersion { required: status.target(), ..version };
+            change.put(self.version_record(version, None));
+        } else {
+            let countdown = self.next_countdown(&status, unix_ms);
+            if countdown != Countdown::recorded_in(&self.settings_record) {
+                change.put(self.version_record(version, countdown));
+            }
+        }
+    }
+
+    /// The format that keeps schedulers which are too old for this cluster from leading it.
+    fn due_format(&self) -> u64 {
+        if self.cluster_version().supports(Feature::VersionChecks) {
+            return FORMAT_VERSION_CHECKS;
+        }
+        // A scheduler that is started beside much older stores ends, and must be able to go back.
+        let oldest = self.member_stores().map(|store| Version::parse(&store.meta.version)).min();
+        if oldest.flatten() >= Some(PREVIOUS_RELEASE) { FORMAT_ANY_BOUNDARY } else { FORMAT }
+    }
+
+    /// The items that every new record of the settings must keep.
+    pub(super) fn version_items(&self) -> Vec<ConfigItem> {
+        items(self.cluster_version(), Countdown::recorded_in(&self.settings_record))
+    }
+
+    fn version_record(&self, version: ClusterVersion, countdown: Option<Countdown>) -> Record {
+        Record::Settings(self.record_with(&self.settings, items(version, countdown)))
+    }
+}
+
+fn items(version: ClusterVersion, countdown: Option<Countdown>) -> Vec<ConfigItem> {
+    version.items().into_iter().chain(countdown.map(Countdown::item)).collect()
+}
+
+fn runs_at_least(store: &metapb::Store, version: Version) -> bool {
+    Version::parse(&store.version) >= Some(version)
+}
+
+/// A directory with the new version shows that a first step was taken, whose record is lost: an old
+/// leader has dropped it, or the records are an older copy.
+fn is_finish_due(status: &UpgradeStatus, unix_ms: u64) -> bool {
+    let target = status.target();
+    let has_begun = status.servers.iter().any(|server| server.has_recorded(target));
+    has_begun || (1..=unix_ms).contains(&status.finish_at_ms)
+}

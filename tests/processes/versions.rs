@@ -1,0 +1,104 @@
+//! The version of a new cluster, and servers that are too old. The test plays the old servers;
+//! `tests/upgrade` runs those of the previous release.
+
+#[path = "../../src/client/src/test_server.rs"]
+#[expect(dead_code, reason = "these tests serve no stream")]
+mod test_server;
+
+use client::Security;
+use proto::flotillapb::history_request::GatewayReport;
+use proto::flotillapb::members_client::MembersClient;
+use proto::flotillapb::operations_client::OperationsClient;
+use proto::flotillapb::{HistoryRequest, JoinRequest, StoreStatusResponse};
+use proto::metapb::Store;
+use proto::pdpb::pd_client::PdClient;
+use proto::pdpb::{
+    GetAllStoresResponse, GetMembersResponse, Member, PutStoreRequest, ResponseHeader,
+};
+use proto::version::Version;
+
+use self::test_server::{Call, Reply, listen, serve, unary};
+use crate::harness::{Cluster, Commands, Outcome, command, free_ports, patient};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_cluster_has_the_newest_version_and_refuses_old_servers() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(patient()).await;
+    let status = cluster.json(&["upgrade", "status"]);
+    assert_eq!(status["cluster_version"], Version::CURRENT.to_string());
+    assert_eq!(status["state"], "finished");
+    cluster.run("upgrade finish").is(0, &format!("the cluster has version {}\n", Version::CURRENT));
+    client.history(HistoryRequest::default()).await.unwrap();
+    assert_eq!(client.cluster_version(), Some(Version::CURRENT));
+
+    let channel = admin::connect_lazily(&cluster.endpoints[0], &Security::default()).unwrap();
+    let header = client.scheduler().header();
+    let address = "127.0.0.1:1".to_owned();
+    let store =
+        Store { id: 9, address: address.clone(), version: "0.1.4".into(), ..Store::default() };
+    let request = PutStoreRequest { header, store: Some(store) };
+    let answer = PdClient::new(channel.clone()).put_store(request).await.unwrap().into_inner();
+    let of_store = answer.header.unwrap().error.unwrap().message;
+    let gateway = GatewayReport { prefix: "e/".into(), address, ..GatewayReport::default() };
+    let request = HistoryRequest { header, gateway: Some(gateway), ..HistoryRequest::default() };
+    let of_gateway = OperationsClient::new(channel.clone()).history(request).await.unwrap_err();
+    let of_scheduler = MembersClient::new(channel).join(JoinRequest::default()).await.unwrap_err();
+    for refusal in [&of_store, of_gateway.message(), of_scheduler.message()] {
+        assert!(refusal.contains("is too old: this cluster needs Flotilla"), "{refusal}");
+    }
+}
+
+/// Plays a node of version 0.1.3 in a cluster whose other store is stopped. Returns its address.
+async fn old_node() -> String {
+    let (listener, address) = listen().await;
+    let version = || "0.1.3".to_owned();
+    let header = Some(ResponseHeader { cluster_id: 7, error: None });
+    let member = Member {
+        name: "a".to_owned(),
+        member_id: 1,
+        client_urls: vec![format!("http://{address}")],
+        binary_version: version(),
+        ..Member::default()
+    };
+    let leader = Some(member.clone());
+    let members = GetMembersResponse {
+        header: header.clone(),
+        members: vec![member],
+        leader,
+        ..Default::default()
+    };
+    let store = |id, address| Store { id, address, version: version(), ..Store::default() };
+    let stopped = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let stores =
+        GetAllStoresResponse { header, stores: vec![store(1, address.clone()), store(2, stopped)] };
+    let status = StoreStatusResponse { cluster_id: 7, version: version(), ..Default::default() };
+    serve(listener, move |call| match call.uri().path() {
+        "/pdpb.PD/GetMembers" => answer(call, members.clone()),
+        "/pdpb.PD/GetAllStores" => answer(call, stores.clone()),
+        "/flotilla.Diagnostics/StoreStatus" => answer(call, status.clone()),
+        _ => Box::pin(std::future::pending()),
+    });
+    address
+}
+
+fn answer(call: Call, response: impl prost::Message + Clone + 'static) -> Reply {
+    unary(call, move |()| Ok(response.clone()))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_kind_of_server_ends_beside_one_before_the_previous_release() {
+    let old = old_node().await;
+    let names =
+        format!("but scheduler a at {old} runs 0.1.3, store 1 at {old} runs 0.1.3. Upgrade");
+    for line in [
+        "store --addr 127.0.0.1:0 --data-dir data --schedulers",
+        "scheduler --addr 127.0.0.1:0 --data-dir data --join",
+        "node --addr 127.0.0.1:0 --data-dir data --join",
+        "etcd --listen 127.0.0.1:0 --schedulers",
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut server = command(dir.path());
+        server.current_dir(dir.path()).args(line.split(' ')).arg(&old);
+        Outcome::of(&mut server).ends(1).says(&names);
+    }
+}
