@@ -61,8 +61,8 @@ impl Contact {
     }
 }
 
-/// How long after a message the promise to its store lasts. A store of an earlier version announces
-/// no `lease`, and relies on the election timeout.
+/// How long after a message the promise to its store lasts. If that store's `lease` is unknown,
+/// it lasts for the election timeout.
 pub(crate) fn promise(lease: Option<Duration>, config: &Config) -> Duration {
     lease.map_or_else(|| config.election_timeout(), |lease| config.with_drift(lease))
 }

@@ -7,6 +7,7 @@ use proto::ids::StoreId;
 use proto::metapb::Impairment;
 use proto::raft_serverpb::RaftMessage;
 
+use crate::command::LOG_FORMAT;
 use crate::store_liveness::STORES_MAX;
 
 /// How full a store's disk is. Each level has the effects of those before it, too.
@@ -22,13 +23,11 @@ pub enum DiskUsage {
     Exhausted,
 }
 
-/// The default is what a store of the first version reports.
+/// The default is what is assumed of a store that has sent no message yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StoreReport {
     pub(crate) disk: DiskUsage,
     pub(crate) impairment: Impairment,
-    /// The newest format of log entries that the store can apply.
-    pub(crate) log_format: u32,
     /// The longest lease that the store holds, and that its election timeout covers; 0 if unknown.
     pub(crate) lease_ms: u32,
 }
@@ -41,9 +40,8 @@ impl StoreReport {
     pub(crate) fn write_to(self, message: &mut RaftMessage) {
         message.disk_low = self.disk >= DiskUsage::Low;
         message.disk_full = self.disk >= DiskUsage::Full;
-        message.stalled = !self.impairment.can_lead();
         message.set_impairment(self.impairment);
-        message.log_format = self.log_format;
+        message.log_format = LOG_FORMAT;
         message.lease_ms = self.lease_ms;
     }
 
@@ -53,11 +51,8 @@ impl StoreReport {
             (false, true) => DiskUsage::Low,
             (false, false) => DiskUsage::Normal,
         };
-        let impairment = match message.impairment() {
-            Impairment::None if message.stalled => Impairment::Stalled,
-            impairment => impairment,
-        };
-        StoreReport { disk, impairment, log_format: message.log_format, lease_ms: message.lease_ms }
+        let impairment = message.impairment();
+        StoreReport { disk, impairment, lease_ms: message.lease_ms }
     }
 }
 

@@ -30,9 +30,6 @@ const MERGED_KEYS_PER_S_MAX: u64 = 5000;
 const SPLIT_PAUSE_MS: u64 = 60_000;
 /// Time between two merges of a region, in which its leader reports its load.
 const MERGE_PAUSE_MS: u64 = 10_000;
-/// Time between two merges on a store of an earlier version, which reports a merged region as empty
-/// for up to a minute.
-const MERGE_PAUSE_EARLIER_STORE_MS: u64 = 90_000;
 
 impl ClusterView<'_> {
     /// Splits a region that exceeds the maximum size although its store should have split it.
@@ -115,10 +112,8 @@ impl ClusterView<'_> {
 
     fn can_merge(&self, info: &RegionInfo) -> bool {
         let interval_ms = self.settings.split_merge_interval_ms;
-        let limits = info.leader.and_then(|leader| self.split_limits(leader.store_id.into()));
-        let pause_ms = if limits.is_some() { MERGE_PAUSE_MS } else { MERGE_PAUSE_EARLIER_STORE_MS };
         self.now_ms.saturating_sub(info.split_ms) >= interval_ms
-            && self.now_ms.saturating_sub(info.range_since_ms) >= pause_ms.min(interval_ms)
+            && self.now_ms.saturating_sub(info.range_since_ms) >= MERGE_PAUSE_MS.min(interval_ms)
             && info.is_measured()
             && self.is_healthy(info)
             && info.meta.peers.len() == self.target_replicas()

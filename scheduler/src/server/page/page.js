@@ -376,8 +376,7 @@ function gatewayItem({ address, is_silent }) {
     el("p", {}, address), is_silent ? badge("bad", "silent") : badge("good", "running"));
 }
 
-// A leader of an earlier version sends no gateways.
-function showGateways({ gateways = [] }) {
+function showGateways({ gateways }) {
   byId("gateways-card").hidden = !gateways.length;
   show("gateways", gateways.map(gatewayItem));
 }
@@ -406,10 +405,8 @@ function render() {
   show("operators", data.operators.map(operatorItem),
     more && el("li", { class: "muted" }, `and ${number(more)} more`),
     !data.operator_count && el("li", { class: "muted" }, "None"));
-  // A leader of an earlier version sends no groups.
-  const groups = data.event_groups ?? data.events.map((event) => ({ count: 1, events: [event] }));
   const isShown = ({ events }) => !(events[0].region && byId("only-stores").checked);
-  show("events", groups.filter(isShown).map(groupItem));
+  show("events", data.event_groups.filter(isShown).map(groupItem));
   show("schedulers", data.schedulers.map(memberItem));
   showGateways(data);
   show("cluster", `Cluster ${data.cluster_id} · version ${data.version}`);
@@ -421,9 +418,6 @@ async function fetchJson(url, timeoutMs) {
   const failed = (title, detail, reason) => ({ failure: { title, detail, reason } });
   try {
     const response = await fetch(url, { signal: AbortSignal.timeout(timeoutMs) });
-    if (response.headers.get("grpc-status") === "12") {
-      return failed("No status available", "The leading scheduler runs an earlier version.");
-    }
     if (response.ok) return { data: await response.json(), failure: null };
     const title = response.status === 503 ? "The schedulers have no leader" : "No status available";
     const reason = [414, 431].includes(response.status) ? "the request is too long"

@@ -24,7 +24,7 @@
 //! # Splits
 //! The log of a new region starts low, so its copy of the table gets indexes before that start.
 //!
-//! With a store of an earlier version in the region, the copy keeps the parent's log indexes.
+//! After a split by an earlier release, the copy may have the parent's log indexes.
 //! Then the inherited sessions look newer than all others, and in a full table new sessions would
 //! evict each other. The leader corrects this through the log ([`Sessions::open`]), with requests
 //! that stores of all versions apply alike.

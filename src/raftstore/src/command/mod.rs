@@ -143,8 +143,8 @@ pub enum Command {
     },
 }
 
-/// The newest format of entries that this version applies. A leader uses it only if the stores of
-/// all peers have reported it.
+/// The newest format of entries that this version applies. A leader of version 0.1.4 uses it only
+/// if the stores of all peers report it.
 pub(crate) const LOG_FORMAT: u32 = 1;
 
 /// The context of an entry with a `Split` whose new regions get the sessions with indexes of their

@@ -16,11 +16,9 @@
 //! to Raft is taken back. A snapshot that the peer gets meanwhile replaces its data and ends the
 //! damage.
 //!
-//! # Stores of earlier versions
-//! Stores of earlier versions send no hashes, and a leader among them proposes its own hash. Such a
-//! `VerifyHash` lacks the entry context [`BY_MAJORITY`] and is ignored here, because that leader
-//! may be the damaged one. Those stores ignore the context and stop if their hash differs from that
-//! of the majority.
+//! # Entries of the first release
+//! A log may still hold a `VerifyHash` with the leader's own hash. It lacks the entry context
+//! [`BY_MAJORITY`] and is ignored, because that leader may be the damaged one.
 
 use std::collections::BTreeMap;
 
@@ -330,7 +328,6 @@ impl Peer {
             let decided = match verdict {
                 Verdict::Majority(hash) => {
                     let checks = self.consistency.as_ref();
-                    let checks = checks.filter(|_| self.all_know_log_format(context));
                     let outvoted = checks.map_or(Vec::new(), |checks| checks.outvoted(index, hash));
                     let command = Command::VerifyHash { index, hash, outvoted };
                     let mark = Bytes::from_static(BY_MAJORITY);

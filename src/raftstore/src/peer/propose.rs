@@ -10,7 +10,7 @@ use super::read::ReadQueue;
 use super::write::WriteQueue;
 use super::{Context, Peer};
 use crate::apply::Proposal;
-use crate::command::{Command, LOG_FORMAT, RENUMBER_SESSIONS, WriteResult};
+use crate::command::{Command, RENUMBER_SESSIONS, WriteResult};
 use crate::error::RegionError;
 use crate::msg::RequestHeader;
 use crate::reply::Reply;
@@ -167,18 +167,10 @@ impl Peer {
 
     /// Proposes to remove the sessions that were not used after the entry at `index`.
     pub(crate) fn expire_sessions(&mut self, index: LogIndex, context: &Context<'_>) {
-        if self.is_leader() && !self.is_merging() && self.all_know_log_format(context) {
+        if self.is_leader() && !self.is_merging() {
             // If it cannot be proposed now, the next round removes them.
             let _ = self.propose_command(Command::ExpireSessions { index }, context);
         }
-    }
-
-    /// Whether every peer that will apply the next entry knows [`LOG_FORMAT`]. A peer that is added
-    /// after that entry starts from a later snapshot.
-    pub(super) fn all_know_log_format(&self, context: &Context<'_>) -> bool {
-        let mut reports = self.region.others().map(|peer| context.reports.of(peer.store_id));
-        !self.raft.has_pending_conf_change()
-            && reports.all(|report| report.log_format >= LOG_FORMAT)
     }
 
     pub(super) fn on_proposed(
@@ -230,8 +222,7 @@ impl Peer {
         command: Command,
         context: &Context<'_>,
     ) -> Result<(), RegionError> {
-        let renumber =
-            matches!(command, Command::Split { .. }) && self.all_know_log_format(context);
+        let renumber = matches!(command, Command::Split { .. });
         let mark = if renumber { Bytes::from_static(RENUMBER_SESSIONS) } else { Bytes::new() };
         let index = self.propose_with_context(mark, command, context)?;
         self.requests.proposals.boundary_index = index;

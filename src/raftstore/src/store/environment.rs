@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use proto::metapb::Impairment;
 
-use crate::command::LOG_FORMAT;
 use crate::config::{Config, TICK_SLACK_DIVISOR};
 use crate::local_reader::ReadRegistry;
 use crate::peer::Context;
@@ -89,7 +88,7 @@ impl Environment {
         let lease_ms = self.config.lease_ms.min(self.config.lease_ms_max());
         let lease_ms = u32::try_from(lease_ms).unwrap_or(0);
         let impairment = self.impairment();
-        StoreReport { disk: self.disk, impairment, log_format: LOG_FORMAT, lease_ms }
+        StoreReport { disk: self.disk, impairment, lease_ms }
     }
 
     /// What a peer needs for one step.

@@ -115,7 +115,7 @@ pub(crate) struct Cluster {
     pub(crate) region_blocked: Option<(u64, u64)>,
     /// This store gets no messages that carry entries.
     pub(crate) entries_blocked: Option<u64>,
-    /// This store reports the log format of the first version, and no lease.
+    /// This store sends entries without a context, as the first release did, and no lease.
     pub(crate) earlier_version: Option<u64>,
     /// The last id that was allocated.
     pub(crate) last_id: u64,
@@ -409,7 +409,9 @@ impl Cluster {
         let moved = !messages.is_empty();
         for (from, mut message) in messages {
             if self.earlier_version == Some(from.get()) {
-                message.log_format = 0;
+                for entry in message.message.iter_mut().flat_map(|content| &mut content.entries) {
+                    entry.context.clear();
+                }
                 message.lease_ms = 0;
             }
             let to = message.to_peer.as_ref().unwrap().store_id;

@@ -1,4 +1,4 @@
-//! Sessions expire, alike on all peers, and only if all stores know how.
+//! Sessions expire, alike on all peers.
 
 use engine::{Cf, Engine};
 use raftstore::command::{ClientId, WriteResult};
@@ -44,18 +44,18 @@ fn an_unused_session_expires_and_its_retry_is_not_applied() {
 }
 
 #[test]
-fn sessions_expire_only_after_the_last_store_is_upgraded() {
+fn sessions_expire_after_a_split_by_an_earlier_release() {
     let mut cluster = cluster();
-    cluster.earlier_version = Some(3);
+    cluster.earlier_version = Some(1);
     (0..50).for_each(|_| cluster.put(1, "k", "v"));
     cluster.send_anywhere("k", open_session(7));
     let regions = [OLD_REGION, cluster.split(OLD_REGION, &["m"])[0]];
-    cluster.tick(3 * LIFE_TICKS);
     assert_eq!(regions.map(|region| copies(&cluster, region, 7)), [3, 3]);
-    cluster.earlier_version = None;
-    cluster.crash_and_restart(&[3]);
-    cluster.tick(2 * LIFE_TICKS);
-    assert_eq!(regions.map(|region| copies(&cluster, region, 7)), [0, 0]);
+    // Only the other stores have the split as an earlier release writes it.
+    cluster.until_led();
+    cluster.node(1).down = true;
+    cluster.tick(5 * LIFE_TICKS);
+    assert_eq!(regions.map(|region| copies(&cluster, region, 7)), [1, 1], "only store 1 has them");
 }
 
 #[test]

@@ -160,14 +160,17 @@ pub(crate) fn open_session(client: u64) -> Request {
 #[test]
 fn new_sessions_evict_inherited_ones_and_not_each_other() {
     let mut cluster = Cluster::led_by(1);
-    cluster.earlier_version = Some(3);
+    cluster.earlier_version = Some(1);
     (0..50).for_each(|_| cluster.put(1, "k", "v"));
     for client in 1..=raftstore::apply::SESSIONS_MAX as u64 {
         cluster.write(1, open_session(client));
     }
     cluster.settle();
     cluster.split(OLD_REGION, &["m"]);
+    // Only the other stores have the split as an earlier release writes it.
     cluster.until_led();
+    cluster.node(1).down = true;
+    cluster.tick(100);
     cluster.send_anywhere("x", open_session(9000));
     for client in 9001..9005 {
         cluster.send_anywhere("x", open_session(client));
@@ -176,7 +179,6 @@ fn new_sessions_evict_inherited_ones_and_not_each_other() {
         let result = cluster.send_anywhere("x", append("x", "a", client, 1));
         assert_eq!(result, Some(Ok(WriteResult::Appended { value_bytes })));
     }
-    cluster.until_equal();
 }
 
 #[test]

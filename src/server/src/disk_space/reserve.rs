@@ -66,8 +66,7 @@ impl Reserve {
         ]
     }
 
-    /// Takes the status of another store; `None` if it has not answered. An earlier release has no
-    /// gauges, and counts as having no space.
+    /// Takes the status of another store; `None` if it has not answered.
     pub(crate) fn note_status(&self, store: StoreId, status: Option<StoreStatusResponse>) {
         let space = status.map(|status| FreeSpace {
             available_bytes: gauge(&status, AVAILABLE_GAUGE),
