@@ -16,7 +16,7 @@
 
 use bytes::Bytes;
 use engine::{Cf, Engine, KeyRange, Op};
-use internal::version::{ClusterVersion, PREVIOUS_RELEASE};
+use internal::version::{ClusterVersion, UNREPORTED};
 use proto::ids::{RegionId, StoreId};
 use proto::metapb;
 use raft::Term;
@@ -134,7 +134,7 @@ pub fn cluster_id(engine: &dyn Engine) -> Result<Option<u64>, JournalError> {
 pub fn cluster_version(engine: &dyn Engine) -> Result<ClusterVersion, JournalError> {
     match read_one(engine, Key::Settings)? {
         Some(Record::Settings(settings)) => Ok(ClusterVersion::recorded_in(&settings)),
-        _ => Ok(ClusterVersion::at(PREVIOUS_RELEASE)),
+        _ => Ok(ClusterVersion::at(UNREPORTED)),
     }
 }
 

@@ -306,7 +306,8 @@ fn the_manual_is_indexed_and_names_what_exists() {
     let unlisted = pages.iter().filter(|page| !index.iter().any(|(target, _)| target == *page));
     let mut faults: Vec<_> =
         unlisted.map(|page| format!("{}: not in the index", page.display())).collect();
-    let guides = [readme, root.join("CONTRIBUTING.md"), root.join("SECURITY.md")];
+    let guides =
+        ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"].map(|name| root.join(name));
     for page in pages.iter().chain(&guides) {
         let text = fs::read_to_string(page).unwrap();
         let mut report = |fault: String| faults.push(format!("{}: {fault}", page.display()));

@@ -1,4 +1,4 @@
-//! The table of versions in `docs/operate/upgrading.md` agrees with the code.
+//! The versions and formats in `CHANGELOG.md` agree with the code.
 //!
 //! A format's number is an integer constant with the word `FORMAT` in its name. The constants are
 //! read from the sources, so that a new one is noticed too, and none has to be public.
@@ -22,13 +22,13 @@ const FORMATS: &[(&str, &str, &str)] = &[
     ("transactions", "src/txn", "FORMAT"),
 ];
 
-/// This version had several releases, which the table tells apart by their commits.
+/// This version had several releases, which the changelog tells apart by their commits.
 const REPEATED_VERSION: [u32; 3] = [0, 1, 0];
 
 /// The highest number of each format, by its name.
 type Formats = BTreeMap<String, u32>;
 
-/// A row of the table that names a version.
+/// A section of the changelog that names a version.
 struct Release {
     version: Vec<u32>,
     new_formats: Formats,
@@ -38,21 +38,22 @@ fn parse_version(text: &str) -> Vec<u32> {
     text.split('.').map(|number| number.parse().unwrap()).collect()
 }
 
-/// Parses a cell such as `log 1, backup 1`.
-fn parse_formats(cell: &str) -> Formats {
-    let formats = cell.split(", ").filter_map(|format| format.split_once(' '));
+/// Parses a list such as `log 1, backup 1`.
+fn parse_formats(list: &str) -> Formats {
+    let formats = list.split(", ").filter_map(|format| format.split_once(' '));
     formats.map(|(name, number)| (name.to_owned(), number.parse().unwrap())).collect()
 }
 
-/// Returns the releases of the table, oldest first.
+/// Returns the releases of the changelog, oldest first.
 fn releases() -> Vec<Release> {
-    let page = fs::read_to_string(workspace().join("docs/operate/upgrading.md")).unwrap();
+    let page = fs::read_to_string(workspace().join("CHANGELOG.md")).unwrap();
     let mut releases = Vec::new();
-    for row in page.lines().filter_map(|line| line.strip_prefix("| ")) {
-        if row.starts_with(|sign: char| sign.is_ascii_digit()) {
-            let cells: Vec<&str> = row.split('|').map(str::trim).collect();
-            let version = parse_version(cells[0].split(' ').next().unwrap());
-            releases.push(Release { version, new_formats: parse_formats(cells[1]) });
+    for section in page.rsplit("\n## ") {
+        if section.starts_with(|sign: char| sign.is_ascii_digit()) {
+            let version = parse_version(section.split_whitespace().next().unwrap());
+            let list = section.lines().find_map(|line| line.strip_prefix("New formats: "));
+            let new_formats = parse_formats(list.unwrap_or_default().trim_end_matches('.'));
+            releases.push(Release { version, new_formats });
         }
     }
     releases
@@ -87,7 +88,7 @@ fn formats_in_the_code() -> Formats {
 }
 
 #[test]
-fn every_format_has_a_row() {
+fn every_format_is_listed() {
     let mut documented = Formats::new();
     for release in releases() {
         documented.extend(release.new_formats);
@@ -95,12 +96,12 @@ fn every_format_has_a_row() {
     assert_eq!(
         formats_in_the_code(),
         documented,
-        "a format has changed: raise the version, and add a row to docs/operate/upgrading.md"
+        "a format has changed: raise the version, and add a section to CHANGELOG.md"
     );
 }
 
 #[test]
-fn every_row_has_a_new_version_and_the_last_has_the_current_one() {
+fn every_section_has_a_new_version_and_the_newest_has_the_current_one() {
     let versions: Vec<_> = releases().into_iter().map(|release| release.version).collect();
     let first_unique = versions.iter().take_while(|version| **version == REPEATED_VERSION).count();
     assert!(

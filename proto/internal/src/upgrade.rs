@@ -5,7 +5,7 @@ use std::fmt;
 
 use crate::internalpb::server_version::Role;
 use crate::internalpb::{ServerVersion, UpgradeStatus};
-use crate::version::{PREVIOUS_RELEASE, Version};
+use crate::version::{UNREPORTED, Version};
 
 /// The stages of an upgrade, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl UpgradeStatus {
     /// The version to which the upgrade leads: the required one while that is not yet active, and
     /// otherwise the newest one that is known.
     pub fn target(&self) -> Version {
-        let required = Version::parse(&self.required_version).unwrap_or(PREVIOUS_RELEASE);
+        let required = Version::parse(&self.required_version).unwrap_or(UNREPORTED);
         if self.is_finishing() {
             return required;
         }

@@ -15,8 +15,11 @@
 use proto::flotillapb::{ConfigItem, Settings};
 pub use proto::version::Version;
 
-/// The oldest release beside which this one runs. It reports and records no version.
+/// The oldest release beside which this one runs.
 pub const PREVIOUS_RELEASE: Version = Version::new([0, 1, 4]);
+
+/// The last release that reports and records no version.
+pub const UNREPORTED: Version = Version::new([0, 1, 4]);
 
 const ACTIVE_ITEM: &str = "version.active";
 const REQUIRED_ITEM: &str = "version.required";
@@ -63,7 +66,7 @@ impl ClusterVersion {
     pub fn recorded_in(settings: &Settings) -> ClusterVersion {
         let read = |name: &str| {
             let item = settings.items.iter().find(|item| item.name == name);
-            item.and_then(|item| Version::parse(&item.value)).unwrap_or(PREVIOUS_RELEASE)
+            item.and_then(|item| Version::parse(&item.value)).unwrap_or(UNREPORTED)
         };
         ClusterVersion { active: read(ACTIVE_ITEM), required: read(REQUIRED_ITEM) }
     }
@@ -71,7 +74,7 @@ impl ClusterVersion {
     /// The items that [`Self::recorded_in`] reads.
     pub fn items(self) -> Vec<ConfigItem> {
         let parts = [(ACTIVE_ITEM, self.active), (REQUIRED_ITEM, self.required)];
-        let raised = parts.into_iter().filter(|(_, version)| *version > PREVIOUS_RELEASE);
+        let raised = parts.into_iter().filter(|(_, version)| *version > UNREPORTED);
         let item = |(name, version): (&str, Version)| ConfigItem {
             name: name.to_owned(),
             value: version.to_string(),
@@ -82,7 +85,7 @@ impl ClusterVersion {
 
     /// The version that a server has yet to record in its directory, if any.
     pub fn due_in_directory(self, server: VersionReport) -> Option<Version> {
-        let recorded = server.directory.unwrap_or(PREVIOUS_RELEASE);
+        let recorded = server.directory.unwrap_or(UNREPORTED);
         (recorded < self.required && self.required <= server.version).then_some(self.required)
     }
 }
@@ -107,11 +110,11 @@ impl VersionReport {
 impl VersionReport {
     const DIRECTORY_KEY: &str = "flotilla-directory-version";
 
-    /// The report of a caller. One that sends none counts as the previous release.
+    /// The report of a caller. One that sends none counts as [`UNREPORTED`].
     pub fn of<T>(request: &tonic::Request<T>) -> VersionReport {
         let version = Version::from_metadata(request.metadata(), proto::version::VERSION_KEY);
         let directory = Version::from_metadata(request.metadata(), Self::DIRECTORY_KEY);
-        VersionReport { version: version.unwrap_or(PREVIOUS_RELEASE), directory }
+        VersionReport { version: version.unwrap_or(UNREPORTED), directory }
     }
 
     /// A request that carries this report.
