@@ -71,6 +71,29 @@ async fn a_store_with_a_new_disk_waits_for_its_copies_through_restarts() {
     client.put("k", "w").await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_successor_at_a_new_address_still_waits_after_it_has_got_a_copy_and_restarts() {
+    let mut cluster = Cluster::start(3).await;
+    let client = cluster.client(patient()).await;
+    client.put("k", "v").await.unwrap();
+    limit_copies(&cluster, 0);
+    let ids = cluster.store_ids(&client).await;
+    let address = format!("127.0.0.1:{}", free_ports(1)[0]);
+    cluster.stores[2].kill();
+    std::fs::remove_dir_all(&cluster.stores[2].data_dir).unwrap();
+    cluster.stores[2].set_address(&address);
+    cluster.stores[2].start();
+    await_failure(&address, "/readyz", "which does not answer");
+
+    // One region is repaired by hand, and the other still counts on the silent store.
+    let successor = cluster.store_ids(&client).await[2];
+    let region = client.status().await.unwrap().regions[0].id();
+    cluster.run(&format!("region move {region} --from {} --to {successor} --wait", ids[2])).ends(0);
+    cluster.stores[2].kill();
+    cluster.stores[2].start();
+    await_failure(&address, "/readyz", "which does not answer");
+}
+
 fn three_nodes() -> Cluster {
     let dir = tempfile::tempdir().expect("a directory");
     let endpoints: Vec<_> = free_ports(3).iter().map(|port| format!("127.0.0.1:{port}")).collect();

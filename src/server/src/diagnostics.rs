@@ -51,7 +51,7 @@ pub(crate) struct DiagnosticsService {
 pub(crate) enum Start {
     #[default]
     WithData,
-    /// It had no regions, so it may be the replacement of any store that is silent.
+    /// It has not been ready since it had no regions, so it may replace any store that is silent.
     Empty,
     /// It has created the first regions of its cluster, so it replaces no store.
     Founding,

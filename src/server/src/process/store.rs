@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use admission::{Acceptor, OpenFiles};
+use admission::{Acceptor, OpenFiles, Readiness};
 use engine::Engine;
 use parking_lot::Mutex;
 use proto::flotillapb::RecoveryPlan;
@@ -48,6 +48,7 @@ use crate::kv::txn::deadlock_detection::{
     ClusterDeadlockDetection, DeadlockService, SharedDetector,
 };
 use crate::kv::txn::scheduler_timestamps::SchedulerOracle;
+use crate::readiness::empty_start;
 use crate::scheduler_client::{SchedulerClient, SchedulerError};
 
 /// Runs the store in `config.data_dir` until `shutdown` resolves or the store fails.
@@ -210,6 +211,7 @@ struct Node {
     gc: gc::GcWorker,
     disk_space: Arc<DiskSpace>,
     health: Health,
+    readiness: Readiness,
     server: ServedPort,
     watchdog: JoinHandle<()>,
     /// The host is unspecified until there is a route to a scheduler.
@@ -327,7 +329,7 @@ impl Node {
         // Serve them, and watch the threads that do so.
         let (routes, readiness) = with_http_routes(routes, &diagnostics);
         let relayed = behind_relay(routes.clone(), identity, &advertised, &scheduler, &port);
-        let server = port.serve(relayed, readiness, config, &log).map_err(no_thread)?;
+        let server = port.serve(relayed, readiness.clone(), config, &log).map_err(no_thread)?;
         let interval = tick * config.raftstore.election_timeout_ticks;
         let watchdog =
             watchdog::start(server.runtimes(), scheduler.clone(), kv, worker.router(), interval);
@@ -345,6 +347,7 @@ impl Node {
             gc,
             disk_space,
             health,
+            readiness,
             server,
             watchdog,
             advertised: Mutex::new(advertised),
@@ -363,6 +366,7 @@ impl Node {
         let router = self.worker.router();
         let mut on_ready = Some(on_ready);
         self.health.set(false).await;
+        *self.diagnostics.info.start.lock() = empty_start::recall(&config.data_dir);
         if self.has_regions {
             self.report_ready(&mut on_ready).await;
         }
@@ -395,6 +399,9 @@ impl Node {
             }
             () = self.region_heartbeats.run(&self.scheduler, &router, &self.log) => {
                 RunError::Stopped("the region heartbeats have ended".to_owned())
+            }
+            () = empty_start::forget_when_ready(data_dir, &self.readiness) => {
+                RunError::Stopped("the wait for the first readiness has ended".to_owned())
             }
             () = ttl_checker.run() => RunError::Stopped("the TTL checker has ended".to_owned()),
             () = self.store_addresses.refresh(&self.scheduler) => {
@@ -444,7 +451,10 @@ impl Node {
         let regions =
             join::join(&self.scheduler, &self.checkpoints, record, router, &self.log).await?;
         if !self.has_regions {
-            let start = if regions.is_empty() { Start::Empty } else { Start::Founding };
+            let start = match regions.is_empty() {
+                true => empty_start::remember(&config.data_dir, &self.log),
+                false => Start::Founding,
+            };
             *self.diagnostics.info.start.lock() = start;
             join::start_first_elections(regions, self.identity.store_id, &self.scheduler, router);
         }

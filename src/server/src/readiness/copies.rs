@@ -3,8 +3,8 @@
 //! Nothing records which store replaces which, and the copies of a lost store may go to any other.
 //! So the rule is about regions: **each region has an up-to-date voter on this store, or needs
 //! none.** It needs one while it lacks a copy. The rule therefore survives a restart in the middle
-//! of a copy. It does not wait for the balancers, nor for a repair that only another store could
-//! receive, since there may be no such store.
+//! of a copy. It does not wait for the balancers. Only a store that has started empty also waits
+//! for the repairs that other stores can receive.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,8 +62,12 @@ pub(super) fn check(
                 "is changing its voters".to_owned()
             }
             role if is_behind || applied_role != role => "is catching up on this store".to_owned(),
-            // In a cluster that grows, the third store may get its copy before the second does.
-            Some(PeerRole::Voter) if start == Start::Empty => survey.too_few_copies(region)?,
+            // This copy may be one that a balancer has taken from a running store. And in a cluster
+            // that grows, the third store may get its copy before the second does.
+            Some(PeerRole::Voter) if start == Start::Empty => {
+                let lost = survey.lost_copy(region, start).filter(|_| survey.can_repair(region));
+                lost.or_else(|| survey.too_few_copies(region))?
+            }
             Some(PeerRole::Voter) => return None,
         };
         Some(format!("region {} {reason}", region.id))
@@ -84,6 +88,12 @@ fn voting_stores(region: &Region) -> impl Iterator<Item = u64> {
 impl Survey {
     fn answers(&self, store: u64) -> bool {
         self.status.stores.iter().any(|row| row.store.id == store && row.answer.is_ok())
+    }
+
+    /// Whether a running store has no vote in the region, and so could take over another's.
+    fn can_repair(&self, region: &Region) -> bool {
+        let mut running = self.staying.iter().filter(|store| self.answers(**store));
+        running.any(|store| voting_stores(region).all(|voter| voter != *store))
     }
 
     /// Describes a voter of the region that has to be replaced.
@@ -185,6 +195,12 @@ mod tests {
 
     fn waits(reason: &str) -> Result<(), String> {
         Err(format!("the store waits for 1 of 1 regions: region 7 {reason}"))
+    }
+
+    #[test]
+    fn a_copy_from_a_running_store_replaces_none_of_a_silent_one() {
+        let balanced = cluster(4, &[1, 3, 4]).with_silent(3);
+        assert!(balanced.decide(4, Start::Empty).unwrap_err().contains("on store 3"));
     }
 
     #[test]

@@ -1,12 +1,13 @@
 //! The answer to `/readyz`: whether the next machine may be stopped.
 //!
 //! A store does not know which copies it should have, nor how far its peers are behind. So it asks
-//! the cluster, as `flotilla status` does, and `copies` decides. It asks only when it is probed,
-//! and only until it has been ready once.
+//! the cluster, as `flotilla status` does, and `copies` decides. It asks when it is probed or has
+//! had an `empty_start`, and only until it has been ready once.
 //!
 //! gRPC health does not depend on this, because a store serves while it receives copies.
 
 mod copies;
+pub(crate) mod empty_start;
 
 use std::error::Error;
 use std::sync::Arc;

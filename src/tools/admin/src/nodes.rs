@@ -320,6 +320,7 @@ impl Admin {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the tests need any instant to count from")]
 mod tests {
     use proto::metapb::Store;
 
