@@ -52,7 +52,7 @@ impl Scheduler {
         let since_ms = match self.running_countdown() {
             _ if status.has_old_server() => return None,
             Some(running) => running.since_ms,
-            None if status.stage() == Stage::Unfinished => unix_ms,
+            None if status.stage() == Stage::Unfinished => self.latest_time_ms(unix_ms),
             None => return None,
         };
         Some(Countdown { since_ms, term: self.reports.term() })

@@ -50,7 +50,7 @@ impl Leader {
     }
 
     /// The leader of the next term, which starts from `records` and gets the stores' checkpoints.
-    fn successor(&self, version: Version, records: &Records) -> Leader {
+    fn next_leader(&self, version: Version, records: &Records) -> Leader {
         let config = Config { version, ..Config::default() };
         let mut next =
             Leader::start_with(config, records, self.core.reports.term() + 1, self.now_ms);
@@ -116,7 +116,7 @@ fn the_week_begins_when_the_last_old_server_has_gone_and_outlasts_leaders() {
     assert_eq!(leader.hear(6 * DAY_MS, &[NEW, NEW, NEW, OLD]), Stage::Mixed);
     leader.hear(DAY_MS, &[NEW; 4]);
     for _ in 0..6 {
-        leader = leader.successor(Version::CURRENT, &leader.records);
+        leader = leader.next_leader(Version::CURRENT, &leader.records);
         leader.hear(0, &[NEW]);
         assert_eq!(leader.hear(DAY_MS, &[NEW; 4]), Stage::Unfinished);
     }
@@ -128,11 +128,20 @@ fn the_week_begins_when_the_last_old_server_has_gone_and_outlasts_leaders() {
 fn the_week_begins_anew_after_an_old_leader() {
     let mut leader = Leader::with_stores();
     leader.hear(0, &[NEW; 4]);
-    leader = leader.successor(PREVIOUS_RELEASE, &leader.records);
+    leader = leader.next_leader(PREVIOUS_RELEASE, &leader.records);
     leader.pass(30 * DAY_MS);
-    leader = leader.successor(Version::CURRENT, &leader.records);
+    leader = leader.next_leader(Version::CURRENT, &leader.records);
     assert_eq!(leader.hear(0, &[NEW; 4]), Stage::Unfinished);
     assert_eq!(leader.core.finish_at_ms(), Some(leader.now_ms + 7 * DAY_MS));
+}
+
+#[test]
+fn the_week_does_not_include_the_time_for_which_the_cluster_was_off() {
+    let mut leader = Leader::with_stores();
+    leader.core.set_time_gap(30 * DAY_MS);
+    leader.hear(0, &[NEW; 4]);
+    leader.core.set_time_gap(0);
+    assert_eq!(leader.hear(30 * DAY_MS, &[NEW; 4]), Stage::Unfinished);
 }
 
 #[test]
@@ -150,7 +159,7 @@ fn an_older_copy_of_the_records_gets_the_version_from_the_stores() {
     let copy = leader.records.clone();
     leader.finish();
     leader.hear(100, &[RECORDED; 4]);
-    let restored = leader.successor(Version::CURRENT, &copy);
+    let restored = leader.next_leader(Version::CURRENT, &copy);
     assert_eq!(restored.core.cluster_version(), ClusterVersion::at(Version::CURRENT));
 }
 
