@@ -67,7 +67,12 @@ async fn old_node() -> String {
         leader,
         ..Default::default()
     };
-    let store = |id, address| Store { id, address, version: version(), ..Store::default() };
+    let store = |id, address| Store {
+        id,
+        address,
+        version: "8.5.0-flotilla-0.1.3".to_owned(),
+        ..Store::default()
+    };
     let stopped = format!("127.0.0.1:{}", free_ports(1)[0]);
     let stores =
         GetAllStoresResponse { header, stores: vec![store(1, address.clone()), store(2, stopped)] };

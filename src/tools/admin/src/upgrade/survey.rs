@@ -23,16 +23,16 @@ pub async fn too_old_servers(admin: &Admin) -> Result<Vec<ServerVersion>, Error>
     let mut servers = schedulers(admin).await?;
     // After a stop of all servers, the record of a store is old until that store starts again.
     let suspects = recorded_stores(admin).await?.into_iter().filter(is_too_old);
-    let answers = join_all(suspects.map(|store| ask_store(admin, store))).await;
-    servers.extend(answers.into_iter().flatten());
-    servers.retain(is_too_old);
+    servers.extend(join_all(suspects.map(|store| ask_store(admin, store))).await);
+    servers.retain(|server| !server.is_silent && is_too_old(server));
     Ok(servers)
 }
 
 /// The status of a cluster whose leading scheduler keeps none, because it is of an earlier release.
 pub(super) async fn status(admin: &Admin) -> Result<UpgradeStatus, Error> {
     let mut servers = schedulers(admin).await?;
-    servers.extend(recorded_stores(admin).await?);
+    let stores = recorded_stores(admin).await?.into_iter();
+    servers.extend(join_all(stores.map(|store| ask_store(admin, store))).await);
     let registrations = admin.history(HistoryRequest::default()).await?.registrations;
     for gateways in registrations.unwrap_or_default().gateways {
         for address in gateways.running {
@@ -91,19 +91,27 @@ async fn recorded_stores(admin: &Admin) -> Result<Vec<ServerVersion>, Error> {
     let servers = stores.map(|store| ServerVersion {
         role: Role::Store.into(),
         name: store.id.to_string(),
-        version: store.version.clone(),
+        // A version of TiKV precedes the true one, for the sake of its clients.
+        version: store.version.rsplit("-flotilla-").next().unwrap_or_default().to_owned(),
         address: store.with_known_address().address,
         ..ServerVersion::default()
     });
     Ok(servers.collect())
 }
 
-/// The store with the version that it runs now, or `None` if it does not answer.
-async fn ask_store(admin: &Admin, store: ServerVersion) -> Option<ServerVersion> {
-    let channel = connect_lazily(&store.address, &admin.security).ok()?;
+async fn ask_store(admin: &Admin, store: ServerVersion) -> ServerVersion {
+    match running_version(admin, &store.address).await {
+        Some(version) => ServerVersion { version, ..store },
+        None => ServerVersion { is_silent: true, ..store },
+    }
+}
+
+/// The version of the store at this address, if one of this cluster answers there.
+async fn running_version(admin: &Admin, address: &str) -> Option<String> {
+    let channel = connect_lazily(address, &admin.security).ok()?;
     let mut client = DiagnosticsClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
     let answer = timeout(CALL_TIMEOUT, client.store_status(StoreStatusRequest {})).await;
     let status = answer.ok()?.ok()?.into_inner();
     let is_of_cluster = status.cluster_id == admin.cluster_id;
-    is_of_cluster.then_some(ServerVersion { version: status.version, ..store })
+    is_of_cluster.then_some(status.version)
 }
