@@ -28,13 +28,13 @@ pub enum ServerId {
 #[derive(Debug, Default)]
 pub(in crate::core) struct ServerVersions {
     schedulers: Vec<SchedulerMember>,
-    /// The last report of each server, and the monotonic time at which it expires.
+    /// The last report of each server, and the monotonic time of its arrival.
     reports: BTreeMap<ServerId, (VersionReport, u64)>,
 }
 
 impl ServerVersions {
     pub(super) fn forget_old_reports(&mut self, now_ms: u64) {
-        self.reports.retain(|_, (_, expiry_ms)| now_ms < *expiry_ms);
+        self.reports.retain(|_, (_, at_ms)| now_ms < *at_ms + REPORT_LIFE_MS);
     }
 
     fn describe(&self, id: &ServerId, name: String, address: &str, now_ms: u64) -> ServerVersion {
@@ -43,7 +43,7 @@ impl ServerVersions {
             ServerId::Store(_) => Role::Store,
             ServerId::Gateway(_) => Role::Gateway,
         };
-        let report = self.reports.get(id).filter(|(_, expiry_ms)| now_ms < *expiry_ms);
+        let report = self.reports.get(id).filter(|(_, at_ms)| now_ms < at_ms + REPORT_LIFE_MS);
         let version = report.map(|(report, _)| report.version.to_string());
         let directory = report.and_then(|(report, _)| report.directory);
         ServerVersion {
@@ -53,6 +53,7 @@ impl ServerVersions {
             version: version.unwrap_or_default(),
             directory_version: directory.map(|version| version.to_string()).unwrap_or_default(),
             is_silent: report.is_none(),
+            report_age_ms: report.map_or(0, |(_, at_ms)| now_ms.saturating_sub(*at_ms)),
         }
     }
 }
@@ -64,8 +65,7 @@ impl Scheduler {
     }
 
     pub fn note_version(&mut self, server: ServerId, report: VersionReport, unix_ms: u64) {
-        let expiry_ms = self.time.at(unix_ms) + REPORT_LIFE_MS;
-        self.server_versions.reports.insert(server, (report, expiry_ms));
+        self.server_versions.reports.insert(server, (report, self.time.at(unix_ms)));
     }
 
     /// Whether [`Self::list_servers`] is complete.

@@ -55,9 +55,14 @@ impl<'a> Deadline<'a> {
         Deadline { clock, started: clock.now(), timeout }
     }
 
+    /// The time since the deadline was set.
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.clock.now() - self.started
+    }
+
     /// Sleeps until the next poll. After the deadline, it fails with the `state` that was reached.
     pub async fn next_poll(&self, state: impl FnOnce() -> String) -> Result<(), Error> {
-        if self.clock.now() - self.started >= self.timeout {
+        if self.elapsed() >= self.timeout {
             return Err(client::Error::Timeout { budget: self.timeout, last: state() }.into());
         }
         self.clock.sleep(POLL_INTERVAL).await;

@@ -73,6 +73,7 @@ fn print(context: &Context, plan: &RecoveryPlan, written: bool) -> Result<(), Fa
     let timestamp = plan.has_checkpoint.then_some(checkpoint.timestamp_end_ms << LOGICAL_BITS);
     let safe_point = Some(checkpoint.safe_point).filter(|at| *at > 0);
     let settings = checkpoint.settings.iter().flat_map(|settings| &settings.items);
+    let settings = settings.filter(|item| !item.name.starts_with("version."));
     let settings: Vec<_> = settings.map(|item| format!("{}={}", item.name, item.value)).collect();
     let mut lost = vec!["GC barriers", "pauses of balancers", "running operators"];
     if !plan.has_checkpoint {

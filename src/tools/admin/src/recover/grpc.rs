@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::TryFutureExt;
 use futures::future::LocalBoxFuture;
+use internal::version::{ClusterVersion, UNREPORTED, Version};
 use proto::flotillapb::change_store_request::{Change, Exclude};
 use proto::flotillapb::diagnostics_client::DiagnosticsClient;
 use proto::flotillapb::gc_request::Change::HistoryBreak;
@@ -21,6 +22,7 @@ use tonic::{Response, Status};
 
 use super::cluster::{Cluster, SchedulerAnswer, StoreAnswer};
 use crate::connection::{RESPONSE_BYTES_MAX, connect_lazily};
+use crate::error::Error;
 use crate::schedulers::{Admin, Operations};
 
 /// Time for a surviving store to answer. It reads the logs of all its regions for that.
@@ -58,8 +60,19 @@ impl Cluster for Admin {
     }
 
     fn recover_scheduler(&self, request: RecoverSchedulerRequest) -> SchedulerAnswer<'_, bool> {
-        let response = self.call(Operations::recover_scheduler, request);
-        Box::pin(response.map_ok(|response| response.was_recovered))
+        Box::pin(async move {
+            // A scheduler of version 0.1.4 would take the records without seeing their version.
+            let settings = request.checkpoint.as_ref().and_then(|own| own.settings.clone());
+            let required = ClusterVersion::recorded_in(&settings.unwrap_or_default()).required;
+            let offered = self.members().await?.leader.unwrap_or_default().binary_version;
+            if required > UNREPORTED && Version::parse(&offered) < Some(required) {
+                return Err(Error::refused(format!(
+                    "the cluster needs Flotilla {required} or later, but the new schedulers run \
+                     {offered}"
+                )));
+            }
+            Ok(self.call(Operations::recover_scheduler, request).await?.was_recovered)
+        })
     }
 
     fn answers<'a>(&'a self, store: &'a Store) -> LocalBoxFuture<'a, bool> {

@@ -51,13 +51,21 @@ pub async fn status(admin: &Admin) -> Result<UpgradeStatus, Error> {
     ask(admin, Call::Status).await
 }
 
-/// Fails with the names of the servers that keep an upgrade from finishing. It waits for silent
-/// ones until the deadline, because a new leader of the schedulers has heard none yet.
+/// Fails with the names of the servers that keep an upgrade from finishing. Each must report
+/// anew before the deadline, so that the way back stays open if one has just died.
 pub async fn check(admin: &Admin, deadline: &Deadline<'_>) -> Result<UpgradeStatus, Error> {
     loop {
-        let status = status(admin).await?;
-        let is_open = matches!(status.stage(), Stage::Mixed | Stage::Unfinished);
-        let Some(refusal) = status.refusal().filter(|_| is_open) else { return Ok(status) };
+        let waited_ms = deadline.elapsed().as_millis();
+        let mut status = status(admin).await?;
+        if matches!(status.stage(), Stage::Finishing | Stage::Finished) {
+            return Ok(status);
+        }
+        if !status.has_old_server() {
+            for server in &mut status.servers {
+                server.is_silent |= u128::from(server.report_age_ms) > waited_ms;
+            }
+        }
+        let Some(refusal) = status.refusal() else { return Ok(status) };
         if status.has_old_server() || deadline.next_poll(String::new).await.is_err() {
             return Err(Error::refused(refusal));
         }
@@ -71,7 +79,11 @@ pub async fn finish(admin: &Admin, deadline: &Deadline<'_>) -> Result<UpgradeSta
         if status.stage() == Stage::Finished {
             return Ok(status);
         }
-        let reason = || status.refusal().unwrap_or_else(|| "the upgrade goes on".to_owned());
-        deadline.next_poll(reason).await?;
+        if deadline.next_poll(String::new).await.is_err() {
+            return Err(Error::Unhealthy(format!(
+                "the way back is closed, and the upgrade goes on by itself. It waits because {}",
+                status.obstacles().as_deref().unwrap_or("its last step is being committed")
+            )));
+        }
     }
 }
