@@ -12,8 +12,8 @@
 //!
 //! A second world of each seed has `breaks` in history, and rows with damaged bytes. In a third,
 //! a lease must survive a `burst` of writes, and one of lists. A fourth has `changing_writers`.
-//! Short ones have dead `predecessors`, an `unheard_follower`, `large_deletions`, `users`, and
-//! `lost_answers`.
+//! Short ones have dead `predecessors`, an `unheard_follower`, `large_deletions`, `users`,
+//! `jumping_timestamps` and `lost_answers`.
 
 mod blobs;
 mod breaks;
@@ -22,6 +22,7 @@ mod changing_writers;
 mod clients;
 mod full_disk;
 mod history;
+mod jumping_timestamps;
 mod large_deletions;
 mod locks;
 mod lost_answers;
@@ -87,6 +88,7 @@ pub fn run(seed: u64) -> Result<Counts, Failure> {
         run_world(seed, predecessors::prepare, predecessors::phases)?,
         run_world(seed, unheard_follower::prepare, unheard_follower::phases)?,
         run_world(seed, |_| {}, large_deletions::phases)?,
+        run_world(seed, |_| {}, jumping_timestamps::phases)?,
         run_world(seed, users::prepare, users::phases)?,
         run_world(seed, lost_answers::prepare, lost_answers::phases)?,
     ];
