@@ -166,7 +166,7 @@ planted-compile: deps
 lint: deps ## format, clippy for code and tests, rendered headers; Python, shell, Go, Java, JavaScript and C++
 	cargo fmt --all --check
 	scripts/check-manifests
-	CACHE=$(CACHE) scripts/lint $(SCOPE)
+	CACHE=$(CACHE) scripts/lint
 	cargo clippy --release --workspace --all-targets -- -D warnings
 	@# Headers are for readers of the code, so they may link to private items.
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" cargo doc --release --workspace --no-deps --document-private-items
@@ -296,7 +296,7 @@ project4c: ## stage 4c: rollback, status checks, resolving, scans
 
 ##@ Longer runs, which are not part of `verify`
 
-RELEASE_CHECKS := lint test-releases test-upgrade test-interop-protobuf planted-compile test-planted many-seeds \
+RELEASE_CHECKS := test-releases test-upgrade test-interop-protobuf planted-compile test-planted many-seeds \
 	crash power-cuts backups-long etcd-long etcd-suite forwarded-port real-input juicefs-aged kubernetes-api cargo-install \
 	fuzz-services fuzz
 .PHONY: release-check
