@@ -132,6 +132,13 @@ func heldLock(ctx context.Context, t *testing.T) (c *cluster, a, b *server) {
 	return c, a, b
 }
 
+func revokeOwner(ctx context.Context, t *testing.T, s *server) {
+	eventually(t, "the owner's lease is revoked", func() bool {
+		_, err := s.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: 1})
+		return status.Code(err) != codes.Unavailable
+	})
+}
+
 func TestLateWithdrawalTakesNoLockAway(t *testing.T) {
 	ctx := begin(t)
 	c, a, b := heldLock(ctx, t)
@@ -143,7 +150,8 @@ func TestLateWithdrawalTakesNoLockAway(t *testing.T) {
 	}
 	c.run(t, "playground", "pause", "etcd-2")
 	giveUp()
-	must(a.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: 1}))
+	// Either gateway may be the writer. A write that goes to a paused one times out.
+	revokeOwner(ctx, t, a)
 	must(lockWith(ctx, a, 2)())
 	c.run(t, "playground", "resume", "etcd-2")
 	eventually(t, "a key is withdrawn", func() bool { return must(a.list(ctx, 0)).Count < 2 })
@@ -165,10 +173,7 @@ func TestWaitersForALockOutlastAnOutage(t *testing.T) {
 	// The outage outlasts the time limits of a write and of a request to the cluster.
 	time.Sleep(11 * time.Second)
 	c.run(t, "playground", "start", "store-1")
-	eventually(t, "the owner's lease is revoked", func() bool {
-		_, err := a.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: 1})
-		return status.Code(err) != codes.Unavailable
-	})
+	revokeOwner(ctx, t, a)
 	expect(t, "the error", errorOf(patient()), nil)
 }
 
