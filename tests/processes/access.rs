@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use bytes::Bytes;
 use client::{Client, TxnOptions};
+use internal::version::VersionReport;
 use proto::flotillapb::HistoryRequest;
 use proto::flotillapb::history_request::{GatewayReport, OpenBreak};
 use proto::flotillapb::operations_client::OperationsClient;
@@ -174,7 +175,8 @@ async fn check_rights_to_history(certs: &Certificates, schedulers: &[String]) {
     let loss = HistoryRequest { open: Some(OpenBreak::default()), ..Default::default() };
     for address in schedulers {
         let mut shop = OperationsClient::new(certs.channel("shop", address));
-        let seen = shop.history(gateway("shop/etcd/")).await.expect("it is within the prefix");
+        let own = VersionReport::own(None).attach_to(gateway("shop/etcd/"));
+        let seen = shop.history(own).await.expect("it is within the prefix");
         assert_eq!(seen.into_inner().registrations.unwrap_or_default().gateways.len(), 1);
         for refused in [gateway("etcd/"), loss.clone()] {
             assert_eq!(

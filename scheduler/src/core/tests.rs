@@ -290,7 +290,7 @@ fn records_of_another_format_are_refused() {
     let open =
         |records| Scheduler::open(Config::default(), records, 1, NOW).unwrap_err().to_string();
     assert!(open(vec![Record::ClusterId(1)]).contains("which format"));
-    assert!(open(vec![Record::Format(3), Record::ClusterId(1)]).contains("its format is 3"));
+    assert!(open(vec![Record::Format(4), Record::ClusterId(1)]).contains("its format is 4"));
     assert!(open(vec![Record::Format(1)]).contains("no cluster id"));
     let config = Config { initial_stores: 1, replicas: 3, ..Config::default() };
     let error = Scheduler::open(config, vec![], 1, NOW).unwrap_err().to_string();

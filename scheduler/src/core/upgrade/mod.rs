@@ -21,6 +21,7 @@
 //! Tests: `tests.rs`, `tests/sim/scenarios/upgrade.rs`, and `tests/upgrade` with real binaries.
 
 mod countdown;
+mod reports;
 mod servers;
 #[cfg(test)]
 mod tests;
@@ -32,8 +33,8 @@ use proto::flotillapb::ConfigItem;
 use proto::metapb;
 
 use self::countdown::Countdown;
-pub use self::servers::ServerId;
-pub(super) use self::servers::ServerVersions;
+pub use self::reports::ServerId;
+pub(super) use self::reports::ServerVersions;
 use super::error::refused;
 use super::record::{FORMAT, FORMAT_ANY_BOUNDARY, FORMAT_VERSION_CHECKS};
 use super::{Change, Error, Record, Scheduler};

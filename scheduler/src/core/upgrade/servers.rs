@@ -1,62 +1,13 @@
-//! The servers of the cluster, and the versions that they have reported to this leader.
-
-use std::collections::BTreeMap;
+//! Lists the servers of the cluster with their versions.
 
 use internal::internalpb::ServerVersion;
-use internal::internalpb::server_version::Role;
 use internal::version::VersionReport;
 use proto::escape::show;
 use proto::flotillapb::SchedulerMember;
-use proto::ids::StoreId;
 
+use super::reports::ServerId;
 use crate::core::Scheduler;
 use crate::core::cluster::store::StoreInfo;
-
-/// A report counts for this long. Every server sends one at least every two seconds.
-const REPORT_LIFE_MS: u64 = 5000;
-
-/// The sender of a report.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ServerId {
-    /// The scheduler with this member id.
-    Scheduler(u64),
-    Store(StoreId),
-    /// The gateway at this address.
-    Gateway(String),
-}
-
-#[derive(Debug, Default)]
-pub(in crate::core) struct ServerVersions {
-    schedulers: Vec<SchedulerMember>,
-    /// The last report of each server, and the monotonic time of its arrival.
-    reports: BTreeMap<ServerId, (VersionReport, u64)>,
-}
-
-impl ServerVersions {
-    pub(super) fn forget_old_reports(&mut self, now_ms: u64) {
-        self.reports.retain(|_, (_, at_ms)| now_ms < *at_ms + REPORT_LIFE_MS);
-    }
-
-    fn describe(&self, id: &ServerId, name: String, address: &str, now_ms: u64) -> ServerVersion {
-        let role = match id {
-            ServerId::Scheduler(_) => Role::Scheduler,
-            ServerId::Store(_) => Role::Store,
-            ServerId::Gateway(_) => Role::Gateway,
-        };
-        let report = self.reports.get(id).filter(|(_, at_ms)| now_ms < at_ms + REPORT_LIFE_MS);
-        let version = report.map(|(report, _)| report.version.to_string());
-        let directory = report.and_then(|(report, _)| report.directory);
-        ServerVersion {
-            role: role.into(),
-            name,
-            address: address.to_owned(),
-            version: version.unwrap_or_default(),
-            directory_version: directory.map(|version| version.to_string()).unwrap_or_default(),
-            is_silent: report.is_none(),
-            report_age_ms: report.map_or(0, |(_, at_ms)| now_ms.saturating_sub(*at_ms)),
-        }
-    }
-}
 
 impl Scheduler {
     /// Takes the members of the scheduler's own group, which are no part of its records.

@@ -120,6 +120,7 @@ fn the_week_begins_when_the_last_old_server_has_gone_and_outlasts_leaders() {
         leader.hear(0, &[NEW]);
         assert_eq!(leader.hear(DAY_MS, &[NEW; 4]), Stage::Unfinished);
     }
+    (0..5).for_each(|_| leader.pass(1000));
     assert_eq!(leader.hear(DAY_MS, &[NEW; 3]), Stage::Mixed, "a store is silent");
     assert_eq!(leader.hear(0, &[NEW; 4]), Stage::Finishing);
 }
