@@ -1,6 +1,8 @@
-//! Options without an effect, those of the benchmark, and files that a server cannot read yet.
+//! Options without an effect, those of the benchmark, files that a server cannot read yet, and
+//! memory budgets in percent.
 
-use crate::harness::{Commands, Outcome, Playground, command};
+use crate::harness::machine::MemoryLimit;
+use crate::harness::{Commands, Outcome, Playground, command, command_in};
 
 #[test]
 fn only_typed_options_cause_a_warning() {
@@ -34,5 +36,28 @@ fn the_benchmark_prints_json_and_needs_time() {
     for (index, name) in ["put-plain", "get-plain"].into_iter().enumerate() {
         let goal = &report["goals"][index];
         assert!(goal["name"] == name && goal["ours"].is_number(), "{report}");
+    }
+}
+
+#[test]
+fn every_server_resolves_a_percentage_of_memory() {
+    let home = tempfile::tempdir().unwrap();
+    for server in ["store", "node", "etcd", "as-etcd"] {
+        let mut start = command(home.path());
+        start.arg(server).env("FLOTILLA_MEMORY_BUDGET_BYTES", "0.000001%");
+        Outcome::of(start.current_dir(home.path())).ends(2).says("must be at least");
+    }
+}
+
+#[test]
+fn a_percentage_of_memory_follows_the_cgroup() {
+    let Some(limit) = MemoryLimit::new("percentage", 256 << 20) else { return };
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("store.toml");
+    // The smallest budget of a store is 16 MiB, which is 6.25% of the limit.
+    for (budget, code) in [("6.25%", 0), ("6.24%", 2)] {
+        std::fs::write(&file, format!("memory_budget_bytes = '{budget}'")).unwrap();
+        let mut check = command_in(&limit.launcher(), home.path());
+        Outcome::of(check.args(["config", "check", "store"]).arg(&file)).ends(code);
     }
 }

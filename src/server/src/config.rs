@@ -32,7 +32,7 @@ settings::declare! {
         /// different locations.
         labels: Vec<String> = Vec::new();
         /// Memory for the whole process, at least 16 MiB; a busy store may exceed a budget below
-        /// 256 MiB.
+        /// 256 MiB; a percentage, such as "25%", is of the cgroup's or machine's memory.
         memory_budget_bytes: usize = 384 << 20, min = 16 << 20;
         // It should be three times `memory_budget_bytes`.
         /// Disk space kept free, at most a fifth of the disk: with less, writes that add data are

@@ -35,7 +35,7 @@ settings::declare! {
         /// Interval of the progress responses to quiet watchers that ask for them.
         watch_progress_ms: u64 = 5_000, min = 100, max = 86_400_000;
         /// Memory for the calls, the cache and the log of this gateway; less than 192 MiB counts as
-        /// 192 MiB.
+        /// 192 MiB; a percentage, such as "25%", is of the cgroup's or machine's memory.
         memory_budget_bytes: usize = 1536 << 20, min = 16 << 20;
         /// Maximum operations in a transaction of etcd's API.
         max_txn_ops: usize = Limits::default().txn_ops_max, min = 1;

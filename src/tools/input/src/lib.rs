@@ -4,6 +4,7 @@
 //! - [`settings`]: flags, environment and configuration file of a server.
 //! - [`text`], [`records`]: the input of `flotilla load`.
 
+mod memory;
 pub mod parse;
 pub mod records;
 pub mod settings;

@@ -18,10 +18,13 @@ use clap::{Arg, ArgMatches, Command};
 pub use settings::{Declared, Setting, declare};
 use toml::{Table, Value};
 
+use crate::memory::percentage_in_bytes;
 use crate::parse::{labels, set_variable, size, suggestion};
 
 /// The heading under which test switches follow the settings of operators.
 const FOR_TESTS: &str = "Only for tests";
+/// The only setting that may be a percentage of the available memory.
+pub const MEMORY_BUDGET: &str = "memory_budget_bytes";
 
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
@@ -288,6 +291,9 @@ fn typed_value(setting: &Setting, typed: &str) -> Result<Value, String> {
             Err("it must not be empty".to_owned())
         }
         Some(Value::String(_)) => Ok(Value::String(typed.to_owned())),
+        Some(Value::Integer(_)) if setting.name == MEMORY_BUDGET && typed.contains('%') => {
+            percentage_in_bytes(typed).map(Value::Integer)
+        }
         Some(Value::Integer(_)) => {
             let (number, expected) = match is_size(setting.name) {
                 true => (size(typed), "a size, such as 4096, 64KiB, 1MiB or 2GiB"),
@@ -369,6 +375,8 @@ mod tests {
             seed: Option<u64> = None;
             /// Size.
             cache_bytes: u64 = 1024;
+            /// Memory.
+            memory_budget_bytes: u64 = 0;
             /// Test switch.
             delay_ms: u64 = 0, for_tests = true;
         }
@@ -421,6 +429,16 @@ mod tests {
         assert_eq!(bytes(&["example", "--cache-bytes", "4_096"]), Ok(Some(4096)));
         assert!(bytes(&["example", "--cache-bytes", "1 ton"]).is_err());
         assert!(resolve(&["example", "--tick-ms", "1K"]).is_err(), "not a size");
+    }
+
+    #[test]
+    fn only_the_memory_budget_may_be_a_percentage() {
+        let quarter = Value::Integer(percentage_in_bytes("25%").unwrap());
+        let flags = resolve(&["example", "--memory-budget-bytes", "25%"]).unwrap();
+        assert_eq!(flags[MEMORY_BUDGET], quarter);
+        let file = Given::in_file::<Example>("f.toml", "memory_budget_bytes = '25%'").unwrap();
+        assert_eq!(file.table[MEMORY_BUDGET], quarter);
+        assert!(resolve(&["example", "--cache-bytes", "25%"]).is_err());
     }
 
     #[test]

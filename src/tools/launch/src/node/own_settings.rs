@@ -30,7 +30,7 @@ declare! {
         /// Data directory.
         data_dir: PathBuf = "data/node".into();
         /// Memory for the whole process, at least 32 MiB; a busy node may exceed a budget below
-        /// 512 MiB.
+        /// 512 MiB; a percentage, such as "25%", is of the cgroup's or machine's memory.
         memory_budget_bytes: usize = 1 << 30, min = 32 << 20;
         /// Whether the node serves etcd's API.
         serve_etcd: bool = true;
