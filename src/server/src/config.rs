@@ -66,6 +66,8 @@ settings::declare! {
         /// The id of a new store, unless the cluster has had a store with that id. Only a program
         /// that starts all stores of a cluster can choose their ids.
         preferred_id: Option<std::num::NonZeroU64> = None;
+        /// The number of stores on this file system. Each reports an equal share of its space.
+        stores_on_disk: u64 = 1, min = 1;
     }
 }
 
@@ -76,8 +78,13 @@ fn network_threads_for(cores: usize) -> usize {
 
 impl Config {
     pub(crate) fn network_thread_count(&self) -> usize {
+        self.network_threads_on(std::thread::available_parallelism().map_or(1, usize::from))
+    }
+
+    /// The number of threads that serve clients if the store has this many cores.
+    pub fn network_threads_on(&self, cores: usize) -> usize {
         match self.network_threads {
-            0 => network_threads_for(std::thread::available_parallelism().map_or(1, usize::from)),
+            0 => network_threads_for(cores),
             threads => threads,
         }
     }

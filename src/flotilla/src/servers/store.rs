@@ -1,10 +1,11 @@
 //! `flotilla store`: runs a store.
 
+use launch::instance::Instance;
 use launch::{shutdown, store};
 use toml::Table;
 
 use crate::failure::Failure;
-use crate::servers::settings::{Declared, Setting, SettingsArgs, SettingsTable};
+use crate::servers::settings::{Declared, MEMORY_BUDGET, Setting, SettingsArgs, SettingsTable};
 use crate::servers::{joining, logging, start};
 
 /// The settings of a store.
@@ -28,6 +29,11 @@ pub(crate) struct Options {
     /// use `flotilla playground --stores 1`
     #[arg(long)]
     standalone: bool,
+    /// Run store K of N that share this machine and these settings, such as 2-of-4. It adds K to
+    /// the port, uses the subdirectory K, gets the label `host`, and takes its share of the cores,
+    /// the disk and a given memory budget
+    #[arg(long, value_name = "K-of-N")]
+    instance: Option<Instance>,
     /// Stop when stdin is closed, which happens when the parent process ends
     #[arg(long, hide = true)]
     with_parent: bool,
@@ -51,8 +57,14 @@ pub(crate) async fn run(options: Options, endpoints: &[String]) -> Result<(), Fa
     let mut given = options.settings.resolve()?;
     joining::use_endpoints(&mut given, endpoints);
     let names_cluster = given.origin(joining::SCHEDULERS).is_some();
-    let (mut store, logging) =
-        start::parse_settings(given, |table| split(table, options.standalone))?;
+    let is_budget_given = given.origin(MEMORY_BUDGET).is_some();
+    let (mut store, logging) = start::parse_settings(given, |table| {
+        let (mut store, logging) = split(table, options.standalone)?;
+        if let Some(instance) = options.instance {
+            instance.apply(&mut store.config, is_budget_given)?;
+        }
+        Ok((store, logging))
+    })?;
     if !names_cluster {
         joining::confirm_default_cluster(&store).await?;
     }

@@ -240,6 +240,7 @@ fn stats_source(
         },
         data_dir: config.data_dir.clone(),
         low_water_bytes: DiskReserve::new(config).low_water_bytes,
+        stores_on_disk: config.stores_on_disk,
         diagnostics: diagnostics.clone(),
         region_heartbeats: connections.region_heartbeats.clone(),
         receiving: receiving.clone(),

@@ -37,6 +37,8 @@ pub(super) struct StatsSource {
     pub(super) data_dir: PathBuf,
     /// Free space that takes no new data, and so is not reported as available.
     pub(super) low_water_bytes: u64,
+    /// The reported capacity and available space are divided by this number.
+    pub(super) stores_on_disk: u64,
     pub(super) diagnostics: DiagnosticsService,
     pub(super) region_heartbeats: Arc<RegionHeartbeats>,
     /// Snapshots being received.
@@ -153,8 +155,9 @@ impl StatsSource {
     async fn read_disk_space(&self, stats: &mut StoreStats) {
         let dir = self.data_dir.clone();
         if let Ok(space) = tokio::task::spawn_blocking(move || Space::of(&dir)).await {
-            stats.capacity = space.capacity_bytes;
-            stats.available = space.available_bytes.saturating_sub(self.low_water_bytes);
+            let available_bytes = space.available_bytes.saturating_sub(self.low_water_bytes);
+            stats.capacity = space.capacity_bytes / self.stores_on_disk;
+            stats.available = available_bytes / self.stores_on_disk;
             stats.used_size = space.used_bytes;
         }
     }

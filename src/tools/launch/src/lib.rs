@@ -23,6 +23,7 @@ pub mod dirs;
 mod error;
 pub mod etcd_flags;
 pub mod gateway;
+pub mod instance;
 pub mod node;
 mod old_servers;
 pub mod playground;
