@@ -247,7 +247,7 @@ test-interop-protobuf: ## every message beside the types of another generator
 
 .PHONY: test-packaging test-monitoring test-backups test-releases test-bench
 test-packaging: build ## as root, on clean hosts in namespaces: the packages, their units, the README's commands, compose.yaml and the pods under faults
-	$(TEST_ENV) tests/packaging/run test_packages test_readme test_image test_compose test_pods test_three_machines test_version
+	$(TEST_ENV) tests/packaging/run test_packages test_large_machine test_readme test_image test_compose test_pods test_three_machines test_version
 test-monitoring: build ## the status page in Chromium; metrics and dashboard in Prometheus
 	$(TEST_ENV) python3 -B -m unittest discover -v -s tests/monitoring
 test-backups: build ## backups in a real S3 server under faults, and the drill of losing everything: CASES=drill

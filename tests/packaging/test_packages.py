@@ -64,7 +64,7 @@ class Checks:
         sh(r"""timeout 90 zsh -c 'zmodload zsh/zpty; zpty terminal zsh -f
             zpty -w terminal "autoload compinit; compinit; PS1=ready%%"; zpty -r -m terminal seen "*ready%[^%]*"
             zpty -w -n terminal "$(printf "flotilla region spl\t")"; zpty -r -m terminal seen "*split*"'""")
-        units = " ".join(f"{unit}.service" for unit in [*UNITS, "flotilla-node"])
+        units = " ".join(f"{unit}.service" for unit in [*UNITS, "flotilla-node", "flotilla-stores@1-of-2"])
         self.assertEqual(sh(f"systemd-analyze verify {units}"), "")
 
     def check_node(self, host):
