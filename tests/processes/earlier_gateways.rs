@@ -75,9 +75,9 @@ async fn only_a_running_gateway_of_an_earlier_release_prevents_a_start() {
         }
     });
 
-    let refused = ["announced/", "registered/"].map(|prefix| start_gateway(&cluster, prefix));
+    let mut refused = ["announced/", "registered/"].map(|prefix| start_gateway(&cluster, prefix));
     let admitted = ["killed/", "starting/"].map(|prefix| start_gateway(&cluster, prefix));
-    for mut gateway in refused {
+    for gateway in &mut refused {
         gateway.prints(&format!("the gateway at {NAME} is older"), 1);
         gateway.prints("upgrade it to 0.1.4 first, or stop all servers first", 1);
     }
@@ -85,4 +85,7 @@ async fn only_a_running_gateway_of_an_earlier_release_prevents_a_start() {
         gateway.prints("gateway listens", 1);
     }
     renewals.abort();
+    for mut gateway in refused {
+        gateway.prints("gateway listens", 1);
+    }
 }

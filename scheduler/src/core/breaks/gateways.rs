@@ -18,7 +18,7 @@ use super::ranges::prefixes_overlap;
 use crate::core::Error;
 use crate::core::error::{check_length, refused};
 
-/// A gateway counts as running for this long after a report. It reports every two seconds.
+/// A gateway counts as running for this long after a report. It reports at least every 2 s.
 pub(super) const RUNNING_MS: u64 = 6000;
 /// A silent gateway is forgotten after this time. It has no data, and may return at any address.
 const SILENT_MS: u64 = 3_600_000;

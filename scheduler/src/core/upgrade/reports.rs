@@ -29,6 +29,20 @@ pub(crate) struct ServerVersions {
 }
 
 impl ServerVersions {
+    /// Gateways on different machines may have the same address, such as the default one. The
+    /// oldest of them counts.
+    pub(super) fn note(&mut self, id: ServerId, report: VersionReport, now_ms: u64) {
+        let has_older =
+            self.current(&id, now_ms).is_some_and(|(old, _)| old.version < report.version);
+        if !(has_older && matches!(id, ServerId::Gateway(_))) {
+            self.reports.insert(id, (report, now_ms));
+        }
+    }
+
+    fn current(&self, id: &ServerId, now_ms: u64) -> Option<&(VersionReport, u64)> {
+        self.reports.get(id).filter(|(_, at_ms)| now_ms < at_ms + REPORT_LIFE_MS)
+    }
+
     pub(super) fn forget_old_reports(&mut self, now_ms: u64) {
         self.reports.retain(|_, (_, at_ms)| now_ms < *at_ms + REPORT_LIFE_MS);
     }
@@ -45,7 +59,7 @@ impl ServerVersions {
             ServerId::Store(_) => Role::Store,
             ServerId::Gateway(_) => Role::Gateway,
         };
-        let report = self.reports.get(id).filter(|(_, at_ms)| now_ms < at_ms + REPORT_LIFE_MS);
+        let report = self.current(id, now_ms);
         let version = report.map(|(report, _)| report.version.to_string());
         let directory = report.and_then(|(report, _)| report.directory);
         ServerVersion {

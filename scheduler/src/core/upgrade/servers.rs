@@ -16,7 +16,12 @@ impl Scheduler {
     }
 
     pub fn note_version(&mut self, server: ServerId, report: VersionReport, unix_ms: u64) {
-        self.server_versions.reports.insert(server, (report, self.time.at(unix_ms)));
+        self.server_versions.note(server, report, self.time.at(unix_ms));
+    }
+
+    /// The server has stopped, so its version says nothing about the next one at its address.
+    pub fn forget_version(&mut self, server: &ServerId) {
+        self.server_versions.reports.remove(server);
     }
 
     /// Whether [`Self::list_servers`] is complete.
@@ -34,7 +39,7 @@ impl Scheduler {
         })
     }
 
-    /// All schedulers and stores, and the gateways that run.
+    /// All schedulers and stores, and the gateways that run or may still run an old version.
     pub(super) fn list_servers(&self, unix_ms: u64) -> Vec<ServerVersion> {
         let now_ms = self.time.at(unix_ms);
         let known = &self.server_versions;
@@ -52,8 +57,11 @@ impl Scheduler {
             }
             servers.push(server);
         }
+        // A silent gateway may only be paused or cut off, and nothing stops it when it returns.
+        let admits_old = self.cluster_version().required < self.config.version;
         for gateways in &self.registrations.gateways {
-            for address in &gateways.running {
+            let silent = gateways.silent.iter().filter(|_| admits_old);
+            for address in gateways.running.iter().chain(silent) {
                 let id = ServerId::Gateway(address.clone());
                 servers.push(known.describe(&id, show(&gateways.prefix), address, now_ms));
             }

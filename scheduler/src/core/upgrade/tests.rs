@@ -41,6 +41,14 @@ impl Leader {
         self.core.upgrade_status(self.now_ms).stage()
     }
 
+    fn hear_gateway(&mut self, report: VersionReport) {
+        let gateway =
+            GatewayReport { prefix: "e/".into(), address: "g:1".into(), ..Default::default() };
+        let request = HistoryRequest { gateway: Some(gateway), ..Default::default() };
+        self.decide(|core, now_ms| core.history(&request, now_ms));
+        self.core.note_version(ServerId::Gateway("g:1".into()), report, self.now_ms);
+    }
+
     fn finish(&mut self) {
         self.decide(|core, now_ms| Ok((core.finish_upgrade(now_ms)?, ())));
     }
@@ -72,11 +80,7 @@ fn a_new_cluster_has_the_newest_version_unless_a_first_store_is_old() {
 #[test]
 fn premature_commands_name_the_old_and_the_silent_servers() {
     let mut leader = Leader::with_stores();
-    let gateway =
-        GatewayReport { prefix: "e/".into(), address: "g:1".into(), ..Default::default() };
-    let request = HistoryRequest { gateway: Some(gateway), ..Default::default() };
-    leader.decide(|core, now_ms| core.history(&request, now_ms));
-    leader.core.note_version(ServerId::Gateway("g:1".into()), OLD, NOW);
+    leader.hear_gateway(OLD);
     assert_eq!(leader.hear(0, &[NEW, NEW, OLD]), Stage::Mixed);
 
     let names = "store 2 at s2:1 runs 0.1.4, store 3 at s3:1 does not report, \
@@ -84,6 +88,29 @@ fn premature_commands_name_the_old_and_the_silent_servers() {
     assert!(leader.refusal().contains(names), "{}", leader.refusal());
     let premature = leader.core.require(Feature::VersionChecks, NOW).unwrap_err();
     assert!(premature.to_string().ends_with(names), "{premature}");
+}
+
+#[test]
+fn a_paused_gateway_prevents_the_finish() {
+    let mut leader = Leader::with_stores();
+    leader.hear_gateway(OLD);
+    for _ in 0..10 {
+        assert_eq!(leader.hear(1000, &[NEW; 4]), Stage::Mixed);
+    }
+    assert_eq!(leader.core.registrations.gateways[0].silent, ["g:1"]);
+    assert!(leader.refusal().contains("the gateway at g:1 does not report"));
+}
+
+#[test]
+fn a_new_gateway_does_not_hide_an_old_one_with_the_same_address() {
+    let mut leader = Leader::with_stores();
+    leader.hear_gateway(OLD);
+    for _ in 0..5 {
+        leader.hear_gateway(NEW);
+        assert_eq!(leader.hear(1000, &[NEW; 4]), Stage::Mixed);
+    }
+    leader.hear_gateway(NEW);
+    assert_eq!(leader.hear(0, &[NEW; 4]), Stage::Unfinished);
 }
 
 #[test]

@@ -36,6 +36,8 @@ impl Service {
             let (change, records) = core.history(&request, now_ms)?;
             if let Some(gateway) = running {
                 core.note_version(ServerId::Gateway(gateway.address.clone()), caller, now_ms);
+            } else if let Some(gone) = &request.gateway {
+                core.forget_version(&ServerId::Gateway(gone.address.clone()));
             }
             Ok((change, Ok((records, core.cluster_version().active))))
         };

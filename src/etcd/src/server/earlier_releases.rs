@@ -7,7 +7,8 @@
 //! | before 0.1.2 | It renews an announcement row. | does not renew one as unregistered |
 //! | 0.1.2, 0.1.3 | It stays registered, and declares no format. | lapses, or declares its format |
 //!
-//! A start waits only while such a sign is in doubt.
+//! A gateway of 0.1.4 shows the first sign too, if it has outlived the finish of an upgrade and can
+//! no longer register. A start waits while a sign is in doubt, and then for as long as it lasts.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::heartbeat::{HEARTBEAT_INTERVAL, Registration};
 use crate::api::Member;
-use crate::core::{Error, Result, Store, announcements};
+use crate::core::{Result, Store, announcements};
 
 /// A row is renewed every 10 s. A registration lapses after 6 s, which begin again if the
 /// schedulers elect a leader.
@@ -62,14 +63,15 @@ pub(super) struct EarlierGateways<'a> {
 }
 
 impl EarlierGateways<'_> {
-    pub(super) async fn require_none(&self) -> Result {
+    /// Returns why the gateway must not start yet, if there is a reason.
+    pub(super) async fn obstacle(&self) -> Result<Option<String>> {
         let (announced, registered) = join(self.find_announced(), self.find_registered()).await;
         // A gateway can serve while the region of the announcements is unavailable.
         let announced = announced.unwrap_or_default();
-        let Some(name) = announced.or(registered?) else { return Ok(()) };
-        Err(Error::Refused(format!(
-            "the gateway at {name} is older than version 0.1.4: \
-             upgrade it to 0.1.4 first, or stop all servers first"
+        let Some(name) = announced.or(registered?) else { return Ok(None) };
+        Ok(Some(format!(
+            "the gateway at {name} is older than this cluster admits: stop it. If it is older \
+             than version 0.1.4, upgrade it to 0.1.4 first, or stop all servers first"
         )))
     }
 

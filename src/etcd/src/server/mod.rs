@@ -169,6 +169,22 @@ async fn stop_after(shutdown: BoxFuture<'static, ()>, service: &Service) {
     tokio::time::sleep(CLOSE_TIMEOUT).await;
 }
 
+/// Why an attempt to open the gateway has failed.
+enum OpenError {
+    /// The cause may pass, so the attempt is repeated.
+    Passing(String),
+    Final(String),
+}
+
+impl<E: Into<Error>> From<E> for OpenError {
+    fn from(error: E) -> OpenError {
+        match error.into() {
+            Error::Cluster(error) if error.is_retryable() => OpenError::Passing(error.to_string()),
+            error => OpenError::Final(error.to_string()),
+        }
+    }
+}
+
 struct Opened {
     client: Client,
     heartbeat: Heartbeat,
@@ -212,15 +228,15 @@ async fn open(
             }
         };
         match opened.await {
-            Err(Error::Cluster(error)) if error.is_retryable() => {
-                let reason = error.to_string();
+            Err(OpenError::Passing(reason)) => {
                 if reason != last_reason {
                     warn!(log, "waiting for the cluster"; "reason" => &reason);
                     last_reason = reason;
                 }
                 tokio::time::sleep(CONNECT_PAUSE).await;
             }
-            opened => return opened.map_err(|error| error.to_string()),
+            Err(OpenError::Final(reason)) => return Err(reason),
+            Ok(opened) => return Ok(opened),
         }
     }
 }
@@ -232,7 +248,7 @@ async fn open_core(
     config: &Config,
     limits: Limits,
     at: SocketAddr,
-) -> Result<(Gateway, BoxFuture<'static, ()>), Error> {
+) -> Result<(Gateway, BoxFuture<'static, ()>), OpenError> {
     // This comes first, so that gateways which start together do not take each other for old ones.
     let can_declare = match registration.declare_format().await {
         Err(Error::Cluster(error)) if error.is_retryable() => return Err(error.into()),
@@ -249,10 +265,10 @@ async fn open_core(
         EarlierGateways { client, store: &*store, registration, security: &config.security };
     if can_declare
         && !is_at_break
-        && let Err(refusal) = Box::pin(earlier.require_none()).await
+        && let Some(reason) = Box::pin(earlier.obstacle()).await?
     {
         registration.withdraw_format().await?;
-        return Err(refusal);
+        return Err(OpenError::Passing(reason));
     }
     Ok((gateway, work))
 }
