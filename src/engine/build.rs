@@ -1,7 +1,11 @@
 //! Compiles the extensions of RocksDB against the headers of the one that is linked.
 
-const EXTENSIONS: [&str; 3] =
-    ["src/rocks/compression.cc", "src/rocks/partitioner.cc", "src/rocks/wal_zeros.cc"];
+const EXTENSIONS: [&str; 4] = [
+    "src/rocks/compression.cc",
+    "src/rocks/file_reads.cc",
+    "src/rocks/partitioner.cc",
+    "src/rocks/wal_zeros.cc",
+];
 
 fn main() {
     for file in EXTENSIONS {

@@ -50,7 +50,8 @@ pub enum Error {
         /// Position of the first pair out of order, counted from 0.
         position: u64,
     },
-    /// The read has used up the limit that its caller had set. The engine is unharmed.
+    /// The read has used up the limit that its caller had set, or needs the disk and must not wait.
+    /// The engine is unharmed.
     #[error("the read was interrupted: it exceeds its caller's limit")]
     Interrupted,
 }

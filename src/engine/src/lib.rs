@@ -21,6 +21,9 @@
 //! that log while other writes go on. Only after that may Raft acknowledge the entries. Applied
 //! data is written in the same way, without a sync of its own.
 //!
+//! **Reads.** A thread chooses whether its reads may wait for the disk, and whether they fill the
+//! cache ([`reads`]).
+//!
 //! **Engines.** [`mem::MemEngine`] keeps the data in memory and models crashes and disk failures,
 //! for the simulator and fast tests. [`rocks::RocksEngine`] (feature `rocksdb`, on by default) is
 //! the engine of a real store.
@@ -41,6 +44,7 @@ mod compat;
 mod error;
 pub mod mem;
 mod range;
+pub mod reads;
 #[cfg(feature = "rocksdb")]
 pub mod rocks;
 mod traits;

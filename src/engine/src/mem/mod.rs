@@ -38,6 +38,7 @@ mod tests;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -155,6 +156,12 @@ impl MemEngine {
         self.state.lock().sync_fault = Some(reason.into());
     }
 
+    /// Makes one in `period` gets and movements of [attempts](crate::reads) need the disk. With 1,
+    /// all other reads need it too. With 0, which is the default, none does.
+    pub fn miss_cache_every(&self, period: u64) {
+        self.meter.miss_period.store(period, Ordering::Relaxed);
+    }
+
     /// The failure that poisoned the engine, if any.
     pub fn poison(&self) -> Option<String> {
         self.state.lock().poison.clone()
@@ -214,7 +221,7 @@ impl Engine for MemEngine {
     }
 
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>> {
-        self.meter.count_step(0);
+        self.meter.count_step(0)?;
         Ok(self.state.lock().current.map(cf).get(key).cloned())
     }
 

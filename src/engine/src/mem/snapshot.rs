@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::Image;
 use super::map::{CowMap, Position};
-use crate::{Cf, Error, Iter, KeyRange, Result, Snapshot};
+use crate::{Cf, Error, Iter, KeyRange, Result, Snapshot, reads};
 
 /// The work of reads. The difference of two values is the work between them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,12 +35,24 @@ impl Sub for ReadCost {
 pub(super) struct ReadMeter {
     steps: AtomicU64,
     tombstones: AtomicU64,
+    /// Every so many steps of attempts need the disk; 0 means none.
+    pub(super) miss_period: AtomicU64,
+    attempted_steps: AtomicU64,
 }
 
 impl ReadMeter {
-    pub(super) fn count_step(&self, tombstones: u64) {
+    pub(super) fn count_step(&self, tombstones: u64) -> Result<()> {
         self.steps.fetch_add(1 + tombstones, Ordering::Relaxed);
         self.tombstones.fetch_add(tombstones, Ordering::Relaxed);
+        let period = self.miss_period.load(Ordering::Relaxed);
+        if period > 0 {
+            let step =
+                self.attempted_steps.fetch_add(reads::is_attempt().into(), Ordering::Relaxed);
+            if step.is_multiple_of(period) {
+                reads::ask_to_wait();
+            }
+        }
+        reads::check_attempt()
     }
 
     pub(super) fn total(&self) -> ReadCost {
@@ -64,7 +76,7 @@ impl MemSnapshot {
 
 impl Snapshot for MemSnapshot {
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>> {
-        self.meter.count_step(0);
+        self.meter.count_step(0)?;
         Ok(self.image.map(cf).get(key).cloned())
     }
 
@@ -131,7 +143,7 @@ impl<'a> MemIter<'a> {
         let end = end.into_iter().chain(self.range.upper.as_deref()).min();
         let counted_max = usize::try_from(self.deleted_max).unwrap_or(usize::MAX).saturating_add(1);
         let passed = self.tombstones.range(start, end).take(counted_max).count() as u64;
-        self.meter.count_step(passed);
+        self.meter.count_step(passed).inspect_err(|_| self.current = None)?;
         if passed > self.deleted_max {
             self.current = None;
             return Err(Error::Interrupted);

@@ -1,5 +1,7 @@
 //! Compacts a range down to the last level, in parts, and measures the use of the disk.
 
+use std::path::Path;
+
 use bytes::Bytes;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, properties};
 
@@ -54,9 +56,9 @@ fn check_free_space(db: &Database, needed_bytes: u64) -> Result<()> {
 }
 
 /// Size of the files of the write-ahead log.
-pub(super) fn wal_bytes(db: &Database) -> Result<u64> {
+pub(super) fn wal_bytes(directory: &Path) -> Result<u64> {
     // RocksDB may delete a file after it was listed.
-    let files = log_files(db.path())?;
+    let files = log_files(directory)?;
     Ok(files.iter().filter_map(|(_, path)| path.metadata().ok()).map(|file| file.len()).sum())
 }
 

@@ -8,6 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::errors::classify;
+use super::file_sizes::FileSizes;
 use super::open_databases::Db;
 use crate::{Cf, KeyRange, Result};
 
@@ -20,6 +21,9 @@ pub(super) const GARBAGE_BYTES_MIN: u64 = 4 << 20;
 
 /// Fewer tombstones than this are not worth a compaction, unless they delete [`GARBAGE_BYTES_MIN`].
 pub(super) const TOMBSTONES_MIN: u64 = 1000;
+
+/// Fewer small files than this are not worth joining.
+const JOINED_FILES_MIN: usize = 3;
 
 #[derive(Clone, Debug)]
 struct File {
@@ -61,6 +65,31 @@ impl Files {
 
     pub(super) fn bytes(&self) -> u64 {
         bytes(&self.0)
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// The bounds of groups of small neighbours that fit into one file of the last level. No file
+    /// is below a group, so its compaction rewrites little else.
+    pub(super) fn small_neighbours(&self, sizes: FileSizes) -> Vec<Range<Bytes>> {
+        let levels: Vec<&[File]> = self.0.chunk_by(|a, b| a.level == b.level).collect();
+        let Some(last_level) = levels.last() else { return Vec::new() };
+        let joined_bytes = sizes.in_last_level(bytes(*last_level));
+        let mut found = Vec::new();
+        for (depth, level) in levels.iter().enumerate().filter(|(_, files)| files[0].level > 0) {
+            let runs = level.split(|file| file.bytes > joined_bytes / 2);
+            for group in runs.flat_map(|run| groups_within(run, joined_bytes)) {
+                let end = group[group.len() - 1].end.clone();
+                let joined = File { end, ..group[0].clone() };
+                let mut below = levels[depth + 1..].iter().flat_map(|l| overlapping(l, &joined));
+                if group.len() >= JOINED_FILES_MIN && below.next().is_none() {
+                    found.push(bounds(&joined));
+                }
+            }
+        }
+        found
     }
 
     /// The end of the first part of `range` that has `part_bytes` in files; `None` if that part is
@@ -116,6 +145,19 @@ impl Files {
 /// The first key after `key`.
 pub(super) fn successor(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
+}
+
+/// Divides `files` into groups of neighbours, each with at most `bytes_max` or a single file.
+fn groups_within(files: &[File], bytes_max: u64) -> impl Iterator<Item = &[File]> {
+    let mut sum = 0;
+    files.chunk_by(move |file, next| {
+        sum += file.bytes;
+        let fits = sum + next.bytes <= bytes_max;
+        if !fits {
+            sum = 0;
+        }
+        fits
+    })
 }
 
 fn bounds(file: &File) -> Range<Bytes> {

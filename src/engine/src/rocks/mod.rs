@@ -31,6 +31,9 @@
 //! **Appended data.** Files end at the gaps between prefixes, so that rows which are appended under
 //! several move down the levels without being rewritten (`partitioner.cc`).
 //!
+//! **Large data.** Files grow with the data ([`file_sizes`]). A read can refuse to wait for the
+//! disk ([`file_reads`]).
+//!
 //! **Left out.** Separate databases for Raft logs and data: measurements showed 25 % more puts per
 //! second, but after a crash the two would have to be reconciled. Direct IO and pipelined writes
 //! brought no measurable gain; unordered writes do not support snapshots.
@@ -38,6 +41,8 @@
 mod cleaner;
 mod compact;
 mod errors;
+mod file_reads;
+mod file_sizes;
 mod file_writes;
 mod files;
 mod ingest;
@@ -138,17 +143,34 @@ impl std::fmt::Debug for DefaultReadOptions {
 impl RocksEngine {
     /// Opens the database in `path`. Creates the directory and the database if they do not exist.
     pub fn open(path: &Path, config: &RocksConfig) -> Result<Self> {
-        let mut engine = Self::open_without_cleaner(path, config)?;
-        engine.cleaner = Some(CleanerThread::start(&engine.db, engine.options.compaction_bytes())?);
+        Self::open_with_progress(path, config, |_, _| {})
+    }
+
+    /// Like [`RocksEngine::open`]. While a large write-ahead log is replayed, `on_replay` gets the
+    /// bytes that are done, and those of the whole log.
+    pub fn open_with_progress(
+        path: &Path,
+        config: &RocksConfig,
+        on_replay: impl FnMut(u64, u64) + 'static,
+    ) -> Result<Self> {
+        let mut engine = Self::open_without_cleaner(path, config, on_replay)?;
+        engine.cleaner = Some(CleanerThread::start(&engine.db, &engine.options)?);
         Ok(engine)
     }
 
-    fn open_without_cleaner(path: &Path, config: &RocksConfig) -> Result<Self> {
+    fn open_without_cleaner(
+        path: &Path,
+        config: &RocksConfig,
+        mut on_replay: impl FnMut(u64, u64) + 'static,
+    ) -> Result<Self> {
         assert!(config.memory_budget_bytes >= MEMORY_BUDGET_BYTES_MIN, "the budget is validated");
         std::fs::create_dir_all(path).map_err(|e| io_error("create the data directory", &e))?;
         let versions = check_layout(path)?;
         let options = OptionsFactory::new(config);
-        let (db, last_sync) = open_database(path, &options, &versions)?;
+        let wal_bytes = compact::wal_bytes(path)?;
+        let report = move |done_bytes| on_replay(done_bytes, wal_bytes);
+        let (db, last_sync) =
+            file_reads::observing(report, || open_database(path, &options, &versions))?;
         // The database lock must be held here, or another process may be ingesting files.
         ingest::remove_unfinished_files(path)?;
         let engine = Self {
@@ -295,7 +317,7 @@ impl Engine for RocksEngine {
 
     fn disk_bytes(&self) -> Result<u64> {
         let file_bytes: u64 = Files::list(&self.db)?.iter().map(Files::bytes).sum();
-        Ok(file_bytes + compact::wal_bytes(&self.db)?)
+        Ok(file_bytes + compact::wal_bytes(&self.path)?)
     }
 
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>> {

@@ -8,8 +8,8 @@
 //! - Any other tombstone begins at the first key that exists. A queue that is always trimmed from
 //!   the same start then gets tombstones that do not overlap.
 //!
-//! The ranges of [`Cf::Raft`] are not read: those of the log do not overlap, and the log writer
-//! must not wait for a read.
+//! A writer must not wait for a read, so a range whose keys are not in memory gets a tombstone. The
+//! ranges of [`Cf::Raft`] are not read at all: those of the log do not overlap.
 
 use std::ops::Range;
 
@@ -19,7 +19,7 @@ use rocksdb::ReadOptions;
 
 use super::open_databases::{Database, cf_handle};
 use super::snapshot::{RocksIter, Scope};
-use crate::{Cf, Iter, KeyRange, Op, Result, WriteBatch};
+use crate::{Cf, Iter, KeyRange, Op, Result, WriteBatch, reads};
 
 /// A range with more keys, or more bytes of keys and values, gets a range tombstone.
 const BY_KEY_KEYS_MAX: usize = 256;
@@ -85,7 +85,8 @@ fn delete_range(
     let mut keys = Vec::new();
     // A range that cannot be read gets a tombstone too: damaged data must be deletable.
     let range = KeyRange::new(start.clone(), end.clone());
-    if cf != Cf::Raft && list_keys(db, cf, range, &mut keys) == Ok(true) {
+    let list = || list_keys(db, cf, range, &mut keys);
+    if cf != Cf::Raft && reads::without_waiting(list) == Ok(Ok(true)) {
         keys.iter().for_each(|key| native.delete_cf(family, key));
         None
     } else {

@@ -14,7 +14,7 @@ use rocksdb::{BoundColumnFamily, DBWithThreadMode, MultiThreaded, ReadOptions};
 
 use super::errors::classify;
 use super::reports::{Reports, block_reads};
-use crate::{Cf, Result};
+use crate::{Cf, Result, reads};
 
 static OPEN: OpenCount = OpenCount::new();
 
@@ -76,6 +76,7 @@ impl Database {
     ) -> Result<Option<Bytes>> {
         let block_reads_before = block_reads();
         let found = self.get_pinned_cf_opt(cf_handle(self, cf), key, options);
+        reads::check_attempt()?;
         if block_reads() > block_reads_before {
             self.uncached_gets.fetch_add(1, Ordering::Relaxed);
         }

@@ -40,6 +40,7 @@ use rocksdb::{
 };
 
 use super::RocksConfig;
+use super::file_sizes::{FILE_FACTOR, FileSizes};
 use crate::{Cf, Error, Result, VERSION_BYTES};
 
 /// Bits per key of the bloom filters, for about 1 % false positives.
@@ -72,8 +73,14 @@ const RANGE_TOMBSTONES_MAX: u32 = 128;
 const RAFT_RANGE_TOMBSTONES_MAX: u32 = 10_000;
 
 /// A file ends early at a gap between prefixes (`partitioner.cc`), but has at least this part of
-/// the usual size. So no data need more than this many times the usual number of files.
-const GAP_FILE_PARTS_MAX: usize = 16;
+/// the size in the first level.
+const GAP_FILE_PARTS_MAX: u64 = 16;
+
+/// Files do not grow beyond this size with their level.
+const GROWN_FILE_BYTES_MAX: usize = 256 << 20;
+
+/// A store replays this much of the write-ahead log in about 20 s.
+const WAL_BYTES_MAX: usize = 1 << 30;
 
 /// RocksDB rewrites a file that has none below it, in case it holds versions that only a snapshot
 /// needed. Files of appended rows are such on every level. With this delay they are rewritten once,
@@ -132,7 +139,7 @@ fn compactions_max(budget_bytes: usize, cores: usize) -> u8 {
 pub(super) struct OptionsFactory {
     pub(super) memory_budget_bytes: usize,
     compactions_max: u8,
-    open_files_max: usize,
+    pub(super) open_files_max: usize,
     cache: Cache,
     write_buffers: WriteBufferManager,
 }
@@ -202,7 +209,7 @@ impl OptionsFactory {
         options.set_write_buffer_manager(&self.write_buffers);
         // A column family that is rarely written prevents old WAL files from being deleted. This
         // limits their size, and so the replay time after a restart.
-        options.set_max_total_wal_size(self.memory_budget_bytes as u64);
+        options.set_max_total_wal_size(self.memory_budget_bytes.min(WAL_BYTES_MAX) as u64);
         // There are two writers (log writer and apply worker). In measurements, serial memtable
         // writes were 50 % faster than concurrent ones.
         options.set_allow_concurrent_memtable_write(false);
@@ -223,24 +230,39 @@ impl OptionsFactory {
         Ok(options)
     }
 
-    /// Options of a column family, also used for the files that are ingested into it.
-    pub(super) fn family_options(&self, cf: Cf) -> Options {
+    fn memtable_bytes(&self, cf: Cf) -> usize {
         let budget_bytes = self.memory_budget_bytes;
-        let memtable_bytes = match cf {
+        match cf {
             Cf::Raft => budget_bytes / 4,
             Cf::Raw | Cf::Default => budget_bytes / 8,
             Cf::Write => budget_bytes / 16,
             Cf::Lock => budget_bytes / 32,
-        };
-        let file_bytes_max = budget_bytes / 4 / usize::from(self.compactions_max);
-        let file_bytes = memtable_bytes.min(file_bytes_max).max(4 << 20);
+        }
+    }
+
+    pub(super) fn file_sizes(&self, cf: Cf) -> FileSizes {
+        let memtable_bytes = self.memtable_bytes(cf);
+        let share_bytes = self.memory_budget_bytes / 4 / usize::from(self.compactions_max);
+        let first_bytes = memtable_bytes.min(share_bytes).max(4 << 20);
+        let grown_bytes = self.memory_budget_bytes.min(GROWN_FILE_BYTES_MAX);
+        FileSizes {
+            first_level_bytes: 4 * memtable_bytes as u64,
+            first_bytes: first_bytes as u64,
+            bytes_max: first_bytes.max(grown_bytes) as u64,
+        }
+    }
+
+    /// Options of a column family, also used for the files that are ingested into it.
+    pub(super) fn family_options(&self, cf: Cf) -> Options {
+        let FileSizes { first_level_bytes, first_bytes, bytes_max } = self.file_sizes(cf);
         // The C API allows setting these options only by name.
         let by_name = if DATA_FAMILIES.contains(&cf) {
             let (delay, seconds) = BOTTOMMOST_DELAY;
-            let gap_bytes = file_bytes / GAP_FILE_PARTS_MAX;
+            let gap_bytes = first_bytes / GAP_FILE_PARTS_MAX;
             format!(
                 "memtable_max_range_deletions={RANGE_TOMBSTONES_MAX};{delay}={seconds};\
-                 sst_partitioner_factory=FlotillaGaps:{gap_bytes}"
+                 target_file_size_multiplier={FILE_FACTOR};\
+                 sst_partitioner_factory=FlotillaGaps:{gap_bytes}:{bytes_max}"
             )
         } else if cf == Cf::Raft {
             format!("memtable_max_range_deletions={RAFT_RANGE_TOMBSTONES_MAX};{INSERT_HINTS}")
@@ -253,10 +275,10 @@ impl OptionsFactory {
         options.set_block_based_table_factory(&self.table_options(cf));
         options.set_compression_type(DBCompressionType::Lz4);
         options.set_level_compaction_dynamic_level_bytes(true);
-        options.set_write_buffer_size(memtable_bytes);
+        options.set_write_buffer_size(self.memtable_bytes(cf));
         options.set_max_write_buffer_number(memtables_max(cf));
-        options.set_target_file_size_base(file_bytes as u64);
-        options.set_max_bytes_for_level_base(4 * memtable_bytes as u64);
+        options.set_target_file_size_base(first_bytes);
+        options.set_max_bytes_for_level_base(first_level_bytes);
         options.set_max_compaction_bytes(self.compaction_bytes());
         // The files of `lock` hold little but tombstones, which a compaction drops at small cost.
         if cf == Cf::Lock {

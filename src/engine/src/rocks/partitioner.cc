@@ -1,11 +1,16 @@
-// Ends the output files of a compaction at gaps in the key space.
+// Ends the output files of a compaction at gaps in the key space, and at a largest size.
 //
 // Rows are often appended under several prefixes. A file that holds the end of one prefix and the
 // beginning of the next overlaps all later rows of the first, so compactions rewrite it again and
 // again. If files end at these gaps, new files overlap nothing and move down the levels unread.
 //
+// Many small prefixes would make as many small files, so a compaction ends only its first few files
+// at gaps. Later compactions find the other gaps that matter, because rows arrive there. A manual
+// compaction ignores gaps: the cleaner joins small files with it.
+//
 // This is C++ because RocksDB's C API has a partitioner only for prefixes of a fixed length. The
-// factory registers itself, and `options.rs` selects it by name: `FlotillaGaps:<bytes>`.
+// factory registers itself, and `options.rs` selects it by name:
+// `FlotillaGaps:<least bytes of a file>:<most bytes>`.
 
 #include <algorithm>
 #include <cstdint>
@@ -23,9 +28,20 @@ constexpr const char* kName = "FlotillaGaps";
 // do. A difference of one byte is the usual carry of a counter, or the next of random keys.
 constexpr size_t kGapBytesMin = 2;
 
+// Most data are in the last level, and nothing moves down from there.
+constexpr int kLastLevel = 6;
+constexpr int kLastLevelGapsMax = 2;
+constexpr int kGapsMax = 32;
+
+struct FileBytes {
+  // Smaller files go on across a gap.
+  uint64_t min;
+  uint64_t max;
+};
+
 class GapPartitioner final : public rocksdb::SstPartitioner {
  public:
-  explicit GapPartitioner(uint64_t file_bytes_min) : file_bytes_min_(file_bytes_min) {}
+  GapPartitioner(FileBytes limits, int gaps_max) : limits_(limits), gaps_left_(gaps_max) {}
 
   const char* Name() const override { return kName; }
 
@@ -34,7 +50,10 @@ class GapPartitioner final : public rocksdb::SstPartitioner {
     // RocksDB also ends files for reasons of its own, and only the size shows it.
     const bool is_new_file = request.current_output_file_size < file_bytes_;
     file_bytes_ = request.current_output_file_size;
-    if (!is_new_file && shared + kGapBytesMin <= file_prefix_ && file_bytes_ >= file_bytes_min_) {
+    const bool is_gap = !is_new_file && shared + kGapBytesMin <= file_prefix_;
+    const bool ends_at_gap = is_gap && gaps_left_ > 0 && file_bytes_ >= limits_.min;
+    if (ends_at_gap || (!is_new_file && file_bytes_ >= limits_.max)) {
+      gaps_left_ -= ends_at_gap ? 1 : 0;
       file_bytes_ = UINT64_MAX;
       return rocksdb::kRequired;
     }
@@ -45,8 +64,8 @@ class GapPartitioner final : public rocksdb::SstPartitioner {
   bool CanDoTrivialMove(const rocksdb::Slice&, const rocksdb::Slice&) override { return true; }
 
  private:
-  // Smaller files go on across a gap, which bounds the number of files.
-  const uint64_t file_bytes_min_;
+  const FileBytes limits_;
+  int gaps_left_;
   // The size of the current file, or the maximum before a file begins.
   uint64_t file_bytes_ = UINT64_MAX;
   // The length of the prefix that all keys of the current file share.
@@ -56,7 +75,9 @@ class GapPartitioner final : public rocksdb::SstPartitioner {
 class GapPartitionerFactory final : public rocksdb::SstPartitionerFactory {
  public:
   explicit GapPartitionerFactory(const std::string& id)
-      : id_(id), file_bytes_min_(std::stoull(id.substr(id.find(':') + 1))) {}
+      : id_(id),
+        limits_{std::stoull(id.substr(id.find(':') + 1)),
+                std::stoull(id.substr(id.rfind(':') + 1))} {}
 
   const char* Name() const override { return kName; }
 
@@ -64,18 +85,19 @@ class GapPartitionerFactory final : public rocksdb::SstPartitionerFactory {
   std::string GetId() const override { return id_; }
 
   std::unique_ptr<rocksdb::SstPartitioner> CreatePartitioner(
-      const rocksdb::SstPartitioner::Context&) const override {
-    return std::make_unique<GapPartitioner>(file_bytes_min_);
+      const rocksdb::SstPartitioner::Context& context) const override {
+    const int gaps_max = context.output_level == kLastLevel ? kLastLevelGapsMax : kGapsMax;
+    return std::make_unique<GapPartitioner>(limits_, context.is_manual_compaction ? 0 : gaps_max);
   }
 
  private:
   const std::string id_;
-  const uint64_t file_bytes_min_;
+  const FileBytes limits_;
 };
 
 [[maybe_unused]] const auto& registered =
     rocksdb::ObjectLibrary::Default()->AddFactory<rocksdb::SstPartitionerFactory>(
-        rocksdb::ObjectLibrary::PatternEntry(kName, false).AddNumber(":"),
+        rocksdb::ObjectLibrary::PatternEntry(kName, false).AddNumber(":").AddNumber(":"),
         [](const std::string& id, std::unique_ptr<rocksdb::SstPartitionerFactory>* owner,
            std::string*) {
           *owner = std::make_unique<GapPartitionerFactory>(id);

@@ -17,7 +17,7 @@ use super::files::successor;
 use super::open_databases::{Database, Db, cf_handle};
 use super::reports::{SLOW_MOVEMENT_COMPARISONS, comparisons};
 use super::sampling::Sampler;
-use crate::{Cf, Iter, KeyRange, Result, Sample, Snapshot};
+use crate::{Cf, Iter, KeyRange, Result, Sample, Snapshot, reads};
 
 type RawIterator<'a> = DBRawIteratorWithThreadMode<'a, Db>;
 
@@ -137,7 +137,10 @@ impl<'a> RocksIter<'a> {
         mut options: ReadOptions,
     ) -> Self {
         match scope {
-            Scope::AllKeys => options.set_total_order_seek(true),
+            Scope::AllKeys => {
+                options.set_total_order_seek(true);
+                options.fill_cache(!reads::is_bulk());
+            }
             Scope::Versions => options.set_prefix_same_as_start(true),
         }
         if !range.lower.is_empty() {
@@ -158,6 +161,7 @@ impl<'a> RocksIter<'a> {
     ) -> Result<bool> {
         let before = comparisons();
         movement(&mut self.inner);
+        reads::check_attempt().inspect_err(|_| self.is_valid = false)?;
         let cost = comparisons().saturating_sub(before);
         self.is_valid = self.inner.valid();
         if !self.is_valid {

@@ -26,6 +26,9 @@
 #include "rocksdb/file_system.h"
 #include "rocksdb/utilities/object_registry.h"
 
+// This is defined in `file_reads.cc`.
+std::shared_ptr<rocksdb::FileSystem> NewFlotillaReadFileSystem();
+
 namespace {
 
 using rocksdb::IODebugContext;
@@ -144,7 +147,7 @@ class WalFile final : public rocksdb::FSWritableFileOwnerWrapper {
 
 class WalFileSystem final : public rocksdb::FileSystemWrapper {
  public:
-  WalFileSystem() : FileSystemWrapper(FileSystem::Default()) {}
+  WalFileSystem() : FileSystemWrapper(NewFlotillaReadFileSystem()) {}
 
   const char* Name() const override { return kName; }
 

@@ -9,6 +9,8 @@ mod model;
 mod power_cuts;
 mod published_names;
 #[cfg(feature = "rocksdb")]
+mod reads;
+#[cfg(feature = "rocksdb")]
 mod required_version;
 #[cfg(feature = "rocksdb")]
 mod rocks;

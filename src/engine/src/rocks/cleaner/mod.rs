@@ -1,5 +1,5 @@
-//! The thread `cleaner`: starts the flushes and compactions that deleted data call for. RocksDB
-//! starts its own only when enough has been written.
+//! The thread `cleaner`: starts the flushes and compactions that deleted data and small files call
+//! for. RocksDB starts its own only when enough has been written.
 //!
 //! **For readers.** Iterators report the movements that pass many deleted entries
 //! ([`super::reports`]). When those have taken as long as the last such compaction did, the range
@@ -12,13 +12,14 @@
 //! |---|---|---|
 //! | every round | flush a memtable | it has tombstones |
 //! | | compact the range of a file | its tombstones delete a fifth of the data there |
+//! | | join small files | there are half as many files as may be open |
 //! | a quiet round | flush all memtables | the write-ahead log is large |
 //! | | flush a memtable | its entries may replace a fifth of the data in files |
 //! | | let RocksDB rewrite the files that hold what snapshots have needed | always |
 //! | | compact a range with a range tombstone | its data are still in files |
 //! | | compact the upper levels | they have a fifth of the size of the last one |
 //!
-//! So data that are only added cause no work while the engine is busy.
+//! So data that are only added cause no work while the engine is busy, until they are large.
 //!
 //! **Options of RocksDB that do not replace this.** `memtable_op_scan_flush_trigger` sees only
 //! forward scans, takes effect only with the next write, and does not limit how often it flushes.
@@ -46,9 +47,10 @@ use rocksdb::properties;
 
 use super::compact::{compact_part, int_property, wal_bytes};
 use super::errors::{classify, io_error};
+use super::file_sizes::FileSizes;
 use super::files::{Files, GARBAGE_BYTES_MIN, TOMBSTONES_MIN};
 use super::open_databases::{Database, cf_handle};
-use super::options::{BOTTOMMOST_DELAY, DATA_FAMILIES};
+use super::options::{BOTTOMMOST_DELAY, DATA_FAMILIES, OptionsFactory};
 use crate::{Cf, KeyRange, Result};
 
 /// How often the rate of writes is measured.
@@ -64,6 +66,9 @@ const BUSY_ROUND_INTERVAL: Duration = Duration::from_secs(60);
 /// A quiet engine keeps no larger write-ahead log.
 const QUIET_WAL_BYTES_MAX: u64 = 8 << 20;
 
+/// A round joins this many groups of files in a column family, so that the next is not far off.
+const JOINS_PER_ROUND_MAX: usize = 32;
+
 /// Stops the thread when it is dropped.
 #[derive(Debug)]
 pub(super) struct CleanerThread {
@@ -72,8 +77,8 @@ pub(super) struct CleanerThread {
 }
 
 impl CleanerThread {
-    pub(super) fn start(db: &Arc<Database>, part_bytes: u64) -> Result<CleanerThread> {
-        let cleaner = Cleaner::new(Arc::clone(db), part_bytes);
+    pub(super) fn start(db: &Arc<Database>, options: &OptionsFactory) -> Result<CleanerThread> {
+        let cleaner = Cleaner::new(Arc::clone(db), options);
         let thread = std::thread::Builder::new().name("cleaner".to_owned()).spawn(|| cleaner.run());
         let thread = thread.map_err(|error| io_error("start a thread", &error))?;
         Ok(CleanerThread { db: Arc::clone(db), thread: Some(thread) })
@@ -94,6 +99,9 @@ struct Cleaner {
     db: Arc<Database>,
     /// Size of the files that one step compacts.
     part_bytes: u64,
+    file_sizes: [FileSizes; Cf::COUNT],
+    /// With more files than this, small ones are joined.
+    files_max: usize,
     /// The time of the last check, counted from the start, and the bytes written until then.
     last_check: (Duration, u64),
     last_round: Duration,
@@ -112,10 +120,12 @@ struct Cleaner {
 }
 
 impl Cleaner {
-    fn new(db: Arc<Database>, part_bytes: u64) -> Cleaner {
+    fn new(db: Arc<Database>, options: &OptionsFactory) -> Cleaner {
         Cleaner {
             db,
-            part_bytes,
+            part_bytes: options.compaction_bytes(),
+            file_sizes: Cf::ALL.map(|cf| options.file_sizes(cf)),
+            files_max: options.open_files_max / 2,
             last_check: (Duration::ZERO, 0),
             last_round: Duration::ZERO,
             is_changed: true,
@@ -193,6 +203,7 @@ impl Cleaner {
         }
         self.last_round = now;
         self.is_changed = !is_quiet;
+        self.plan_joins(&files);
         let found = files.into_iter().zip(self.db.reports.take_deleted());
         for (cf, (files, mut deleted)) in Cf::ALL.into_iter().zip(found) {
             let mut ranges = RangeSet::from_iter(files.dense_in_tombstones());
@@ -210,6 +221,19 @@ impl Cleaner {
         Ok(())
     }
 
+    fn plan_joins(&mut self, files: &[Files; Cf::COUNT]) {
+        if files.iter().map(Files::count).sum::<usize>() <= self.files_max {
+            return;
+        }
+        for cf in DATA_FAMILIES {
+            let groups = files[cf.index()].small_neighbours(self.file_sizes[cf.index()]);
+            self.is_changed |= groups.len() > JOINS_PER_ROUND_MAX;
+            for Range { start, end } in groups.into_iter().take(JOINS_PER_ROUND_MAX) {
+                self.planned.push_back((cf, KeyRange::new(start, end)));
+            }
+        }
+    }
+
     fn delay_bottommost(&mut self, is_delaying: bool) -> Result<()> {
         if is_delaying == self.is_delaying {
             return Ok(());
@@ -224,7 +248,7 @@ impl Cleaner {
     }
 
     fn flush(&self, is_quiet: bool) -> Result<()> {
-        let all = is_quiet && wal_bytes(&self.db)? > QUIET_WAL_BYTES_MAX;
+        let all = is_quiet && wal_bytes(self.db.path())? > QUIET_WAL_BYTES_MAX;
         for (cf, files) in Cf::ALL.into_iter().zip(Files::list(&self.db)?) {
             // One tombstone may free a large value. Locks are deleted all the time, and are small.
             let tombstones_min = if matches!(cf, Cf::Lock | Cf::Raft) { TOMBSTONES_MIN } else { 1 };

@@ -27,10 +27,14 @@ impl Fixture {
     }
 
     fn with_budget(memory_budget_bytes: usize) -> Fixture {
+        Fixture::with(&RocksConfig { memory_budget_bytes, ..RocksConfig::default() })
+    }
+
+    fn with(config: &RocksConfig) -> Fixture {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let config = RocksConfig { memory_budget_bytes, ..RocksConfig::default() };
-        let engine = RocksEngine::open_without_cleaner(directory.path(), &config).expect("opens");
-        let cleaner = Cleaner::new(Arc::clone(&engine.db), engine.options.compaction_bytes());
+        let engine =
+            RocksEngine::open_without_cleaner(directory.path(), config, |_, _| {}).expect("opens");
+        let cleaner = Cleaner::new(Arc::clone(&engine.db), &engine.options);
         Fixture { cleaner, engine, now: Duration::ZERO, _directory: directory }
     }
 
@@ -223,7 +227,8 @@ fn after_a_slow_compaction_readers_wait_longer_for_the_next() {
 #[expect(clippy::disallowed_methods, reason = "it waits for a thread, with a deadline")]
 fn the_thread_serves_slow_readers() {
     let mut fixture = with_released_locks();
-    fixture.engine.cleaner = Some(CleanerThread::start(&fixture.engine.db, MIB).expect("starts"));
+    fixture.engine.cleaner =
+        Some(CleanerThread::start(&fixture.engine.db, &fixture.engine.options).expect("starts"));
     let deadline = Instant::now() + Duration::from_secs(60);
     while cost_of_last_lock(&fixture.engine) >= 100 {
         assert!(Instant::now() < deadline, "the tombstones are still there");
@@ -318,28 +323,73 @@ fn a_quiet_engine_changes_its_options_only_once_it_has_data_files() {
     }
 }
 
+/// The first and last tenant of each file, after RocksDB has compacted `rows` of each tenant.
+fn tenants_of_files(tenants: &str, rows: u32) -> Vec<(u8, u8)> {
+    let fixture = Fixture::with_budget(64 << 20);
+    fixture.put_large(Cf::Raw, 0..1);
+    let value = fixture.engine.snapshot().get(Cf::Raw, &key(0)).unwrap().unwrap();
+    fixture.write(|batch| batch.delete(Cf::Raw, key(0)));
+    // Four files in level 0 cause a compaction.
+    for first_row in 0..4 {
+        for tenant in tenants.chars() {
+            for row in (first_row..rows).step_by(4) {
+                let key = format!("tenant-{tenant}/{row:04}");
+                fixture.write(|batch| batch.put(Cf::Raw, key, value.clone()));
+            }
+        }
+        fixture.engine.flush().unwrap();
+    }
+    fixture.engine.db.wait_for_compact(&WaitForCompactOptions::default()).unwrap();
+    let files = fixture.engine.db.live_files().unwrap().into_iter();
+    let tenant = |key: Option<Vec<u8>>| key.unwrap()["tenant-".len()];
+    let mut found: Vec<_> = files.map(|f| (tenant(f.start_key), tenant(f.end_key))).collect();
+    found.sort_unstable();
+    found
+}
+
 #[test]
 fn files_end_between_prefixes_that_have_much_data() {
-    for (rows, expected) in
-        [(10, vec![(b'a', b'c')]), (100, vec![(b'a', b'a'), (b'b', b'b'), (b'c', b'c')])]
-    {
-        let fixture = Fixture::with_budget(64 << 20);
-        fixture.put_large(Cf::Raw, 0..1);
-        let value = fixture.engine.snapshot().get(Cf::Raw, &key(0)).unwrap().unwrap();
-        fixture.write(|batch| batch.delete(Cf::Raw, key(0)));
-        for prefix in ["a", "b", "c"] {
-            let key = |row| format!("tenant-{prefix}/{row:04}");
-            fixture.write(|batch| {
-                (0..rows).for_each(|row| batch.put(Cf::Raw, key(row), value.clone()))
-            });
+    assert_eq!(tenants_of_files("abc", 10), [(b'a', b'c')]);
+    assert_eq!(tenants_of_files("abc", 100), [(b'a', b'a'), (b'b', b'b'), (b'c', b'c')]);
+}
+
+#[test]
+fn many_prefixes_make_few_files() {
+    assert_eq!(tenants_of_files("abcdefgh", 50), [(b'a', b'a'), (b'b', b'b'), (b'c', b'h')]);
+}
+
+#[test]
+fn small_files_are_joined_only_when_there_are_too_many() {
+    let mut fixture = Fixture::with(&RocksConfig { open_files_max: 20, ..RocksConfig::default() });
+    let mut files_after = |numbers: Range<u32>| {
+        for number in numbers {
+            let mut pairs = std::iter::once(Ok((key(number), Bytes::from("value"))));
+            fixture.engine.ingest(Cf::Raw, &mut pairs).unwrap();
         }
+        fixture.write(|batch| batch.put(Cf::Raft, "applied", "1"));
+        fixture.pass_checks(3);
+        fixture.file_names().len()
+    };
+    assert_eq!(files_after(0..10), 10);
+    assert_eq!(files_after(10..12), 1);
+    assert!((0..12).all(|number| fixture.engine.get(Cf::Raw, &key(number)).unwrap().is_some()));
+}
+
+#[test]
+fn files_grow_with_the_data_as_the_cleaner_expects() {
+    // With these sizes, 24 MiB fill as many levels as some gigabytes otherwise do.
+    for (first_level_bytes, expected_bytes) in [(MIB, 8 * MIB), (MIB / 100, 16 * MIB)] {
+        let fixture = Fixture::with_budget(MEMORY_BUDGET_BYTES_MIN);
+        fixture.put_large(Cf::Raw, 0..1536);
         fixture.compact_all(Cf::Raw);
-        let files = fixture.engine.db.live_files().unwrap().into_iter();
-        let prefix = |key: Option<Vec<u8>>| key.unwrap()["tenant-".len()];
-        let mut prefixes: Vec<_> =
-            files.map(|f| (prefix(f.start_key), prefix(f.end_key))).collect();
-        prefixes.sort_unstable();
-        assert_eq!(prefixes, expected, "{rows} rows");
+        let db = &fixture.engine.db;
+        let option = ("max_bytes_for_level_base", &first_level_bytes.to_string()[..]);
+        db.set_options_cf(cf_handle(db, Cf::Raw), &[option]).unwrap();
+        compact_part(db, Cf::Raw, &KeyRange::prefix("key/"), 100 * MIB).unwrap();
+        let largest = db.live_files().unwrap().iter().map(|file| file.size as u64).max().unwrap();
+        assert!(largest.abs_diff(expected_bytes) < MIB / 4, "{largest} bytes");
+        let sizes = FileSizes { first_level_bytes, ..fixture.engine.options.file_sizes(Cf::Raw) };
+        assert_eq!(sizes.in_last_level(24 * MIB), expected_bytes);
     }
 }
 

@@ -1,0 +1,168 @@
+// Lets a thread decide whether it waits for the disk, and tells it how much of a log it has read.
+//
+// A data file is first read with RWF_NOWAIT, which Linux serves only from the page cache, at the
+// cost of a plain read. If that falls short, the thread is asked (`file_reads.rs`). On a file
+// system without that flag it is asked before every read. On other systems than Linux it is asked
+// only before a file is opened.
+
+#include <fcntl.h>
+#include <sys/stat.h>
+#include <sys/uio.h>
+#include <unistd.h>
+
+#include <atomic>
+#include <cerrno>
+#include <cstdint>
+#include <memory>
+#include <string>
+#include <system_error>
+#include <utility>
+
+#include "rocksdb/file_system.h"
+
+namespace {
+
+using rocksdb::IODebugContext;
+using rocksdb::IOOptions;
+using rocksdb::IOStatus;
+
+// These are set once, before the first database is opened.
+struct {
+  bool (*is_attempt)();
+  bool (*ask_to_wait)();
+  void (*on_log_read)(uint64_t);
+} reader;
+
+IOStatus Refusal() { return IOStatus::IOError("the read would wait for the disk"); }
+
+#ifdef RWF_NOWAIT
+// This replaces RocksDB's own file, whose descriptor is private.
+class DataFile final : public rocksdb::FSRandomAccessFile {
+ public:
+  DataFile(std::string path, int descriptor) : path_(std::move(path)), descriptor_(descriptor) {}
+  DataFile(const DataFile&) = delete;
+  DataFile& operator=(const DataFile&) = delete;
+  ~DataFile() override { close(descriptor_); }
+
+  IOStatus Read(uint64_t offset, size_t bytes, const IOOptions&, rocksdb::Slice* result,
+                char* buffer, IODebugContext*) const override {
+    *result = rocksdb::Slice(buffer, 0);
+    size_t done = ReadCached(offset, {buffer, bytes});
+    if (done < bytes && !reader.ask_to_wait()) {
+      return Refusal();
+    }
+    while (done < bytes) {
+      const auto position = static_cast<off_t>(offset + done);
+      const ssize_t more = pread(descriptor_, buffer + done, bytes - done, position);
+      if (more > 0) {
+        done += static_cast<size_t>(more);
+      } else if (more == 0) {
+        break;
+      } else if (errno != EINTR) {
+        return LastError();
+      }
+    }
+    *result = rocksdb::Slice(buffer, done);
+    return IOStatus::OK();
+  }
+
+  // Reading ahead may wait for the file's extents, or for the queue of the disk.
+  IOStatus Prefetch(uint64_t offset, size_t bytes, const IOOptions&, IODebugContext*) override {
+    if (!reader.is_attempt() && readahead(descriptor_, static_cast<off_t>(offset), bytes) != 0) {
+      return LastError();
+    }
+    return IOStatus::OK();
+  }
+
+  void Hint(AccessPattern pattern) override {
+    posix_fadvise(descriptor_, 0, 0, pattern == kRandom ? POSIX_FADV_RANDOM : POSIX_FADV_NORMAL);
+  }
+
+  IOStatus GetFileSize(uint64_t* bytes) override {
+    struct stat status = {};
+    if (fstat(descriptor_, &status) != 0) {
+      return LastError();
+    }
+    *bytes = static_cast<uint64_t>(status.st_size);
+    return IOStatus::OK();
+  }
+
+ private:
+  // Returns how many of the first bytes were in the page cache. Errors are left to a plain read.
+  size_t ReadCached(uint64_t offset, iovec buffer) const {
+    if (!has_nowait_.load(std::memory_order_relaxed)) {
+      return 0;
+    }
+    const ssize_t done = preadv2(descriptor_, &buffer, 1, static_cast<off_t>(offset), RWF_NOWAIT);
+    if (done < 0 && errno == EOPNOTSUPP) {
+      has_nowait_.store(false, std::memory_order_relaxed);
+    }
+    return done < 0 ? 0 : static_cast<size_t>(done);
+  }
+
+  IOStatus LastError() const {
+    return IOStatus::IOError(path_, std::generic_category().message(errno));
+  }
+
+  const std::string path_;
+  const int descriptor_;
+  mutable std::atomic<bool> has_nowait_ = true;
+};
+#endif
+
+class ReplayedLog final : public rocksdb::FSSequentialFileOwnerWrapper {
+ public:
+  using FSSequentialFileOwnerWrapper::FSSequentialFileOwnerWrapper;
+
+  IOStatus Read(size_t bytes, const IOOptions& options, rocksdb::Slice* result, char* buffer,
+                IODebugContext* debug) override {
+    const IOStatus status = target()->Read(bytes, options, result, buffer, debug);
+    reader.on_log_read(result->size());
+    return status;
+  }
+};
+
+class ReadFileSystem final : public rocksdb::FileSystemWrapper {
+ public:
+  ReadFileSystem() : FileSystemWrapper(FileSystem::Default()) {}
+
+  const char* Name() const override { return "FlotillaReads"; }
+
+  IOStatus NewRandomAccessFile(const std::string& path, const rocksdb::FileOptions& options,
+                               std::unique_ptr<rocksdb::FSRandomAccessFile>* file,
+                               IODebugContext* debug) override {
+    // RocksDB does not remember the failure, so the next reader opens the file.
+    if (!reader.ask_to_wait()) {
+      return Refusal();
+    }
+#ifdef RWF_NOWAIT
+    // After a failure RocksDB tries itself, because it tells the causes apart.
+    if (const int descriptor = open(path.c_str(), O_RDONLY | O_CLOEXEC); descriptor >= 0) {
+      *file = std::make_unique<DataFile>(path, descriptor);
+      return IOStatus::OK();
+    }
+#endif
+    return target()->NewRandomAccessFile(path, options, file, debug);
+  }
+
+  IOStatus NewSequentialFile(const std::string& path, const rocksdb::FileOptions& options,
+                             std::unique_ptr<rocksdb::FSSequentialFile>* file,
+                             IODebugContext* debug) override {
+    const IOStatus status = target()->NewSequentialFile(path, options, file, debug);
+    if (status.ok() && path.ends_with(".log")) {
+      *file = std::make_unique<ReplayedLog>(std::move(*file));
+    }
+    return status;
+  }
+};
+
+}  // namespace
+
+extern "C" void flotilla_observe_reads(bool (*is_attempt)(), bool (*ask_to_wait)(),
+                                       void (*on_log_read)(uint64_t)) {
+  reader = {is_attempt, ask_to_wait, on_log_read};
+}
+
+std::shared_ptr<rocksdb::FileSystem> NewFlotillaReadFileSystem() {
+  return std::make_shared<ReadFileSystem>();
+}
