@@ -50,9 +50,6 @@ pub(crate) const UNREACHABLE_REPORT_TICKS: u32 = 10;
 /// Maximum size of the old entries that a leader reads at once for a follower that lags.
 pub(crate) const OLD_ENTRIES_BYTES_MAX: u64 = 1 << 20;
 
-/// Size of a region's log above which it is compacted.
-pub(crate) const LOG_GC_BYTES_LIMIT: u64 = 32 << 20;
-
 /// Small multiples of the election timeout must fit into 32 bits as ticks.
 const ELECTION_TICKS_MAX: u32 = 1_000_000_000;
 /// Small multiples of the election timeout must fit into 64 bits as nanoseconds.
@@ -81,8 +78,12 @@ settings::declare! {
         election_timeout_ticks as election_ticks: u32 = 12, max = ELECTION_TICKS_MAX;
         /// How reads are made linearizable: lease (fast, relies on clocks), or read-index.
         reads: ReadMode = ReadMode::Lease;
-        /// Number of applied entries above which a region's Raft log is compacted.
-        log_gc_count_limit as log_gc_count: u64 = 4096, min = 1;
+        /// Number of applied entries above which a region's Raft log is compacted, even if it is
+        /// smaller than the region.
+        log_gc_count_limit as log_gc_count: u64 = 1_000_000, min = 1;
+        /// Size of all Raft logs that are kept for peers that lag; absent peers may cause half of
+        /// it. Beyond it, they get snapshots.
+        log_gc_total_bytes: u64 = 4 << 30;
         /// Maximum snapshots sent concurrently.
         snapshot_sends_max: usize = 4, min = 1;
         /// Maximum snapshots installed concurrently.

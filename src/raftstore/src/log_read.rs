@@ -1,10 +1,13 @@
 //! Reads old log entries for a follower that lags, outside the store loop.
 
-use engine::{Cf, Engine};
+use std::ops::Range;
+
+use bytes::Bytes;
+use engine::{Cf, Engine, reads};
 use proto::ids::RegionId;
 use raft::{Entry, LogIndex, Term};
 
-use crate::keys::Key;
+use crate::keys::{self, Key};
 use crate::records;
 
 /// The entries of `[from, to)` up to `bytes_max`, at least one. All of them are written.
@@ -21,32 +24,41 @@ pub struct LogRead {
 #[derive(Debug)]
 pub struct LogReadResult {
     pub read: LogRead,
-    /// The term of the entry before the first one, if the log has it.
-    pub previous_term: Option<Term>,
     /// The entries, or why they cannot be read. The log may have been compacted meanwhile.
     pub entries: Result<Vec<Entry>, String>,
 }
 
 impl LogRead {
     pub fn run(self, engine: &dyn Engine) -> LogReadResult {
-        let previous = read_entry(engine, self.region, self.from.prev());
-        let previous_term = previous.ok().map(|entry| entry.term);
-        LogReadResult { read: self, previous_term, entries: self.entries(engine) }
+        let entries = read_entries(engine, self.region, self.from..self.to, self.bytes_max);
+        LogReadResult { read: self, entries }
     }
+}
 
-    fn entries(&self, engine: &dyn Engine) -> Result<Vec<Entry>, String> {
-        let mut found = Vec::new();
-        let mut size_bytes = 0;
-        for index in self.from.0..self.to.0 {
-            let entry = read_entry(engine, self.region, LogIndex(index))?;
-            size_bytes += entry.size_bytes();
-            if size_bytes > self.bytes_max && !found.is_empty() {
-                break;
-            }
-            found.push(entry);
+/// Reads entries up to `bytes_max`, at least one. Few are read twice, so they are not cached.
+pub(crate) fn read_entries(
+    engine: &dyn Engine,
+    region: RegionId,
+    range: Range<LogIndex>,
+    bytes_max: u64,
+) -> Result<Vec<Entry>, String> {
+    let snapshot = engine.snapshot();
+    let stored_keys = keys::log_range(region, range.start, range.end);
+    let mut iter = reads::in_bulk(|| snapshot.iter(Cf::Raft, stored_keys));
+    let mut found = Vec::new();
+    let mut size_bytes = 0;
+    for index in (range.start.0..range.end.0).map(LogIndex) {
+        let moved = if found.is_empty() { iter.seek_to_first() } else { iter.next() };
+        let is_stored = moved.map_err(|error| error.to_string())?
+            && iter.key() == Key::LogEntry(region, index).encode();
+        let entry = decode(index, is_stored.then(|| Bytes::copy_from_slice(iter.value())))?;
+        size_bytes += entry.size_bytes();
+        if size_bytes > bytes_max && !found.is_empty() {
+            break;
         }
-        Ok(found)
+        found.push(entry);
     }
+    Ok(found)
 }
 
 pub(crate) fn read_entry(
@@ -55,7 +67,10 @@ pub(crate) fn read_entry(
     index: LogIndex,
 ) -> Result<Entry, String> {
     let key = Key::LogEntry(region, index).encode();
-    let stored = engine.get(Cf::Raft, &key).map_err(|error| error.to_string())?;
+    decode(index, engine.get(Cf::Raft, &key).map_err(|error| error.to_string())?)
+}
+
+fn decode(index: LogIndex, stored: Option<Bytes>) -> Result<Entry, String> {
     let entry = records::decode_entry(stored.ok_or_else(|| format!("entry {index} is missing"))?)?;
     if entry.index != index {
         return Err(format!("entry {index} claims to be {}", entry.index));

@@ -34,6 +34,9 @@ pub fn store_config(seed: u64, sim: &SimConfig) -> Config {
     config.log_gc_ticks = 2;
     config.log_gc_count_limit = sim.log_gc_entries;
     config.log_gc_settled_limit = (sim.log_gc_entries / 2).max(1);
+    if seed % 7 == 6 {
+        config.log_gc_total_bytes = 0;
+    }
     config.entry_cache_bytes_max = if seed.is_multiple_of(3) { 256 } else { 4 << 20 };
     if sim.profile == Profile::Overload {
         config.entry_cache_bytes_max = 256;

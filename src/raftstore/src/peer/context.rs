@@ -27,6 +27,8 @@ pub(crate) struct Context<'a> {
     pub(crate) apply_full: bool,
     /// Bytes of applied entries that a region may keep in memory.
     pub(crate) entry_cache_bytes: u64,
+    /// Bytes of all logs here that are kept for peers that lag.
+    pub(crate) kept_log_bytes: u64,
 }
 
 impl Context<'_> {

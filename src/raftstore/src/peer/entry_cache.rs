@@ -91,9 +91,8 @@ impl EntryCache {
     }
 }
 
-/// The first known index of each term that this process has appended, ascending; the last term
-/// lasts to the end of the log. With these a leader probes a follower that lags without reading the
-/// engine.
+/// The first index of each term in the log, ascending; the last term lasts to the end of the log.
+/// With these a leader probes a follower that lags without reading the engine.
 #[derive(Debug)]
 pub(super) struct TermStarts(Vec<(LogIndex, Term)>);
 
@@ -101,6 +100,29 @@ impl TermStarts {
     /// Begins with a log that ends at this position.
     pub(super) fn new(index: LogIndex, term: Term) -> TermStarts {
         TermStarts(vec![(index, term)])
+    }
+
+    /// Finds the terms of a stored log between two positions, by bisection.
+    pub(super) fn search<E>(
+        first: (LogIndex, Term),
+        last: (LogIndex, Term),
+        term_at: impl Fn(LogIndex) -> Result<Term, E>,
+    ) -> Result<TermStarts, E> {
+        let mut starts = vec![first];
+        let (mut below, mut term) = first;
+        while term < last.1 {
+            let mut above = last;
+            while below.next() < above.0 {
+                let middle = below + above.0.distance_from(below) / 2;
+                match term_at(middle)? {
+                    later if later > term => above = (middle, later),
+                    _ => below = middle,
+                }
+            }
+            starts.push(above);
+            (below, term) = above;
+        }
+        Ok(TermStarts(starts))
     }
 
     /// `entries` replace all entries at their indexes and after.

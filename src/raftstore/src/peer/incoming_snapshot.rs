@@ -267,6 +267,7 @@ impl Peer {
         self.withdraw_delegate(context);
         let start = LogStart { index: meta.index, term: meta.term };
         self.raft.storage_mut().restart_at(start, &mut out.batch);
+        self.log_gc.on_replaced();
         self.log_gc = LogGc::default();
         let peer = meta.region.peers.iter().find(|peer| peer.id == self.me().id);
         let peer = *peer.expect("checked on receipt");

@@ -5,19 +5,37 @@
 //!   ones: so most of them are deleted while they are still in the engine's memory, and are never
 //!   written to a file. Large entries would fill that memory between two checks, so growth of the
 //!   log causes a check too.
-//! - When more than the limit has been applied since the start of the log, it is compacted up to
-//!   what every live follower has. For a slow follower no more than `log_gc_lag_factor` times the
-//!   limit are kept; it gets a snapshot.
+//! - Entries that a member lacks are kept while they cost less than the snapshot that it would
+//!   need without them.
+//!
+//! | the member | its entries are kept up to | while the store's logs are below |
+//! |---|---|---|
+//! | is absent, or has a full disk | the size of the region | half of `log_gc_total_bytes` |
+//! | is live, and lags | `log_gc_lag_factor` times that | `log_gc_total_bytes` |
+//! | has not caught up since a snapshot | any size | `log_gc_total_bytes` |
+//!
+//! `log_gc_count` limits the first two rows in the same way. While the disk of any member is low,
+//! the total counts as used up.
 //!
 //! The command goes through the log, so all peers truncate at the same entry. Each applier records
 //! the truncated position with its data, and only then are the entries deleted.
 
-use raft::{LogIndex, ProgressState, Term};
+use engine::{Cf, Engine};
+use raft::{LogIndex, ProgressState, ProgressStatus, Term};
 
 use super::{Context, Peer};
 use crate::command::Command;
-use crate::config::LOG_GC_BYTES_LIMIT;
+use crate::config::Config;
+use crate::keys;
 use crate::ready::ReadyBuilder;
+use crate::records::ReadError;
+use crate::store_reports::DiskUsage;
+
+/// A smaller region counts as this large, because every snapshot costs files and syncs.
+const REGION_BYTES_MIN: u64 = 4 << 20;
+
+/// For a live follower it counts as this large: a healthy one lags by megabytes under load.
+const LAG_BYTES_MIN: u64 = 32 << 20;
 
 /// The state of log compaction: how much log there is, what was proposed, and what may be deleted.
 ///
@@ -31,6 +49,8 @@ pub(super) struct LogGc {
     grown_bytes: u32,
     /// Whether entries were appended since the last check for an idle region.
     active: bool,
+    /// Whether this leader has sent a snapshot, and its followers have lagged ever since.
+    is_after_snapshot: bool,
     /// The position last proposed, which is not proposed again.
     proposed: LogIndex,
     /// The position that the applier has recorded as truncated. The next log write deletes the
@@ -53,6 +73,16 @@ impl LogGc {
 
     pub(super) fn on_leadership_lost(&mut self) {
         self.proposed = LogIndex(0);
+        self.is_after_snapshot = false;
+    }
+
+    pub(super) fn on_snapshot_sent(&mut self) {
+        self.is_after_snapshot = true;
+    }
+
+    /// A snapshot has replaced the log.
+    pub(super) fn on_replaced(&mut self) {
+        self.log_bytes = 0;
     }
 
     pub(super) fn has_compacted(&self) -> bool {
@@ -61,7 +91,7 @@ impl LogGc {
 
     /// The log was truncated: of `before` entries `after` are left.
     fn on_truncated(&mut self, before: u64, after: u64) {
-        self.log_bytes = self.log_bytes * after / before.max(1);
+        self.log_bytes = self.log_bytes.saturating_mul(after) / before.max(1);
     }
 
     /// The limit in entries for a log of `count` applied entries. The limit in bytes counts with
@@ -73,26 +103,25 @@ impl LogGc {
 }
 
 /// Where to compact the log to, or `None` if it is short. `needed` is the lowest index that a live
-/// follower still has to be sent; for a slow one no more than `lag_factor` times the limit are
-/// kept.
+/// follower still has to be sent; for a slow one no more than `lag_limit` entries are kept.
 fn compact_index(
     truncated: LogIndex,
     applied: LogIndex,
     needed: LogIndex,
     limit: u64,
-    lag_factor: u64,
+    lag_limit: u64,
 ) -> Option<LogIndex> {
     let count = applied.distance_from(truncated);
     if count <= limit {
         return None;
     }
-    let least = LogIndex(applied.0.saturating_sub(limit.saturating_mul(lag_factor)));
+    let least = LogIndex(applied.0.saturating_sub(lag_limit));
     let index = applied.min(LogIndex(needed.0.saturating_sub(1))).max(least);
     (index > truncated).then_some(index)
 }
 
 /// Larger entries count as several against `log_gc_settled_limit`. Otherwise each idle region could
-/// keep `LOG_GC_BYTES_LIMIT` on the disk.
+/// keep many megabytes on the disk.
 const SETTLED_ENTRY_BYTES: u64 = 8 << 10;
 
 fn settled_bytes(context: &Context<'_>) -> u64 {
@@ -100,6 +129,28 @@ fn settled_bytes(context: &Context<'_>) -> u64 {
 }
 
 impl Peer {
+    /// Takes the size that a long log from before a restart has on the disk.
+    pub(super) fn estimate_stored_log(
+        &mut self,
+        engine: &dyn Engine,
+        config: &Config,
+    ) -> Result<(), ReadError> {
+        let first = self.raft.storage().truncated_index().next();
+        let end = self.raft.last_index().next();
+        if end.distance_from(first) > config.log_gc_settled_limit {
+            let range = keys::log_range(self.region.id(), first, end);
+            let upper = range.upper.unwrap_or_default();
+            self.log_gc.log_bytes =
+                engine.approximate_size_bytes(Cf::Raft, &range.lower, &upper)?;
+        }
+        Ok(())
+    }
+
+    /// The size of the log beyond what a region keeps even if no member lags.
+    pub(crate) fn kept_log_bytes(&self, context: &Context<'_>) -> u64 {
+        self.log_gc.log_bytes.saturating_sub(settled_bytes(context))
+    }
+
     /// Checks every `log_gc_ticks` whether this leader's log can be compacted.
     pub(super) fn tick_log_gc(&mut self, context: &Context<'_>) {
         let period = u64::from(context.config.log_gc_ticks);
@@ -155,7 +206,7 @@ impl Peer {
         if count <= limit {
             return None;
         }
-        let common = self.index_on_all_members();
+        let common = self.index_on_all_members(context);
         (common.distance_from(truncated) > limit).then_some(common)
     }
 
@@ -163,22 +214,89 @@ impl Peer {
         if self.must_keep_log() {
             return;
         }
+        if self.log_gc.is_after_snapshot && self.have_followers_caught_up(context) {
+            self.log_gc.is_after_snapshot = false;
+        }
         if let Some(index) = self.settled_index(context) {
             return self.propose_compaction_to(index, context);
         }
         let truncated = self.raft.storage().truncated_index();
         let applied = self.apply.applied_index();
-        let count = applied.distance_from(truncated);
-        let config = context.config;
-        let limit = self.log_gc.count_limit(count, config.log_gc_count_limit, LOG_GC_BYTES_LIMIT);
-        if count <= limit {
+        let limit = self.limit_for_absent(context);
+        if applied.distance_from(truncated) <= limit {
             return;
         }
-        let needed = self.index_needed_by_followers();
-        let index = compact_index(truncated, applied, needed, limit, config.log_gc_lag_factor);
-        if let Some(index) = index {
+        let needed = self.index_needed_by_followers(context);
+        let keeps_all = self.log_gc.is_after_snapshot
+            && self.has_log_space(context.config.log_gc_total_bytes, context);
+        let lag_limit = if keeps_all { u64::MAX } else { self.limit_for_lagging(context) };
+        if let Some(index) = compact_index(truncated, applied, needed, limit, lag_limit) {
             self.propose_compaction_to(index, context);
         }
+    }
+
+    /// The number of entries that are kept for a member that receives none.
+    fn limit_for_absent(&self, context: &Context<'_>) -> u64 {
+        let bytes = match self.has_log_space(context.config.log_gc_total_bytes / 2, context) {
+            true => self.snapshot_bytes(context.config).max(REGION_BYTES_MIN),
+            false => settled_bytes(context),
+        };
+        // The entry that compacts the log must not call for the next compaction.
+        self.entries_within(bytes, context.config).max(1)
+    }
+
+    /// The number of entries that are kept for a live follower.
+    fn limit_for_lagging(&self, context: &Context<'_>) -> u64 {
+        let config = context.config;
+        let bytes = match self.has_log_space(config.log_gc_total_bytes, context) {
+            true => self.snapshot_bytes(config).max(LAG_BYTES_MIN),
+            false => REGION_BYTES_MIN,
+        };
+        self.entries_within(bytes, config).max(1).saturating_mul(config.log_gc_lag_factor)
+    }
+
+    fn entries_within(&self, bytes: u64, config: &Config) -> u64 {
+        let count = self.apply.applied_index().distance_from(self.raft.storage().truncated_index());
+        self.log_gc.count_limit(count, config.log_gc_count_limit, bytes)
+    }
+
+    /// A new leader has not measured its region yet, and its predecessor is often the absent one.
+    fn snapshot_bytes(&self, config: &Config) -> u64 {
+        match self.size.is_unknown(config) {
+            true => config.region_max_bytes,
+            false => self.size.approximate().bytes,
+        }
+    }
+
+    /// Whether the store's logs are within `total_bytes`, and the disks of all members have space.
+    fn has_log_space(&self, total_bytes: u64, context: &Context<'_>) -> bool {
+        let others = self.region.others().map(|peer| context.reports.of(peer.store_id).disk);
+        context.kept_log_bytes <= total_bytes
+            && others.chain([context.disk]).all(|disk| disk == DiskUsage::Normal)
+    }
+
+    /// Whether no snapshot is under way, and the usual limit is ample for all live followers.
+    fn have_followers_caught_up(&self, context: &Context<'_>) -> bool {
+        let lag_max = self.limit_for_lagging(context) / 2;
+        let truncated = self.raft.storage().truncated_index();
+        self.followers().filter(|follower| self.is_receiving(follower, context)).all(|follower| {
+            follower.state != ProgressState::Snapshot
+                && follower.matched >= truncated
+                && self.raft.last_index().distance_from(follower.matched) <= lag_max
+        })
+    }
+
+    fn followers(&self) -> impl Iterator<Item = ProgressStatus> {
+        let me = self.me().id;
+        self.raft.status().progress.into_iter().filter(move |progress| progress.id.0 != me)
+    }
+
+    /// Whether a follower takes entries or a snapshot. One without disk space does not: the log
+    /// that is kept for it would fill the disks of the others.
+    fn is_receiving(&self, follower: &ProgressStatus, context: &Context<'_>) -> bool {
+        let is_live = follower.state == ProgressState::Snapshot
+            || self.is_live(follower.id.0.into(), context);
+        is_live && !self.raft.is_suspended(follower.id)
     }
 
     fn propose_compaction_to(&mut self, index: LogIndex, context: &Context<'_>) {
@@ -192,23 +310,20 @@ impl Peer {
         }
     }
 
-    /// The highest applied index that every member has, live or not.
-    fn index_on_all_members(&self) -> LogIndex {
-        let me = self.me().id;
+    /// The highest applied index that every member has, except for the absent ones whose entries
+    /// this leader has given up.
+    fn index_on_all_members(&self, context: &Context<'_>) -> LogIndex {
         let applied = self.apply.applied_index();
-        let progress = self.raft.status().progress;
-        let others = progress.iter().filter(|p| p.id.0 != me).map(|p| p.matched);
+        let counts = |follower: &ProgressStatus| {
+            follower.matched >= self.log_gc.proposed || self.is_receiving(follower, context)
+        };
+        let others = self.followers().filter(counts).map(|follower| follower.matched);
         others.min().unwrap_or(applied).min(applied)
     }
 
     /// The lowest index that a live follower still has to be sent.
-    fn index_needed_by_followers(&self) -> LogIndex {
-        let me = self.me().id;
-        let progress = self.raft.status().progress;
-        let live = progress.iter().filter(|p| p.id.0 != me && p.recent_active);
-        // A follower without disk space does not count: the log that is kept for it would fill the
-        // disks of the others.
-        let live = live.filter(|p| !self.raft.is_suspended(p.id));
+    fn index_needed_by_followers(&self, context: &Context<'_>) -> LogIndex {
+        let live = self.followers().filter(|follower| self.is_receiving(follower, context));
         let needed = live.map(|p| match p.state {
             ProgressState::Snapshot => p.pending_snapshot.next(),
             ProgressState::Probe | ProgressState::Replicate => p.matched.next(),
@@ -233,7 +348,7 @@ mod tests {
 
     fn compact(truncated: u64, applied: u64, needed: u64) -> Option<u64> {
         let [truncated, applied, needed] = [truncated, applied, needed].map(LogIndex);
-        compact_index(truncated, applied, needed, 100, 4).map(|index| index.0)
+        compact_index(truncated, applied, needed, 100, 400).map(|index| index.0)
     }
 
     #[test]

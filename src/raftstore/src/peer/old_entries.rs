@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use raft::{Entry, LogIndex, Term};
+use raft::{Entry, LogIndex};
 
 use super::{Context, Peer};
 use crate::config::OLD_ENTRIES_BYTES_MAX;
@@ -20,7 +20,6 @@ pub(super) struct LogReads {
     requested: bool,
     /// The result of the last read, while Raft tries again.
     entries: Vec<Entry>,
-    previous_term: Option<Term>,
 }
 
 impl LogReads {
@@ -37,11 +36,6 @@ impl LogReads {
         None
     }
 
-    /// The term of the entry at `index`, if that is the one before those that were read.
-    pub(super) fn term(&self, index: LogIndex) -> Option<Term> {
-        self.previous_term.filter(|_| self.begins_at(index.next()))
-    }
-
     fn begins_at(&self, index: LogIndex) -> bool {
         self.entries.first().is_some_and(|entry| entry.index == index)
     }
@@ -56,10 +50,9 @@ impl LogReads {
     }
 
     /// Ends the first request, and keeps its entries for Raft.
-    pub(super) fn on_read(&mut self, previous_term: Option<Term>, entries: Vec<Entry>) {
+    pub(super) fn on_read(&mut self, entries: Vec<Entry>) {
         self.wanted.pop_front();
         self.requested = false;
-        self.previous_term = previous_term;
         self.entries = entries;
     }
 
@@ -82,7 +75,7 @@ impl Peer {
         let (Some(term), Some(wanted)) =
             (self.leadership.term(), self.raft.storage().wanted_entries())
         else {
-            self.raft.storage_mut().offer_old_entries(None, Vec::new());
+            self.raft.storage_mut().offer_old_entries(Vec::new());
             return self.raft.storage_mut().release_old_entries();
         };
         let config = context.config;
@@ -109,9 +102,7 @@ impl Peer {
         out: &mut ReadyBuilder,
     ) {
         let entries = result.entries.ok().filter(|_| self.is_current(&result.read));
-        self.raft
-            .storage_mut()
-            .offer_old_entries(result.previous_term, entries.unwrap_or_default());
+        self.raft.storage_mut().offer_old_entries(entries.unwrap_or_default());
         if !self.is_hibernated() {
             self.raft.retry_appends();
             self.collect_ready(context, out);
@@ -133,9 +124,8 @@ mod tests {
         }
         assert!(reads.take_request() && !reads.take_request());
         let read = vec![Entry { index: LogIndex(7), ..Entry::default() }];
-        reads.on_read(Some(Term(6)), read.clone());
+        reads.on_read(read.clone());
         assert_eq!(reads.entries(LogIndex(7), end), Some(read));
-        assert_eq!((reads.term(LogIndex(6)), reads.term(LogIndex(49))), (Some(Term(6)), None));
         assert_eq!(reads.entries(LogIndex(8), end), None);
         assert!(!reads.release() && reads.take_request());
         assert_eq!(reads.first_wanted(), Some(LogIndex(50)));

@@ -135,6 +135,7 @@ impl Peer {
         match (source, self.find_peer(to).copied(), self.envelope(message)) {
             (Some(source), Some(to), Some(message)) => {
                 let region = self.region.id();
+                self.log_gc.on_snapshot_sent();
                 out.ready.snapshots.push(SnapshotSend { region, to, message, source });
             }
             _ => self.raft.report_snapshot(NodeId(to.get()), false),

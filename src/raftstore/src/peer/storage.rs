@@ -13,6 +13,8 @@
 //!    same batch: the last key of the log's range is the last index.
 //! 4. Only a new term or vote forces a write of the hard state. The commit index is written along
 //!    with it; after a crash it is at least the applied index, and the leader tells the rest.
+//! 5. The terms of all entries are in memory, and so are the entries that are not applied. So the
+//!    store loop reads no entry from the disk.
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
@@ -31,7 +33,7 @@ use super::old_entries::LogReads;
 use super::outgoing_snapshot::SnapshotRequests;
 use crate::apply::ApplyState;
 use crate::keys::{self, Key};
-use crate::log_read::read_entry;
+use crate::log_read::{read_entries, read_entry};
 use crate::records::{self, Corruption, INITIAL_INDEX, INITIAL_TERM, ReadError};
 
 /// Above this many overwritten entries a range deletion is cheaper than single ones.
@@ -101,10 +103,17 @@ impl PeerStorage {
             let detail = format!("its last term {last_term} is ahead of {}", hard_state.term);
             return Err(damaged(detail).into());
         }
+        let term_at = |index| read_entry(engine.as_ref(), region, index).map(|entry| entry.term);
+        let terms = TermStarts::search((start.index, start.term), (last_index, last_term), term_at);
         let mut storage = PeerStorage::initial(engine, region, conf_state, start, hard_state);
         storage.last_index = last_index;
         storage.last_term = last_term;
-        storage.rare.terms = TermStarts::new(last_index, last_term);
+        storage.rare.terms = terms.map_err(damaged)?;
+        if applied < last_index {
+            let unapplied = applied.next()..last_index.next();
+            let entries = read_entries(storage.engine.as_ref(), region, unapplied, u64::MAX);
+            storage.cache.append(&entries.map_err(damaged)?);
+        }
         Ok(storage)
     }
 
@@ -263,8 +272,8 @@ impl PeerStorage {
 
     /// Ends the request for the wanted entries. Raft gets `entries` until
     /// [`PeerStorage::release_old_entries`].
-    pub(super) fn offer_old_entries(&mut self, previous_term: Option<Term>, entries: Vec<Entry>) {
-        self.log_reads.get_mut().get_or_insert_default().on_read(previous_term, entries);
+    pub(super) fn offer_old_entries(&mut self, entries: Vec<Entry>) {
+        self.log_reads.get_mut().get_or_insert_default().on_read(entries);
     }
 
     pub(super) fn release_old_entries(&mut self) {
@@ -386,11 +395,10 @@ impl Storage for PeerStorage {
         if index > self.last_index {
             return Err(StorageError::Unavailable);
         }
-        let known = self.cache.term(index).or_else(|| self.rare.terms.term(index));
-        match known.or_else(|| self.with_log_reads(|reads| reads.as_ref()?.term(index))) {
-            Some(term) => Ok(term),
-            None => Ok(self.read_entry(index)?.term),
-        }
+        self.cache
+            .term(index)
+            .or_else(|| self.rare.terms.term(index))
+            .ok_or(StorageError::Unavailable)
     }
 
     fn first_index(&self) -> LogIndex {
@@ -499,6 +507,21 @@ mod tests {
             [8, 9, 10, 11].map(|index| storage.term(LogIndex(index)).unwrap().0),
             [6, 8, 8, 8]
         );
+    }
+
+    #[test]
+    fn after_a_restart_terms_and_unapplied_entries_need_no_read() {
+        let (mut storage, engine) = fresh();
+        for (from, to, term) in [(6, 7, 6), (7, 90, 8), (90, 91, 9), (91, 200, 12)] {
+            append(&mut storage, &engine, &entries(from, to, term));
+        }
+        let restarted = reload(&engine, START, 195).unwrap();
+        let cost = engine.read_cost();
+        assert!(cost.steps < 40, "{cost:?}");
+        assert!((5..200).map(LogIndex).all(|index| restarted.term(index) == storage.term(index)));
+        let unapplied = restarted.entries(LogIndex(196), LogIndex(200), u64::MAX);
+        assert_eq!(unapplied, Ok(entries(196, 200, 12)));
+        assert_eq!(engine.read_cost(), cost);
     }
 
     #[test]

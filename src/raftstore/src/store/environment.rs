@@ -41,6 +41,8 @@ pub(super) struct Environment {
     pub(super) apply_full: bool,
     /// Bytes of applied entries that each region may keep in memory.
     pub(super) entry_cache_bytes: u64,
+    /// Bytes of all logs that were kept for peers that lag at the last tick.
+    pub(super) kept_log_bytes: u64,
 }
 
 impl Environment {
@@ -63,6 +65,7 @@ impl Environment {
             without_scheduler_since: None,
             is_stopping: false,
             apply_full: false,
+            kept_log_bytes: 0,
         }
     }
 
@@ -105,6 +108,7 @@ impl Environment {
             impairment: self.impairment(),
             apply_full: self.apply_full,
             entry_cache_bytes: self.entry_cache_bytes,
+            kept_log_bytes: self.kept_log_bytes,
         }
     }
 }

@@ -73,6 +73,7 @@ impl Store {
         self.counters.ticks += 1;
         self.check_progress();
         self.share_entry_cache();
+        self.env.kept_log_bytes = self.peers.kept_log_bytes();
         self.tick_awake();
         self.tick_hibernated();
         self.tick_failover();

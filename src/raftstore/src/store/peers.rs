@@ -17,6 +17,8 @@ pub(super) struct PeerSlot {
     /// Every change of this must also be counted with [`Peers::count_unapplied`].
     pub(super) unapplied: UnappliedEntries,
     pub(super) sessions: RegionSessions,
+    /// Every change of this must also be counted with [`Peers::count_kept_log`].
+    pub(super) kept_log_bytes: u64,
 }
 
 /// The peers to be visited, in the next round or after the next log write.
@@ -80,6 +82,8 @@ pub(super) struct Peers {
     slots: BTreeMap<RegionId, Box<PeerSlot>>,
     /// The bytes of the unapplied entries of all slots.
     unapplied_bytes: u64,
+    /// The bytes of the logs that all slots keep for peers that lag.
+    kept_log_bytes: u64,
 }
 
 impl Peers {
@@ -88,6 +92,7 @@ impl Peers {
             peer,
             unapplied: UnappliedEntries::default(),
             sessions: RegionSessions::default(),
+            kept_log_bytes: 0,
         };
         self.remove(region);
         self.slots.insert(region, Box::new(slot));
@@ -96,6 +101,7 @@ impl Peers {
     pub(super) fn remove(&mut self, region: RegionId) -> Option<Peer> {
         let slot = self.slots.remove(&region)?;
         self.unapplied_bytes -= slot.unapplied.bytes();
+        self.kept_log_bytes -= slot.kept_log_bytes;
         Some(slot.peer)
     }
 
@@ -108,6 +114,15 @@ impl Peers {
     /// Bytes of entries that the applier was given and has not reported as applied.
     pub(super) fn unapplied_bytes(&self) -> u64 {
         self.unapplied_bytes
+    }
+
+    /// A peer's [`PeerSlot::kept_log_bytes`] have changed.
+    pub(super) fn count_kept_log(&mut self, before: u64, after: u64) {
+        self.kept_log_bytes = self.kept_log_bytes - before + after;
+    }
+
+    pub(super) fn kept_log_bytes(&self) -> u64 {
+        self.kept_log_bytes
     }
 
     pub(super) fn contains(&self, region: RegionId) -> bool {

@@ -101,6 +101,9 @@ impl Store {
         }
         self.dirty_peers.end_visit(region, slot);
         let added = slot.unapplied.add(&out.ready.apply[tasks_before..]);
+        let kept_bytes = slot.peer.kept_log_bytes(&context);
+        let kept_before = std::mem::replace(&mut slot.kept_log_bytes, kept_bytes);
+        self.peers.count_kept_log(kept_before, kept_bytes);
         self.peers.count_unapplied(added, 0);
         if added > 0 {
             self.apply_awaited_since.get_or_insert(context.tick);

@@ -65,6 +65,8 @@ pub(crate) struct Node {
     pub(crate) stall_reads: bool,
     /// While set, snapshots are not installed.
     pub(crate) stall_installs: bool,
+    /// While set, the snapshots that this store sends do not arrive.
+    pub(crate) stall_snapshots: bool,
     /// The process is not running.
     pub(crate) down: bool,
     /// Another node may pose as the leader and commit invalid entries. Then the process ends, as it
@@ -91,6 +93,7 @@ impl Node {
             stall_apply: false,
             stall_reads: false,
             stall_installs: false,
+            stall_snapshots: false,
             down: false,
             gets_invalid_entries: false,
             writes: VecDeque::new(),
@@ -460,8 +463,11 @@ impl Cluster {
         node.tasks.extend(ready.apply);
         let id = node.id;
         self.wire.extend(ready.messages.into_iter().map(|message| (id, message)));
-        for send in ready.snapshots {
-            self.stream(store, send);
+        self.node(store).seen.snapshots.extend(ready.snapshots);
+        if !self.node(store).stall_snapshots {
+            for send in std::mem::take(&mut self.node(store).seen.snapshots) {
+                self.stream(store, send);
+            }
         }
         let node = self.node(store);
         node.seen.installs.extend(ready.installs);

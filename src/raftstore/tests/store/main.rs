@@ -15,6 +15,7 @@ mod hibernate;
 mod idle_regions;
 mod impairments;
 mod invalid_messages;
+mod kept_logs;
 mod key_space;
 mod leadership;
 mod many_regions;
