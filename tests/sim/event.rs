@@ -54,6 +54,8 @@ pub enum StoreEvent {
     Synced,
     /// A read of old log entries has finished.
     LogRead(Box<LogReadResult>),
+    /// The reads for a parked region have finished.
+    Prefetched(RegionId),
     /// Run the queued apply tasks.
     Apply,
     ClientRequest(ClientRequest),
@@ -107,6 +109,7 @@ impl StoreEvent {
             StoreEvent::Hash(_) => 18,
             StoreEvent::Txn(_) => 19,
             StoreEvent::LogRead(_) => 45,
+            StoreEvent::Prefetched(_) => 46,
         }
     }
 }

@@ -117,13 +117,14 @@ impl fmt::Display for Report {
         writeln!(
             f,
             "  stores   {} starts, {} crashes with {} lost batches, {} disk errors, {} leaders, {} \
-             compactions, {} snapshots, {} lease reads, {} read-index reads",
+             compactions, {} prefetches, {} snapshots, {} lease reads, {} read-index reads",
             counts.starts,
             counts.crashes,
             counts.batches_lost,
             counts.syncs_failed,
             counts.leaders,
             counts.compactions,
+            counts.prefetches,
             counts.snapshots,
             counts.lease_reads,
             counts.index_reads

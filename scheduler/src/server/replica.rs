@@ -100,6 +100,8 @@ impl Replica {
         let environment = StoreEnvironment {
             transport: Arc::new(transport.clone()),
             placement: Arc::new(RoleObserver { role_changed: role_changed.clone() }),
+            // There is one region, so the applier has nothing else to do meanwhile.
+            start_read: Box::new(|read| read()),
             on_fatal: Box::new(on_fatal),
             log: log.clone(),
         };

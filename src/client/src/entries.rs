@@ -173,7 +173,9 @@ impl EntryScanner {
                 Next::Finished => return Ok(None),
             };
             let request = Request::Scan(page.clone());
-            let (pairs, expiries) = match self.client.read_from(self.cf, request).await? {
+            let mut extension = RawExtension::new(self.cf);
+            extension.is_bulk = self.scan.scanned.is_bulk();
+            let (pairs, expiries) = match self.client.read_from(extension, request).await? {
                 (PartOutput::Reply(Reply::Pairs(pairs)), expiries) => (pairs, expiries),
                 (PartOutput::Reply(other), _) => return Err(other.unexpected()),
                 (PartOutput::Regroup, _) => continue,
@@ -188,9 +190,12 @@ impl EntryScanner {
 }
 
 impl Client {
-    async fn read_from(&self, cf: RawCf, request: Request) -> Result<(PartOutput, Vec<u64>)> {
+    async fn read_from(
+        &self,
+        mut extension: RawExtension,
+        request: Request,
+    ) -> Result<(PartOutput, Vec<u64>)> {
         let Client { driver, settings } = self;
-        let mut extension = RawExtension::new(cf);
         let deadline = driver.deadline(settings);
         let output = driver.run_extended(Arc::new(request), settings, deadline, &mut extension);
         Ok((output.await?, extension.expiries))
@@ -214,7 +219,10 @@ impl Client {
     /// Reads the expiry of a pair. Returns `None` if the key was deleted or has expired since its
     /// page was read.
     async fn read_expiry(&self, cf: RawCf, (key, value): Pair) -> Result<Option<Entry>> {
-        let expires_at_ms = match self.read_from(cf, Request::GetTtl { key: key.clone() }).await?.0
+        let expires_at_ms = match self
+            .read_from(RawExtension::new(cf), Request::GetTtl { key: key.clone() })
+            .await?
+            .0
         {
             PartOutput::Reply(Reply::Ttl(None)) => return Ok(None),
             PartOutput::Reply(Reply::Ttl(Some(0))) => 0,

@@ -70,6 +70,10 @@ pub enum StoreMsg {
     ThreadBlocked(bool),
     /// The result of a [`LogRead`].
     LogRead(LogReadResult),
+    /// A [`Prefetch`](crate::apply::Prefetch) has run.
+    Prefetched {
+        region: RegionId,
+    },
     /// The progress that the applier reports.
     Applied(Vec<ApplyResult>),
     /// The applier has made a requested snapshot.

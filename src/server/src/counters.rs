@@ -16,6 +16,8 @@ metrics::counters! {
         reads_by_quorum,
         /// Reads that continued on a read thread.
         long_reads,
+        /// Reads and commands that continued on a disk thread, because data were not in memory.
+        disk_reads,
         /// Raw writes proposed.
         writes,
         /// Changed raw keys returned to continuous backups.

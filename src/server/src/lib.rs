@@ -30,6 +30,7 @@ mod limits;
 mod lock_count;
 mod memory_watch;
 mod process;
+mod read_pool;
 mod readiness;
 mod scheduler_client;
 mod wall_clock;

@@ -114,13 +114,18 @@ impl Cluster {
     }
 
     fn applied(&mut self, store: usize, turn: ApplyOutput) -> Result<(), Failure> {
-        let ApplyOutput { results, replies, snapshots, hashes } = turn;
+        let ApplyOutput { results, replies, snapshots, hashes, prefetches, disk_waits: _ } = turn;
         for result in &results {
             self.check_applied(store, result)?;
             self.check_leader_leases(store, result)?;
         }
         for (reply, answer) in replies {
             reply.send(answer);
+        }
+        for prefetch in prefetches {
+            self.counts.prefetches += 1;
+            let delay = self.process_rng.around(self.config.apply_mean);
+            self.schedule(store, delay, StoreEvent::Prefetched(prefetch.region));
         }
         for task in hashes {
             let delay = self.process_rng.around(self.config.apply_mean).times(4);

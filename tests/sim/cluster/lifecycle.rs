@@ -189,6 +189,10 @@ impl Cluster {
             seed: self.store_config.seed ^ (store as u64) << 32 ^ process.incarnation,
             ..self.store_config.clone()
         };
+        if !is_scheduler_node && self.store_config.seed % 3 == 2 {
+            // Each store misses its cache at other entries, and they must still agree.
+            process.engine.miss_cache_every(3 + store as u64 + process.incarnation % 8);
+        }
         let engine = process.engine();
         let refused = |error: String| {
             Failure::new("I6 restart", format!("store {} does not open: {error}", store + 1))

@@ -113,6 +113,7 @@ pub struct Counts {
     /// Snapshots received completely.
     pub snapshots: u64,
     pub compactions: u64,
+    pub prefetches: u64,
     pub lease_reads: u64,
     pub index_reads: u64,
     /// Leaders elected, over all regions and terms.

@@ -69,6 +69,9 @@ impl Cluster {
             StoreEvent::Ready => return self.turn(store),
             StoreEvent::Synced => self.synced(store),
             StoreEvent::LogRead(result) => self.handle_msg(store, StoreMsg::LogRead(*result)),
+            StoreEvent::Prefetched(region) => {
+                self.handle_msg(store, StoreMsg::Prefetched { region })
+            }
             StoreEvent::Apply => return self.apply(store),
             StoreEvent::ClientRequest(_) if self.processes[store].is_blocked => {}
             StoreEvent::ClientRequest(req) => self.on_client_request(store, req)?,

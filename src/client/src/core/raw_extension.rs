@@ -34,6 +34,8 @@ impl SwapTimes {
 #[derive(Debug)]
 pub(crate) struct RawExtension {
     cf: RawCf,
+    /// Whether a scan asks the store not to cache what it reads.
+    pub(crate) is_bulk: bool,
     swap_times: Option<SwapTimes>,
     /// The times of expiry in the last response to a scan. Empty if the store is too old to send
     /// them.
@@ -45,7 +47,14 @@ pub(crate) struct RawExtension {
 
 impl RawExtension {
     pub(crate) fn new(cf: RawCf) -> RawExtension {
-        RawExtension { cf, swap_times: None, expiries: Vec::new(), query: None, changes: None }
+        RawExtension {
+            cf,
+            is_bulk: false,
+            swap_times: None,
+            expiries: Vec::new(),
+            query: None,
+            changes: None,
+        }
     }
 
     pub(crate) fn for_changes(cf: RawCf, query: RawChangesQuery) -> RawExtension {
@@ -66,6 +75,7 @@ impl RawExtension {
             RequestCmd::RawScan(scan) => {
                 scan.cf = name.to_owned();
                 scan.with_expiry = true;
+                scan.context.get_or_insert_default().not_fill_cache = self.is_bulk;
                 scan.changes.clone_from(&self.query);
             }
             RequestCmd::RawGet(get) => get.cf = name.to_owned(),

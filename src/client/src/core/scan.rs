@@ -20,6 +20,24 @@ const PAGE_PAIRS_MAX: u32 = 4_096;
 /// Target size of a page.
 const PAGE_BYTES_TARGET: usize = 512 << 10;
 
+/// Beyond this size, a scan asks the stores not to cache what it reads.
+const CACHED_BYTES_MAX: usize = 1 << 20;
+
+/// The size of the pairs that a scan has returned.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ScannedBytes(usize);
+
+impl ScannedBytes {
+    pub(crate) fn add(&mut self, pairs: &[Pair]) {
+        let bytes = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
+        self.0 = self.0.saturating_add(bytes);
+    }
+
+    pub(crate) fn is_bulk(self) -> bool {
+        self.0 >= CACHED_BYTES_MAX
+    }
+}
+
 /// The position and options of a scan.
 #[derive(Clone, Debug)]
 pub struct Scan {
@@ -29,6 +47,7 @@ pub struct Scan {
     reverse: bool,
     keys_only: bool,
     page_pairs: u32,
+    pub(crate) scanned: ScannedBytes,
     finished: bool,
 }
 
@@ -63,6 +82,7 @@ impl Scan {
             reverse: false,
             keys_only: false,
             page_pairs: PAGE_PAIRS_FIRST,
+            scanned: ScannedBytes::default(),
             finished,
         }
     }
@@ -109,6 +129,7 @@ impl Scan {
 
     /// Advances the scan past a page.
     pub fn on_page(&mut self, page: &Page, pairs: &[Pair]) {
+        self.scanned.add(pairs);
         let count = pairs.len() as u64;
         if let Some(remaining) = &mut self.remaining {
             *remaining = remaining.saturating_sub(count);

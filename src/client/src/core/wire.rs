@@ -286,10 +286,15 @@ fn encode_command(command: &Command, context: Context) -> RequestCmd {
         ($request:expr, $cmd:ident) => {{
             let mut request = $request.clone();
             // These fields come from the command, everything else from `context`.
-            let Context { resolved_locks, disk_full_opt, isolation_level, .. } =
+            let Context { resolved_locks, disk_full_opt, isolation_level, not_fill_cache, .. } =
                 request.context.take().unwrap_or_default();
-            request.context =
-                Some(Context { resolved_locks, disk_full_opt, isolation_level, ..context });
+            request.context = Some(Context {
+                resolved_locks,
+                disk_full_opt,
+                isolation_level,
+                not_fill_cache,
+                ..context
+            });
             RequestCmd::$cmd(request)
         }};
     }

@@ -10,6 +10,7 @@ use raft::{Entry, LogIndex, Term};
 
 use super::batch::ApplyBatch;
 use super::error::ApplyError;
+use super::parking::{Parked, Parking};
 use super::region::{Blocked, Content, Context, RegionApply, Source};
 use super::session::Sessions;
 use super::state::ApplyState;
@@ -33,11 +34,13 @@ pub struct Applier {
     pub(super) engine: Arc<dyn Engine>,
     /// The regions are boxed, because the map allocates room for more values than it holds.
     pub(super) regions: BTreeMap<RegionId, Box<RegionApply>>,
-    batch: ApplyBatch,
+    pub(super) batch: ApplyBatch,
     /// Regions whose apply state has changed since the last engine write.
     pub(super) changed: BTreeSet<RegionId>,
     /// Merge targets that wait for their source.
     pub(super) blocked: BTreeSet<RegionId>,
+    /// Regions that wait for data from the disk.
+    pub(super) parked: BTreeMap<RegionId, Parked>,
     /// Merge sources that ended here. The store loop may still send entries for them.
     pub(super) merged_away: BTreeSet<RegionId>,
     pub(super) notes: ChangeNotes,
@@ -52,6 +55,7 @@ impl Applier {
             batch: ApplyBatch::default(),
             changed: BTreeSet::new(),
             blocked: BTreeSet::new(),
+            parked: BTreeMap::new(),
             merged_away: BTreeSet::new(),
             notes: ChangeNotes::new(0),
         }
@@ -80,6 +84,10 @@ impl Applier {
                     advanced.insert(region);
                     self.committed(region, entries, proposals, &mut output)?;
                 }
+                ApplyTask::Unpark { region } => {
+                    advanced.extend(self.parked.contains_key(&region).then_some(region));
+                    self.unpark(region, &mut output)?;
+                }
                 ApplyTask::Snapshot { region, to } => {
                     self.flush()?;
                     output.snapshots.extend(self.snapshot(region, to)?);
@@ -90,6 +98,7 @@ impl Applier {
                 }
                 ApplyTask::Create { region, peer } => lifecycle.push(self.create(region, peer)?),
                 ApplyTask::Destroy { region, peer, removed_at } => {
+                    advanced.extend(self.finish_parked(region.id.into(), &mut output)?);
                     // Report effects on other regions (splits, merges) before the destruction:
                     // those regions may end next.
                     let unreported = self.result(region.id.into());
@@ -137,6 +146,7 @@ impl Applier {
         }
         // Entries that waited here are part of the new state, or the store loop sends them again.
         self.blocked.remove(&id);
+        self.parked.remove(&id);
         self.merged_away.remove(&id);
         self.regions.insert(id, Box::new(apply));
         Ok(())
@@ -180,7 +190,12 @@ impl Applier {
             blocked.proposals.append(&mut proposals);
             return Ok(());
         }
-        self.run(region, entries.into(), proposals, output)
+        if let Some(parked) = self.parked.get_mut(&region) {
+            parked.entries.extend(entries);
+            parked.proposals.append(&mut proposals);
+            return Ok(());
+        }
+        self.run(region, entries.into(), proposals, Parking::Allowed(0), output)
     }
 
     fn apply_mut(&mut self, region: RegionId) -> &mut RegionApply {
@@ -188,17 +203,23 @@ impl Applier {
         apply.unwrap_or_else(|| panic!("region {region} is not registered"))
     }
 
-    /// Executes entries until one of them has to wait for another region.
+    /// Executes entries until one of them has to wait for another region, or for the disk.
     pub(super) fn run(
         &mut self,
         region: RegionId,
         mut entries: VecDeque<Entry>,
         proposals: Vec<Proposal>,
+        mut parking: Parking,
         output: &mut ApplyOutput,
     ) -> Result<(), ApplyError> {
         let mut proposals = Proposals::new(proposals);
         while let Some(entry) = entries.pop_front() {
             let content = Content::decode(region, &entry)?;
+            if let Some(count) = self.must_park(region, &content, &mut parking, output) {
+                entries.push_front(entry);
+                self.park(region, Parked { entries, proposals: proposals.left(), count }, output);
+                return Ok(());
+            }
             // Splits and merges read the records of other regions from the engine.
             if content.concerns_other_regions() {
                 self.flush()?;
@@ -246,18 +267,24 @@ impl Applier {
                 self.flush()?;
                 self.engine.sync()?;
             }
-            let has_split = !created.is_empty();
-            for part in created {
-                self.notes.on_split(before, part.id());
-                self.changed.insert(part.id());
-                self.regions.insert(part.id(), Box::new(part));
-            }
-            // The new regions of a split read their sessions from the engine.
-            if has_split || self.batch.size_bytes() > BATCH_BYTES_MAX {
-                self.flush()?;
-            }
+            self.add_parts(before, created)?;
         }
         assert!(proposals.is_empty(), "region {region}: a proposal beyond the entries");
+        Ok(())
+    }
+
+    /// Takes over the regions that an entry has created, and writes the batch if that is due.
+    fn add_parts(&mut self, before: Cursor, created: Vec<RegionApply>) -> Result<(), ApplyError> {
+        let has_split = !created.is_empty();
+        for part in created {
+            self.notes.on_split(before, part.id());
+            self.changed.insert(part.id());
+            self.regions.insert(part.id(), Box::new(part));
+        }
+        // The new regions of a split read their sessions from the engine.
+        if has_split || self.batch.size_bytes() > BATCH_BYTES_MAX {
+            self.flush()?;
+        }
         Ok(())
     }
 

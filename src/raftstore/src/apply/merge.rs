@@ -31,6 +31,7 @@ use raft::LogIndex;
 
 use super::applier::Applier;
 use super::error::ApplyError;
+use super::parking::Parking;
 use super::region::{Blocked, Content, Context, RegionApply, Source};
 use super::task::{ApplyOutput, Effect};
 use crate::command::{Command, Epoch};
@@ -190,7 +191,7 @@ impl Applier {
     pub(super) fn resume(&mut self, output: &mut ApplyOutput) -> Result<Vec<RegionId>, ApplyError> {
         let mut resumed = Vec::new();
         while let Some((region, blocked)) = self.next_unblocked() {
-            self.run(region, blocked.entries, blocked.proposals, output)?;
+            self.run(region, blocked.entries, blocked.proposals, Parking::Allowed(0), output)?;
             resumed.push(region);
         }
         Ok(resumed)

@@ -27,6 +27,8 @@
 //! one engine write for all regions of the call, including their `state` → results to the store
 //! loop, replies to the clients.
 //!
+//! An entry that would read from the disk waits, while other regions go on (`parking`).
+//!
 //! Each entry is also noted for continuous backups ([`crate::raw_changes`]), before it is written.
 //!
 //! The applier does not delete compacted log entries: only the store loop knows which records are
@@ -42,6 +44,8 @@ mod lifecycle;
 mod membership;
 pub(crate) mod merge;
 mod mutate;
+mod parking;
+mod prefetch;
 mod region;
 mod replay;
 mod session;
@@ -55,6 +59,7 @@ pub use applier::Applier;
 pub use error::ApplyError;
 pub(crate) use lifecycle::put_tombstone;
 pub use mutate::{MutateError, mutate_unreplicated};
+pub use prefetch::Prefetch;
 pub(crate) use replay::Replay;
 pub use session::SESSIONS_MAX;
 pub(crate) use session::is_session;

@@ -159,6 +159,11 @@ impl Sessions {
         stored.map(|stored| self.decode(&stored)).transpose()
     }
 
+    /// Whether the session of `client` is known without the engine.
+    pub(super) fn is_in_memory(&self, client: ClientId) -> bool {
+        self.cached.contains_key(&client)
+    }
+
     /// Drops the least recently used records from memory. All changes must be written.
     pub(super) fn trim(&mut self) {
         if self.is_empty() {

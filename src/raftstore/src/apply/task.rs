@@ -10,6 +10,7 @@ use proto::ids::{PeerId, RegionId};
 use proto::metapb;
 use raft::{ConfState, Entry, LogIndex, Term};
 
+use super::prefetch::Prefetch;
 use super::state::ApplyState;
 use crate::command::WriteResult;
 use crate::error::RegionError;
@@ -38,6 +39,8 @@ pub enum ApplyTask {
         /// Entries that have clients waiting on this store, in index order.
         proposals: Vec<Proposal>,
     },
+    /// The [`Prefetch`] for which the region has waited is done.
+    Unpark { region: RegionId },
     /// Take a consistent view of what has been applied so far.
     Snapshot {
         region: RegionId,
@@ -68,6 +71,7 @@ impl ApplyTask {
     pub fn region(&self) -> RegionId {
         match self {
             ApplyTask::Committed { region, .. }
+            | ApplyTask::Unpark { region }
             | ApplyTask::Snapshot { region, .. }
             | ApplyTask::MarkDamaged { region, .. } => *region,
             ApplyTask::Register { region, .. }
@@ -264,6 +268,10 @@ pub struct ApplyOutput {
     pub snapshots: Vec<SnapshotReady>,
     /// Data for the scanner to hash.
     pub hashes: Vec<HashTask>,
+    /// The reads for which regions wait.
+    pub prefetches: Vec<Prefetch>,
+    /// The entries for which the applier has waited for the disk in spite of prefetches.
+    pub disk_waits: u64,
 }
 
 /// The data of a region at one index, to be hashed for a consistency check.

@@ -5,7 +5,7 @@
 //! Between two parts no iterator is open; the next one starts after the last key.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use engine::{Cf, KeyRange};
+use engine::{Cf, KeyRange, reads};
 use proto::flotillapb::snapshot_chunk::{Data, Footer, Part};
 
 use super::records::{self, sections};
@@ -46,7 +46,7 @@ impl SnapshotSource {
             return Ok(None);
         }
         while self.buffer.len() < SNAPSHOT_CHUNK_BYTES && !self.sections.is_empty() {
-            self.read()?;
+            reads::in_bulk(|| self.read())?;
         }
         if self.buffer.is_empty() {
             self.done = true;

@@ -5,7 +5,7 @@ use proto::metapb;
 
 use super::failover::ClientRequest;
 use super::{Drain, Store};
-use crate::apply::{ApplyResult, Effect};
+use crate::apply::{ApplyResult, ApplyTask, Effect};
 use crate::config::UNREACHABLE_REPORT_TICKS;
 use crate::error::RegionError;
 use crate::msg::{AdminCommand, AdminRequest, RequestHeader, StoreMsg};
@@ -30,6 +30,7 @@ impl Store {
             StoreMsg::WriteFailed { reason } => self.poison(reason),
             StoreMsg::DiskUsage(usage) => self.on_disk_usage(usage),
             StoreMsg::LogRead(result) => self.on_log_read(result),
+            StoreMsg::Prefetched { region } => self.output.tasks.push(ApplyTask::Unpark { region }),
             StoreMsg::Applied(results) => self.on_applied(results),
             StoreMsg::SnapshotReady(ready) => {
                 self.with_peer(ready.region, |peer, _| peer.on_snapshot_made(ready));
@@ -306,6 +307,7 @@ impl Store {
             | StoreMsg::WriteFailed { .. }
             | StoreMsg::DiskUsage(_)
             | StoreMsg::LogRead(_)
+            | StoreMsg::Prefetched { .. }
             | StoreMsg::Applied(_)
             | StoreMsg::SnapshotReady(_)
             | StoreMsg::SnapshotReceived { .. }

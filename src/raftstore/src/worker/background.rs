@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use engine::Engine;
+use engine::{Engine, reads};
 
 use super::counters::Counters;
 use super::router::Router;
@@ -50,7 +50,7 @@ impl Background {
     /// Reads whole regions to measure and hash them.
     pub(super) fn scan(self, queue: &WorkQueue<ScannerTask>) -> Result<(), String> {
         while let Some(task) = queue.recv() {
-            let msg = self.carry_out(task).map_err(|error| error.to_string())?;
+            let msg = reads::in_bulk(|| self.carry_out(task)).map_err(|error| error.to_string())?;
             self.counters.scans.increment();
             // Sending fails only if the store has stopped.
             let _ = self.router.send(msg);

@@ -47,6 +47,10 @@ metrics::counters! {
         apply_batches,
         /// Log entries given to the applier.
         applied_entries,
+        /// Times that a region's entries waited while other threads read their data from disk.
+        apply_prefetches,
+        /// Entries for which the applier itself waited for the disk, after two prefetches.
+        apply_disk_waits,
         /// Requests answered by the applier.
         replies,
         /// Snapshots installed.

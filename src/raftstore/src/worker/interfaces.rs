@@ -44,10 +44,15 @@ pub trait SchedulerSender: Send + Sync {
     fn query_regions(&self, questions: Vec<RegionQuery>);
 }
 
+/// Starts a read that may wait for the disk, beside the others.
+pub type StartRead = Box<dyn Fn(Box<dyn FnOnce() + Send>) + Send>;
+
 /// The network, the scheduler and the process around a store.
 pub struct StoreEnvironment {
     pub transport: Arc<dyn Transport>,
     pub placement: Arc<dyn SchedulerSender>,
+    /// The applier has its prefetches run by this.
+    pub start_read: StartRead,
     /// This is called once, on the thread that failed, with the reason. It should end the process,
     /// and must not wait for the threads.
     pub on_fatal: Box<dyn FnOnce(&str) + Send>,

@@ -59,9 +59,10 @@ use std::time::Duration;
 
 use engine::Engine;
 
+pub use apply_loop::PREFETCH_THREADS;
 pub use clock::Clock;
 pub use counters::{Counters, Histograms};
-pub use interfaces::{SchedulerSender, SnapshotDone, StoreEnvironment, Transport};
+pub use interfaces::{SchedulerSender, SnapshotDone, StartRead, StoreEnvironment, Transport};
 pub use router::{Router, SendError};
 pub use store_loop::StoreLoop;
 pub use work_queue::{WorkQueue, WorkSender};
@@ -127,7 +128,7 @@ impl Worker {
         options: WorkerOptions,
     ) -> io::Result<(Worker, StoreLoop)> {
         let StoreParts { store, engine, files, clock, tick } = parts;
-        let StoreEnvironment { transport, placement, on_fatal, log } = environment;
+        let StoreEnvironment { transport, placement, start_read, on_fatal, log } = environment;
         let counters = Arc::new(Counters::default());
         let (drained_sender, drained) = WorkQueue::unbounded();
         let router = Router::new(options.raft_bytes_queued_max, counters.clone());
@@ -149,6 +150,8 @@ impl Worker {
         };
         let applier = apply_loop::ApplyLoop {
             applier: Applier::new(engine.clone()).with_change_notes(change_notes.clone()),
+            engine: engine.clone(),
+            start_read,
             scans: scan,
             router: router.clone(),
             counters: counters.clone(),

@@ -126,6 +126,7 @@ fn start(id: u64, engine: Arc<MemEngine>, files: MemFiles, network: &Arc<Network
     let environment = StoreEnvironment {
         transport: Arc::new(Link(network.clone())),
         placement: Arc::new(NoScheduler),
+        start_read: Box::new(|read| read()),
         on_fatal: Box::new(on_fatal),
         log: slog::Logger::root(slog::Discard, slog::o!()),
     };

@@ -15,12 +15,17 @@ use super::{RegionReader, Source};
 
 /// The resources of one long read: its turns to run, and the memory for its result.
 pub(crate) struct ReadThread {
-    pub(super) turn: Arc<RunPermit>,
+    /// `None` on a disk thread, where the read does too little work to need turns.
+    pub(super) turn: Option<Arc<RunPermit>>,
     pub(super) memory: Arc<ResultMemory>,
     pub(super) batch_bytes_max: usize,
 }
 
 impl ReadThread {
+    pub(crate) fn without_turns(memory: Arc<ResultMemory>, batch_bytes_max: usize) -> ReadThread {
+        ReadThread { turn: None, memory, batch_bytes_max }
+    }
+
     /// Waits for the first turn.
     pub(crate) fn new(
         run_queue: &Arc<RunQueue>,
@@ -29,7 +34,7 @@ impl ReadThread {
         is_abandoned: IsAbandoned,
     ) -> ReadThread {
         ReadThread {
-            turn: Arc::new(run_queue.begin().until(is_abandoned)),
+            turn: Some(Arc::new(run_queue.begin().until(is_abandoned))),
             memory,
             batch_bytes_max,
         }
@@ -39,7 +44,7 @@ impl ReadThread {
 /// What an interrupted read needs to start again: a snapshot of the engine, and the region as it
 /// was then.
 pub(crate) struct LongRead {
-    snapshot: Arc<dyn Snapshot>,
+    pub(crate) snapshot: Arc<dyn Snapshot>,
     region: metapb::Region,
     term: u64,
     /// `None` in standalone mode.
@@ -64,14 +69,19 @@ impl RegionReader<'_> {
 }
 
 impl LongRead {
+    /// A read with so much work that it needs turns is a bulk read.
     pub(crate) fn run<T>(
         &self,
         thread: &ReadThread,
         read: impl FnOnce(&RegionReader<'_>) -> T,
     ) -> T {
-        match &self.grant {
+        let granted = || match &self.grant {
             Some(grant) => grant.read(|grant| read(&self.reader(Some(grant), thread))),
             None => read(&self.reader(None, thread)),
+        };
+        match &thread.turn {
+            Some(turn) => turn.run(|| engine::reads::in_bulk(granted)),
+            None => granted(),
         }
     }
 

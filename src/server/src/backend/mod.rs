@@ -6,23 +6,25 @@
 //!   leadership and everything committed before is applied. It is used on the thread that sends the
 //!   response, so the store loop never reads for a client.
 //! - *Long read* ([`LongRead`]): what a network thread has not finished within its slice
-//!   ([`time_limit`]) is read again on a read thread, from a snapshot that was taken under the
-//!   lease or permit.
+//!   ([`time_limit`]) or without the disk is read again on another thread, from a snapshot that was
+//!   taken under the lease or permit.
 //!
 //! [`raft::RaftBackend`] is the replicated store, [`standalone::StandaloneBackend`] the local
 //! engine.
 
+mod command_snapshot;
 mod long_read;
 pub(crate) mod raft;
 mod run_queue;
 pub(crate) mod standalone;
 mod time_limit;
 
+pub(crate) use self::command_snapshot::CommandSnapshot;
 pub(crate) use self::long_read::{COUNTED_RESULT_BYTES_MIN, LongRead, ReadThread, ResultMemory};
 pub(crate) use self::run_queue::RunQueue;
 #[cfg(test)]
 pub(crate) use self::time_limit::DELETED_MAX;
-pub(crate) use self::time_limit::InterruptibleIter;
+pub(crate) use self::time_limit::{InterruptibleIter, TimeLimit};
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +41,7 @@ use raftstore::{Grant, ReadMeter, ReadMiss, ReadPermit, RegionError, Reply, Requ
 use txn::concurrency::Leadership;
 use txn::{RegionSnapshot, ReplyMemory, TimeStamp};
 
-use self::time_limit::{InterruptibleSnapshot, TimeLimit};
+use self::time_limit::InterruptibleSnapshot;
 use crate::limits::InvalidRequest;
 
 /// A read of a region. May run more than once: if the lease or permit expires meanwhile, the result
@@ -164,11 +166,10 @@ impl<'a> RegionReader<'a> {
         Leadership { region: self.region.id.into(), term: self.term, version }
     }
 
-    /// A snapshot of the region's transactional data, for a command or a read of one key. Its first
-    /// few look-ups are interrupted only by tombstones, not by time.
+    /// A snapshot of the region's transactional data, for a read of one key. Its first few
+    /// look-ups are interrupted only by tombstones, not by time.
     pub(crate) fn txn_view(&self) -> RegionSnapshot {
         match self.source {
-            Source::Engine { engine, slice: Duration::MAX } => self.txn_view_of(engine.snapshot()),
             Source::Engine { engine, slice } => {
                 let limit = TimeLimit::late_slice(slice);
                 self.txn_view_of(Arc::new(InterruptibleSnapshot::new(engine.snapshot(), limit)))
@@ -192,17 +193,22 @@ impl<'a> RegionReader<'a> {
     fn paced_snapshot(&self) -> InterruptibleSnapshot {
         let time_limit = match self.source {
             Source::Engine { slice, .. } => TimeLimit::slice(slice),
-            Source::Snapshot { thread, .. } => TimeLimit::RoundRobin(thread.turn.clone()),
+            Source::Snapshot { thread, .. } => {
+                thread.turn.clone().map_or_else(TimeLimit::little_work, TimeLimit::RoundRobin)
+            }
         };
         InterruptibleSnapshot::new(self.engine_snapshot(), time_limit)
     }
 
+    /// This must be called after the snapshot is taken (see `gc_safe_point`). A local engine keeps
+    /// all versions.
+    fn safe_point(&self) -> TimeStamp {
+        TimeStamp::new(self.grant.map_or(0, |grant| grant.gc_safe_point()))
+    }
+
     fn txn_view_of(&self, snapshot: Arc<dyn Snapshot>) -> RegionSnapshot {
         let range = keys::txn_range(self.region);
-        // Read the safe point after taking the snapshot (see `gc_safe_point`). A local engine keeps
-        // all versions.
-        let safe_point = self.grant.map_or(0, |grant| grant.gc_safe_point());
-        let view = RegionSnapshot::new(snapshot, range, TimeStamp::new(safe_point));
+        let view = RegionSnapshot::new(snapshot, range, self.safe_point());
         match self.source {
             Source::Engine { .. } => view,
             Source::Snapshot { thread, .. } => view.with_reply_memory(thread.memory.clone()),

@@ -2,7 +2,8 @@
 //!
 //! Each long read has a thread of its own. A read that has used up its turn waits behind those that
 //! wait already, so a read of seconds delays the others by milliseconds. The number of reads that
-//! run at once is limited to leave processors to the store's other threads.
+//! run at once is limited to leave processors to the store's other threads. A read that waits for
+//! the disk needs no processor, so that ends its turn.
 //!
 //! Tests: below, and `kv/tests/long_reads.rs`.
 
@@ -50,7 +51,7 @@ impl RunQueue {
     pub(crate) fn begin(self: &Arc<Self>) -> RunPermit {
         self.wait();
         let run_queue = self.clone();
-        let started = Mutex::new(Instant::now());
+        let started = Mutex::new(Some(Instant::now()));
         RunPermit { run_queue, started, is_abandoned: Box::new(|| false) }
     }
 
@@ -74,7 +75,8 @@ impl RunQueue {
 /// The right of one read to run.
 pub(crate) struct RunPermit {
     run_queue: Arc<RunQueue>,
-    started: Mutex<Instant>,
+    /// When the turn began; `None` if the read has given it up.
+    started: Mutex<Option<Instant>>,
     is_abandoned: IsAbandoned,
 }
 
@@ -87,25 +89,40 @@ impl RunPermit {
         self
     }
 
-    /// If the turn is used up, lets the reads run that wait, then returns. Fails if the store is
+    /// Runs `read`, which gives up its turn whenever it waits for the disk. It asks for the next one
+    /// at its next pause, because within the engine it may hold a lock that a running read needs.
+    pub(crate) fn run<T>(self: &Arc<Self>, read: impl FnOnce() -> T) -> T {
+        let permit = self.clone();
+        engine::reads::observing_waits(move || permit.end_turn(), read)
+    }
+
+    fn end_turn(&self) {
+        if self.started.lock().take().is_some() {
+            self.run_queue.end();
+        }
+    }
+
+    /// If the turn is over, lets the reads run that wait, then returns. Fails if the store is
     /// stopping, or the client has gone.
     pub(super) fn pause_if_due(&self) -> engine::Result<()> {
-        let mut started = self.started.lock();
-        if started.elapsed() < self.run_queue.turn {
+        if self.started.lock().is_some_and(|started| started.elapsed() < self.run_queue.turn) {
             return Ok(());
         }
-        self.run_queue.end();
-        if !self.run_queue.wait() || (self.is_abandoned)() {
+        self.end_turn();
+        let is_open = self.run_queue.wait();
+        *self.started.lock() = Some(Instant::now());
+        if !is_open || (self.is_abandoned)() {
+            // A reader that tries another way after the error fails again.
+            self.end_turn();
             return Err(engine::Error::Interrupted);
         }
-        *started = Instant::now();
         Ok(())
     }
 }
 
 impl Drop for RunPermit {
     fn drop(&mut self) {
-        self.run_queue.end();
+        self.end_turn();
     }
 }
 

@@ -5,9 +5,11 @@
 //! started again on a read thread, where it pauses for others instead ([`TimeLimit::RoundRobin`]).
 //! So the code that reads has no positions to save, and a long read costs the network thread no
 //! more than the slice. Transactional commands do the same, and start again on their worker.
+//!
+//! On a disk thread most of the time is waiting, so there the work counts ([`TimeLimit::Work`]).
 
 use std::cell::Cell;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -27,14 +29,18 @@ pub(crate) const DELETED_MAX: u64 = 1_000;
 /// Checks that a [`TimeLimit::LateSlice`] passes before its time counts. A request needs two for
 /// each key.
 const FREE_CHECKS: u32 = 16;
+/// The work of a read on a disk thread: about 2,000 rows or look-ups, and fewer large ones.
+const WORK_BYTES_MAX: usize = 1 << 20;
 
 /// How long a read may keep its thread.
-pub(super) enum TimeLimit {
+pub(crate) enum TimeLimit {
     /// The read may run until this time; `None` is unlimited.
     Slice { ends: Option<Instant> },
     /// A slice that begins after [`FREE_CHECKS`], so that a usual request for few keys reads no
     /// clock and does not change threads because its own was descheduled.
     LateSlice { length: Duration, checks: AtomicU32, began: OnceLock<Instant> },
+    /// The read may take any time for [`WORK_BYTES_MAX`].
+    Work { done_bytes: AtomicUsize },
     /// The read may take any time, but pauses for other long reads.
     RoundRobin(Arc<RunPermit>),
 }
@@ -48,6 +54,10 @@ impl TimeLimit {
         TimeLimit::LateSlice { length, checks: AtomicU32::new(0), began: OnceLock::new() }
     }
 
+    pub(crate) fn little_work() -> TimeLimit {
+        TimeLimit::Work { done_bytes: AtomicUsize::new(0) }
+    }
+
     /// Lowers the number of deleted keys that one movement of an iterator may step over. As for the
     /// engine, 0 is unlimited.
     fn deleted_max(&self, asked: u64) -> u64 {
@@ -58,7 +68,8 @@ impl TimeLimit {
         }
     }
 
-    fn check(&self) -> Result<()> {
+    /// `work_bytes` is the work since the last check.
+    fn check(&self, work_bytes: usize) -> Result<()> {
         match self {
             TimeLimit::Slice { ends: None } => Ok(()),
             TimeLimit::Slice { ends: Some(ends) } if Instant::now() < *ends => Ok(()),
@@ -66,6 +77,10 @@ impl TimeLimit {
             TimeLimit::LateSlice { length, checks, began } => {
                 let is_over = checks.fetch_add(1, Ordering::Relaxed) >= FREE_CHECKS
                     && began.get_or_init(Instant::now).elapsed() >= *length;
+                if is_over { Err(Error::Interrupted) } else { Ok(()) }
+            }
+            TimeLimit::Work { done_bytes } => {
+                let is_over = done_bytes.fetch_add(work_bytes, Ordering::Relaxed) > WORK_BYTES_MAX;
                 if is_over { Err(Error::Interrupted) } else { Ok(()) }
             }
             TimeLimit::RoundRobin(turn) => turn.pause_if_due(),
@@ -94,8 +109,12 @@ impl InterruptibleSnapshot {
 
 impl Snapshot for InterruptibleSnapshot {
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>> {
-        self.time_limit.check()?;
-        self.snapshot.get(cf, key)
+        self.time_limit.check(STEP_BYTES)?;
+        let value = self.snapshot.get(cf, key)?;
+        if let (TimeLimit::Work { done_bytes }, Some(value)) = (&self.time_limit, &value) {
+            done_bytes.fetch_add(value.len(), Ordering::Relaxed);
+        }
+        Ok(value)
     }
 
     fn iter(&self, cf: Cf, range: KeyRange) -> Box<dyn Iter + '_> {
@@ -124,8 +143,7 @@ impl InterruptibleIter<'_> {
     fn stepped(&mut self, found: bool) -> Result<bool> {
         self.work.update(|work| work + STEP_BYTES);
         if self.work.get() >= CHECK_BYTES {
-            self.work.set(0);
-            self.time_limit.check()?;
+            self.time_limit.check(self.work.take())?;
         }
         Ok(found)
     }
@@ -133,22 +151,22 @@ impl InterruptibleIter<'_> {
 
 impl Iter for InterruptibleIter<'_> {
     fn seek_to_first(&mut self) -> Result<bool> {
-        self.time_limit.check()?;
+        self.time_limit.check(STEP_BYTES + self.work.take())?;
         self.inner.seek_to_first()
     }
 
     fn seek_to_last(&mut self) -> Result<bool> {
-        self.time_limit.check()?;
+        self.time_limit.check(STEP_BYTES + self.work.take())?;
         self.inner.seek_to_last()
     }
 
     fn seek(&mut self, key: &[u8]) -> Result<bool> {
-        self.time_limit.check()?;
+        self.time_limit.check(STEP_BYTES + self.work.take())?;
         self.inner.seek(key)
     }
 
     fn seek_for_prev(&mut self, key: &[u8]) -> Result<bool> {
-        self.time_limit.check()?;
+        self.time_limit.check(STEP_BYTES + self.work.take())?;
         self.inner.seek_for_prev(key)
     }
 
@@ -185,7 +203,7 @@ mod tests {
     fn a_late_slice_counts_time_only_after_its_free_checks() {
         let passed = |length| {
             let limit = TimeLimit::late_slice(length);
-            (0..100).take_while(|_| limit.check().is_ok()).count()
+            (0..100).take_while(|_| limit.check(STEP_BYTES).is_ok()).count()
         };
         assert_eq!(passed(Duration::ZERO), FREE_CHECKS as usize);
         assert_eq!(passed(Duration::from_secs(3600)), 100);

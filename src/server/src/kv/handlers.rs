@@ -27,6 +27,7 @@ use transport::Identity;
 use super::context::KvRequest;
 use super::long_reads::{Limits, LongReads};
 use super::origin::{ClientKind, Origin};
+use super::prefetch::WantedKey;
 use super::response_errors::retry_later;
 use super::shutdown::Shutdown;
 use super::sink::{KvResponse, ResponseSink};
@@ -54,6 +55,16 @@ pub(crate) trait RegionRead: Sized + Send + 'static {
     /// May run more than once: a result whose lease has expired is discarded, and a long read
     /// starts again on another thread. It returns [`ReadError::Interrupted`] for that.
     fn run(&self, reader: &RegionReader<'_>) -> Result<Self::Response, ReadError>;
+
+    /// Whether the read is known to be a part of a large one, and must not fill the cache.
+    fn is_bulk(&self) -> bool {
+        false
+    }
+
+    /// The first keys of a read of several.
+    fn wanted_keys(&self) -> Vec<WantedKey> {
+        Vec::new()
+    }
 
     /// Responds to a read that its region has refused.
     fn on_refusal(
@@ -171,7 +182,8 @@ impl KvHandlers {
         detection: Arc<dyn DeadlockDetection>,
         counters: Arc<Counters>,
     ) -> io::Result<KvHandlers> {
-        KvHandlers::start_with(backend, oracle, detection, counters, wait_clock())
+        let long_reads = Arc::new(LongReads::new(Limits::default())?);
+        KvHandlers::start_with(backend, oracle, detection, counters, wait_clock(), long_reads)
     }
 
     /// Like [`KvHandlers::start`]; lock waits end by `wait_clock`.
@@ -181,15 +193,22 @@ impl KvHandlers {
         detection: Arc<dyn DeadlockDetection>,
         counters: Arc<Counters>,
         wait_clock: WaitClock,
+        long_reads: Arc<LongReads>,
     ) -> io::Result<KvHandlers> {
-        let txn_runner =
-            TxnRunner::start(backend.clone(), oracle, detection, counters.clone(), wait_clock)?;
+        let txn_runner = TxnRunner::start(
+            backend.clone(),
+            oracle,
+            detection,
+            counters.clone(),
+            wait_clock,
+            &long_reads,
+        )?;
         let shares = MemoryShares::new(0);
         Ok(KvHandlers {
             backend,
             counters,
             txn_runner,
-            long_reads: Arc::new(LongReads::new(Limits::default())?),
+            long_reads,
             own_memory: Arc::new(Reservation::in_new_pool(shares.calls)),
             batch_bytes_max: shares.batch_result,
             cluster: None,
@@ -248,11 +267,6 @@ impl KvHandlers {
     #[cfg(test)]
     pub(crate) fn with_clock(self, clock: UnixClock) -> KvHandlers {
         KvHandlers { clock, ..self }
-    }
-
-    #[cfg(test)]
-    pub(super) fn with_long_reads(self, long_reads: Arc<LongReads>) -> KvHandlers {
-        KvHandlers { long_reads, ..self }
     }
 
     /// Serves a write; the apply thread sends the response.

@@ -1,15 +1,25 @@
 //! Runs the reads that take too long for a network thread.
 //!
-//! Threads are started when they are needed and end after 10 s without work. A store with idle or
-//! short requests has none.
+//! | a read that | goes to | and there |
+//! |---|---|---|
+//! | needs the disk | a *disk thread* | may do little work, but starts at once |
+//! | has much work, or is a bulk read | a *read thread* | shares a few processors in turns |
+//!
+//! The pools are separate, so that a get never waits for a thread behind scans.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::Handle;
 
 use crate::backend::RunQueue;
+use crate::read_pool::ReadPool;
+
+/// A disk in a cloud, or one with NVMe, needs about this many reads at once for its full rate.
+const DISK_THREADS: usize = 64;
+/// Reads that have a disk thread, or wait for one. Each holds a snapshot.
+const DISK_READS_MAX: usize = 4096;
 
 /// Long reads that are under way at once. The others wait: each holds a thread, a snapshot and a
 /// part of its response.
@@ -43,27 +53,29 @@ impl Default for Limits {
     }
 }
 
-pub(super) struct LongReads {
+pub(crate) struct LongReads {
     limits: Limits,
     run_queue: Arc<RunQueue>,
-    /// Only the runtime's pool of blocking threads is used.
-    threads: Option<Runtime>,
+    pools: Option<Pools>,
+}
+
+struct Pools {
+    read: ReadPool,
+    disk: ReadPool,
 }
 
 impl LongReads {
     pub(super) fn new(limits: Limits) -> std::io::Result<LongReads> {
-        let threads = Builder::new_current_thread()
-            .thread_name("read")
-            .max_blocking_threads(STARTED_MAX)
-            .build()?;
+        let read = ReadPool::new("read", STARTED_MAX)?;
+        let disk = ReadPool::new("disk", DISK_THREADS)?;
         let mut long_reads = LongReads::without_threads(limits);
-        long_reads.threads = Some(threads);
+        long_reads.pools = Some(Pools { read, disk });
         Ok(long_reads)
     }
 
     fn without_threads(limits: Limits) -> LongReads {
         let run_queue = Arc::new(RunQueue::new(limits.running_max, limits.turn));
-        LongReads { limits, run_queue, threads: None }
+        LongReads { limits, run_queue, pools: None }
     }
 
     /// Returns a copy without threads, for the handlers that a long read keeps. The read must not
@@ -89,9 +101,25 @@ impl LongReads {
 
     /// Runs `attempt` on a thread of its own, until it ends the read.
     pub(super) fn run(&self, attempt: impl Attempt) {
-        if let Some(threads) = &self.threads {
-            spawn(threads.handle().clone(), self.run_queue.clone(), attempt);
+        if let Some(pools) = &self.pools {
+            let run_queue = self.run_queue.clone();
+            pools.read.run(move || repeat(run_queue, attempt));
         }
+    }
+
+    pub(super) fn run_on_disk_thread(&self, read: impl FnOnce() + Send + 'static) {
+        if let Some(pools) = &self.pools {
+            pools.disk.run(read);
+        }
+    }
+
+    /// Whether so many reads wait for the disk that another one must be refused.
+    pub(super) fn is_disk_busy(&self) -> bool {
+        self.pools.as_ref().is_some_and(|pools| pools.disk.accepted() >= DISK_READS_MAX)
+    }
+
+    pub(super) fn idle_disk_threads(&self) -> usize {
+        self.pools.as_ref().map_or(0, |pools| DISK_THREADS.saturating_sub(pools.disk.accepted()))
     }
 }
 
@@ -102,21 +130,15 @@ impl<F: FnMut(&Arc<RunQueue>) -> ControlFlow<()> + Send + 'static> Attempt for F
 
 /// Each attempt is queued anew, so that reads that wait for memory do not occupy all threads.
 #[expect(clippy::disallowed_methods, reason = "the thread has only this read")]
-fn spawn(threads: Handle, run_queue: Arc<RunQueue>, mut attempt: impl Attempt) {
-    threads.clone().spawn_blocking(move || {
-        if attempt(&run_queue).is_continue() {
-            std::thread::sleep(MEMORY_PAUSE);
-            spawn(threads, run_queue, attempt);
-        }
-    });
+fn repeat(run_queue: Arc<RunQueue>, mut attempt: impl Attempt) {
+    if attempt(&run_queue).is_continue() {
+        std::thread::sleep(MEMORY_PAUSE);
+        Handle::current().spawn_blocking(move || repeat(run_queue, attempt));
+    }
 }
 
 impl Drop for LongReads {
     fn drop(&mut self) {
         self.run_queue.close();
-        if let Some(threads) = self.threads.take() {
-            // The last handler may be dropped on a network thread, which must not wait.
-            threads.shutdown_background();
-        }
     }
 }

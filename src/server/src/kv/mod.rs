@@ -7,7 +7,7 @@
 //! - [`context`]: the region that a request names, and the encoding of its keys.
 //! - [`handlers`]: what all requests have in common: limits, replies, errors, counters.
 //! - [`reads`]: leases and read permits. [`long_reads`]: the reads that take too long for a network
-//!   thread.
+//!   thread, or need the disk. [`prefetch`]: reads the keys of a batch side by side.
 //! - [`txn`]: runs transactional commands (latches, lock waits, deadlocks).
 //! - [`watched_ranges`], [`wait_for_write`]: tell watches when their keys were written.
 //! - [`origin`]: who has sent a request. [`sink`]: sends its response to a unary call or into a
@@ -26,6 +26,7 @@ pub(crate) mod delete_range;
 pub(crate) mod handlers;
 mod long_reads;
 mod origin;
+mod prefetch;
 mod raw;
 mod reads;
 mod region_rollback;

@@ -1,14 +1,16 @@
 //! Serves the reads of all handlers, under a lease or a read permit.
 //!
-//! A read starts on a network thread. If it is not done within a slice, the thread takes a snapshot
-//! for it and goes on with other work, while a read thread reads from the beginning
-//! ([`super::long_reads`]).
+//! A read starts on a network thread. If it needs the disk, or is not done within a slice, the
+//! thread takes a snapshot for it and goes on with other work, while another thread reads from the
+//! beginning ([`super::long_reads`]).
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use ::txn::ReplyMemory;
 use ::txn::executor::Unavailable;
 use admission::{LARGE_BYTES, Reservation};
+use engine::reads::{self, NeedsDisk};
 use parking_lot::Mutex;
 use raftstore::{ReadMiss, ReadPermit, RegionError, Reply, RequestHeader};
 use tokio::time::Instant;
@@ -113,7 +115,16 @@ impl KvHandlers {
             .with_reply_bytes_max(origin.client.reply_bytes_max())
             .with_slice(self.long_reads.limits().slice);
         let long = || StartedRead::Long(Box::new(reader.start_long_read()));
-        match handler.run(&reader) {
+        let read = || match handler.is_bulk() {
+            true => reads::in_bulk(|| handler.run(&reader)),
+            false => handler.run(&reader),
+        };
+        let outcome = match reads::without_waiting(read) {
+            Ok(outcome) => outcome,
+            Err(NeedsDisk) if handler.is_bulk() => return long(),
+            Err(NeedsDisk) => return StartedRead::Uncached(Box::new(reader.start_long_read())),
+        };
+        match outcome {
             Err(ReadError::Interrupted) => long(),
             Ok(response) => match response.encoded_len() {
                 ..LARGE_BYTES => StartedRead::Done(Ok(response)),
@@ -140,9 +151,53 @@ impl KvHandlers {
             }
             Some(StartedRead::Large(response, memory)) => sink.send_counted(response, Some(memory)),
             Some(StartedRead::Long(long_read)) => self.queue_long_read(long_read, handler, sink),
+            Some(StartedRead::Uncached(read)) => self.queue_disk_read(read, handler, sink),
             // The backend reported success without running the closure.
             None => sink.send(self.region_error(RegionError::StaleCommand)),
         }
+    }
+
+    /// Passes a read to a disk thread, or refuses it if too many wait for one.
+    fn queue_disk_read<H: RegionRead>(
+        &self,
+        read: Box<LongRead>,
+        handler: H,
+        sink: impl ResponseSink<H::Response>,
+    ) {
+        if self.long_reads.is_disk_busy() && sink.client().retries_reads() {
+            let response = self.unavailable(Unavailable::Overloaded, sink.client());
+            return sink.send(response);
+        }
+        self.counters.disk_reads.increment();
+        let handlers = self.clone();
+        self.long_reads.run_on_disk_thread(move || handlers.read_from_disk(read, handler, sink));
+    }
+
+    /// Reads on a disk thread. A read that has much work, or finds no memory, goes on as a long one.
+    fn read_from_disk<H: RegionRead>(
+        &self,
+        read: Box<LongRead>,
+        handler: H,
+        sink: impl ResponseSink<H::Response>,
+    ) {
+        if sink.is_abandoned() {
+            return;
+        }
+        self.long_reads.prefetch(&read.snapshot, &handler.wanted_keys());
+        let memory = Arc::new(ResultMemory::new(self.memory_for(sink.origin()), usize::MAX));
+        let thread = ReadThread::without_turns(memory.clone(), self.batch_bytes_max);
+        let outcome = read.run(&thread, |reader| handler.run(reader));
+        let is_done = match &outcome {
+            Ok(response) => memory.grow_to(response.encoded_len()),
+            Err(error) => !matches!(error, ReadError::Interrupted | ReadError::Overloaded),
+        };
+        if !is_done {
+            drop(memory.take());
+            return self.queue_long_read(read, handler, sink);
+        }
+        let response = self.read_response(outcome, sink.client());
+        let reservation = memory_until_sent(&memory, response.encoded_len());
+        sink.send_counted(response, reservation);
     }
 
     /// Passes a read to a read thread, or refuses it if too many wait for one.
@@ -270,4 +325,6 @@ enum StartedRead<R> {
     Large(R, Reservation),
     /// The read takes longer, or has to wait for memory.
     Long(Box<LongRead>),
+    /// The read needs the disk.
+    Uncached(Box<LongRead>),
 }

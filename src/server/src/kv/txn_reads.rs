@@ -24,6 +24,7 @@ use txn::wire::Rpc;
 use txn::{KeyError, RegionSnapshot};
 
 use super::handlers::RegionRead;
+use super::prefetch::{self, WantedKey};
 use super::sink::KvResponse;
 use crate::backend::{ReadError, RegionReader};
 use crate::counters::Counters;
@@ -32,6 +33,7 @@ use crate::limits::InvalidRequest;
 /// A transactional read for a request of type `R`.
 pub(super) struct TxnRead<R> {
     read: Read,
+    not_fill_cache: bool,
     counters: Arc<Counters>,
     /// This is set for a read of changes.
     recent_commits: Option<Arc<RecentCommits>>,
@@ -40,7 +42,17 @@ pub(super) struct TxnRead<R> {
 
 impl<R> TxnRead<R> {
     pub(super) fn new(read: Read, counters: Arc<Counters>) -> TxnRead<R> {
-        TxnRead { read, counters, recent_commits: None, request: PhantomData }
+        TxnRead {
+            read,
+            not_fill_cache: false,
+            counters,
+            recent_commits: None,
+            request: PhantomData,
+        }
+    }
+
+    pub(super) fn not_filling_cache(self, not_fill_cache: bool) -> TxnRead<R> {
+        TxnRead { not_fill_cache, ..self }
     }
 }
 
@@ -50,6 +62,16 @@ where
     R::Response: KvResponse,
 {
     type Response = R::Response;
+
+    fn is_bulk(&self) -> bool {
+        self.not_fill_cache && matches!(self.read, Read::Scan(_))
+    }
+
+    fn wanted_keys(&self) -> Vec<WantedKey> {
+        let Read::BatchGet(get) = &self.read else { return Vec::new() };
+        let first = get.keys.iter().take(prefetch::KEYS_MAX);
+        first.map(|key| WantedKey::Value(key.clone(), get.view.ts)).collect()
+    }
 
     fn check_memory_locks(&mut self, concurrency: &ConcurrencyManager) -> Option<R::Response> {
         if let Read::Changes(_) = self.read {

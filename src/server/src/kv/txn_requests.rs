@@ -34,6 +34,7 @@ struct RequestInfo {
     header: RequestHeader,
     encoded_bytes: usize,
     disk_full_opt: DiskFullOpt,
+    not_fill_cache: bool,
 }
 
 /// What is needed to answer a command once it has ended.
@@ -64,6 +65,7 @@ impl KvHandlers {
     {
         let encoded_bytes = request.encoded_len();
         let disk_full_opt = request.disk_full_opt();
+        let not_fill_cache = request.context().is_some_and(|context| context.not_fill_cache);
         let header = match parse_txn_context(request.context().cloned()) {
             Ok(header) => header,
             Err(invalid) => return sink.send(self.reject(invalid)),
@@ -72,7 +74,7 @@ impl KvHandlers {
             Ok(work) => work,
             Err(refusal) => return self.refuse::<R>(refusal, sink),
         };
-        let info = RequestInfo { header, encoded_bytes, disk_full_opt };
+        let info = RequestInfo { header, encoded_bytes, disk_full_opt, not_fill_cache };
         let timestamp = work.latest_timestamp();
         self.check_timestamp::<R, _>(timestamp, sink, move |handlers, sink| {
             handlers.run_txn::<R>(info, work, sink);
@@ -134,7 +136,7 @@ impl KvHandlers {
         match work {
             ParsedRequest::Read(read) => {
                 let read = TxnRead::<R>::new(read, self.counters.clone());
-                self.read_granted(info.header, read, sink);
+                self.read_granted(info.header, read.not_filling_cache(info.not_fill_cache), sink);
             }
             ParsedRequest::Command(command) => self.submit_command::<R>(info, command, sink),
         }

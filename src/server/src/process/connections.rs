@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use admission::Acceptor;
 use proto::ids::StoreId;
-use raftstore::worker::{Router, StoreEnvironment};
+use raftstore::worker::{PREFETCH_THREADS, Router, StoreEnvironment};
 use raftstore::{LocalReader, StoreMsg};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -16,6 +16,7 @@ use super::region_heartbeats::RegionHeartbeats;
 use super::store_addresses::StoreAddresses;
 use crate::config::Config;
 use crate::disk_space::{DiskReports, DiskSpace};
+use crate::read_pool::ReadPool;
 use crate::scheduler_client::{SchedulerClient, StoreResolver};
 
 /// A callback that gets the reason when a thread of the store has failed.
@@ -82,14 +83,17 @@ impl Connections {
         &self,
         on_fatal: OnFatal,
         log: &slog::Logger,
-    ) -> StoreEnvironment {
+    ) -> std::io::Result<StoreEnvironment> {
         let transport = Arc::new(self.store_addresses.transport.clone());
-        StoreEnvironment {
+        // The pool is not that of the clients, so that no number of gets delays a committed write.
+        let pool = ReadPool::new("prefetch", PREFETCH_THREADS)?;
+        Ok(StoreEnvironment {
             transport,
             placement: self.region_heartbeats.clone(),
+            start_read: Box::new(move |read| pool.run(read)),
             on_fatal,
             log: log.clone(),
-        }
+        })
     }
 
     pub(super) fn with_disk_reports<T>(&self, inner: T) -> Arc<DiskReports<T>> {

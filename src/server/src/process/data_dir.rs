@@ -26,7 +26,12 @@ pub(super) fn open_engine(
         ..engine::rocks::RocksConfig::default()
     };
     let path = config.data_dir.join("db");
-    Ok(Arc::new(engine::rocks::RocksEngine::open(&path, &options)?))
+    let log = log.clone();
+    let on_replay = move |done_bytes: u64, total_bytes: u64| {
+        slog::info!(log, "replaying the write-ahead log";
+            "done_bytes" => done_bytes, "total_bytes" => total_bytes);
+    };
+    Ok(Arc::new(engine::rocks::RocksEngine::open_with_progress(&path, &options, on_replay)?))
 }
 
 /// Without RocksDB, the data live in memory and end with the process.

@@ -53,13 +53,13 @@ impl Search {
     }
 }
 
-/// Runs a search on a blocking thread. Returns its result and duration.
+/// Runs a search on a blocking thread, as a bulk read. Returns its result and duration.
 pub(super) async fn run_search<T: Send + 'static>(
     search: impl FnOnce() -> T + Send + 'static,
 ) -> Result<(T, Duration), String> {
     let timed = move || {
         let began = Instant::now();
-        (search(), began.elapsed())
+        (engine::reads::in_bulk(search), began.elapsed())
     };
     tokio::task::spawn_blocking(timed).await.map_err(stopping)
 }

@@ -292,7 +292,7 @@ impl Node {
         let incarnations = StoreIncarnations::new(incarnations, &engine);
         let connections = Connections::new(config, identity, incarnations, &scheduler, &port, &log);
         let (on_fatal, failed) = fatal_error_channel();
-        let environment = connections.store_environment(on_fatal, &log);
+        let environment = connections.store_environment(on_fatal, &log).map_err(no_thread)?;
         let parts = StoreParts { store, engine: engine.clone(), files: files.clone(), clock, tick };
         let (worker, store_loop) =
             Worker::start(parts, environment, worker_options(config)).map_err(no_thread)?;

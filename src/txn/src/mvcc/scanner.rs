@@ -12,7 +12,7 @@
 //! one is asked for, and in reverse it finds the version of the last row by a seek.
 
 use bytes::Bytes;
-use engine::{Cf, Iter, KeyRange};
+use engine::{Cf, Iter, KeyRange, reads};
 
 use super::ReadView;
 use super::reader::{MvccReader, skip_target};
@@ -50,6 +50,8 @@ pub(crate) struct ValueScanner<'a> {
     /// Reads long values, and the versions that a reverse scan seeks.
     reader: MvccReader<'a>,
     writes: Box<dyn Iter + 'a>,
+    /// A bulk read finds long values with this, because a look-up would add each to the cache.
+    long_values: Option<Box<dyn Iter + 'a>>,
     /// The key at whose records `writes` was left.
     current: Option<Key>,
 }
@@ -70,7 +72,8 @@ impl<'a> ValueScanner<'a> {
             writes.seek_to_first()?
         };
         let reader = MvccReader::with_strategy(snapshot, Strategy::Seek);
-        Ok(Self { ts, key_only, reverse, reader, writes, current: None })
+        let long_values = reads::is_bulk().then(|| snapshot.iter_within(Cf::Default, range));
+        Ok(Self { ts, key_only, reverse, reader, writes, long_values, current: None })
     }
 
     /// `is_last` says that no further row will be asked for.
@@ -108,9 +111,20 @@ impl<'a> ValueScanner<'a> {
         };
         match found {
             Some(write) if self.key_only => Ok((write.kind == WriteKind::Put).then(Bytes::new)),
-            Some(write) => self.reader.value_of(key, &write),
+            Some(write) => self.value_of(key, &write),
             None => Ok(None),
         }
+    }
+
+    fn value_of(&mut self, key: &Key, write: &Write) -> Result<Option<Bytes>, Error> {
+        let is_long = write.kind == WriteKind::Put && write.short_value.is_none();
+        if let Some(values) = self.long_values.as_mut().filter(|_| is_long) {
+            let place = key.at(write.start_ts);
+            if values.seek(&place)? && values.key() == place {
+                return Ok(Some(Bytes::copy_from_slice(values.value())));
+            }
+        }
+        self.reader.value_of(key, write)
     }
 
     /// Finds the visible version, from the newest record of the key on.

@@ -5,11 +5,11 @@
 //! empty page, or one that the store calls complete, means that the region has no more keys.
 
 use bytes::Bytes;
-use proto::kvrpcpb::ScanRequest;
+use proto::kvrpcpb::{Context, ScanRequest};
 
 use crate::core::request::Pair;
 use crate::core::route_key::successor;
-use crate::core::scan::{PAGE_PAIRS_FIRST, next_page_limit};
+use crate::core::scan::{PAGE_PAIRS_FIRST, ScannedBytes, next_page_limit};
 use crate::core::txn_command::Command;
 
 /// The remaining range [lower, upper) of a scan and its options; an empty `upper` is +inf.
@@ -21,6 +21,7 @@ pub struct Cursor {
     keys_only: bool,
     version: u64,
     page_pairs: u32,
+    scanned: ScannedBytes,
     finished: bool,
 }
 
@@ -31,7 +32,8 @@ impl Cursor {
         let reverse = false;
         let keys_only = false;
         let page_pairs = PAGE_PAIRS_FIRST;
-        Cursor { lower, upper, reverse, keys_only, version, page_pairs, finished }
+        let scanned = ScannedBytes::default();
+        Cursor { lower, upper, reverse, keys_only, version, page_pairs, scanned, finished }
     }
 
     /// Returns keys in descending order.
@@ -62,7 +64,9 @@ impl Cursor {
             true => (self.upper.clone(), self.lower.clone()),
         };
         let wanted = u32::try_from(wanted).unwrap_or(u32::MAX).max(1);
+        let bulk = || Context { not_fill_cache: true, ..Context::default() };
         Some(Command::Scan(ScanRequest {
+            context: self.scanned.is_bulk().then(bulk),
             start_key,
             end_key,
             limit: self.page_pairs.min(wanted),
@@ -87,6 +91,7 @@ impl Cursor {
         is_complete: bool,
     ) -> (Bytes, Bytes) {
         self.page_pairs = next_page_limit(self.page_pairs, pairs);
+        self.scanned.add(pairs);
         let cut_at = pairs.last().filter(|_| !is_complete);
         let covered = if self.reverse {
             let from = cut_at.map_or_else(|| page.end_key.clone(), |(key, _)| key.clone());

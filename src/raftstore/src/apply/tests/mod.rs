@@ -21,6 +21,7 @@ use crate::reply::Reply;
 mod compare_and_swap;
 mod lifecycle;
 mod model;
+mod parking;
 
 const REGION: u64 = 2;
 const EPOCH: Epoch = Epoch { conf_ver: 1, version: 1 };

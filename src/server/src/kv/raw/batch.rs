@@ -10,13 +10,14 @@ use proto::kvrpcpb::{
 };
 use raftstore::RequestHeader;
 use raftstore::command::{Mutation, Request, WriteResult};
-use raftstore::keys::RawCf;
+use raftstore::keys::{self, RawCf};
 use raftstore::raw_value::UnixMs;
 
 use super::point::{error_text, put};
 use crate::backend::{ReadError, RegionReader};
 use crate::kv::context::{KeyEncoding, parse_context};
 use crate::kv::handlers::{ReadHandler, RegionRead, WriteHandler};
+use crate::kv::prefetch::{self, WantedKey};
 use crate::limits::{
     InvalidRequest, check_bounds, check_cf, check_not_empty, check_value, check_write_bytes,
 };
@@ -42,6 +43,11 @@ impl ReadHandler for BatchGet {
 
 impl RegionRead for BatchGet {
     type Response = RawBatchGetResponse;
+
+    fn wanted_keys(&self) -> Vec<WantedKey> {
+        let first = self.keys.iter().take(prefetch::KEYS_MAX);
+        first.map(|(_, stored)| WantedKey::Raw(keys::raw(self.cf, stored))).collect()
+    }
 
     fn run(&self, reader: &RegionReader<'_>) -> Result<RawBatchGetResponse, ReadError> {
         let snapshot = reader.snapshot();

@@ -60,6 +60,10 @@ fn parse(
 impl RegionRead for ChangesScan {
     type Response = WireRows;
 
+    fn is_bulk(&self) -> bool {
+        true
+    }
+
     fn run(&self, reader: &RegionReader<'_>) -> Result<WireRows, ReadError> {
         let ChangesScan { request, notes, counters } = self;
         let mut rows = WireRows::new(request.limit);

@@ -189,6 +189,7 @@ pub(crate) struct Scan {
     options: ScanOptions,
     bounds: KeyBounds,
     with_expiry: bool,
+    is_bulk: bool,
 }
 
 impl ReadHandler for Scan {
@@ -206,16 +207,21 @@ impl ReadHandler for Scan {
             with_expiry,
             changes: _,
         } = request;
+        let is_bulk = context.as_ref().is_some_and(|context| context.not_fill_cache);
         let (header, encoding) = parse_context(context)?;
         let options = ScanOptions { cf: check_cf(&cf)?, encoding, limit, key_only, reverse };
         let bounds = options.bounds(start_key, end_key);
         let header = header.with_raw_ranges([(&bounds.lower, &bounds.upper)]);
-        Ok((header, Scan { options, bounds, with_expiry }))
+        Ok((header, Scan { options, bounds, with_expiry, is_bulk }))
     }
 }
 
 impl RegionRead for Scan {
     type Response = WireRows;
+
+    fn is_bulk(&self) -> bool {
+        self.is_bulk
+    }
 
     fn run(&self, reader: &RegionReader<'_>) -> Result<WireRows, ReadError> {
         let mut rows = Rows::new("RawScan", OversizePolicy::Truncate, self.options.limit, reader);

@@ -9,7 +9,6 @@ use proto::tikvpb::{BatchCommandsRequest, batch_commands_request as request};
 
 use super::*;
 use crate::config::MemoryShares;
-use crate::kv::long_reads::{Limits, LongReads};
 use crate::kv::service::response_queue::ResponseCmd;
 
 fn long_reads() -> Arc<LongReads> {
@@ -26,8 +25,7 @@ impl Store {
     }
 
     fn with(long_reads: &Arc<LongReads>) -> Store {
-        let long_reads = long_reads.clone();
-        Store::new().with_handlers(|handlers| handlers.with_long_reads(long_reads))
+        Store::start(WallClockOracle, long_reads.clone())
     }
 }
 

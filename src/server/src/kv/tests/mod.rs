@@ -20,6 +20,7 @@ use raftstore::raw_value::UnixMs;
 use tonic::Request;
 
 use super::KvHandlers;
+use super::long_reads::{Limits, LongReads};
 use super::origin::{ClientKind, Origin};
 use super::service::Service;
 use super::service::batch_stream::BatchStream;
@@ -53,6 +54,10 @@ impl Store {
     }
 
     fn with_oracle(oracle: impl TimestampOracle) -> Store {
+        Store::start(oracle, Arc::new(LongReads::new(Limits::default()).unwrap()))
+    }
+
+    fn start(oracle: impl TimestampOracle, long_reads: Arc<LongReads>) -> Store {
         let engine = Arc::new(MemEngine::new());
         let backend = Arc::new(StandaloneBackend::new(engine.clone()).unwrap());
         let counters = Arc::new(Counters::default());
@@ -62,7 +67,8 @@ impl Store {
         let clock = wait_clock_ms.clone();
         let clock = Box::new(move || Duration::from_millis(clock.load(Ordering::Relaxed)));
         let handlers =
-            KvHandlers::start_with(backend, oracle, detection, counters.clone(), clock).unwrap();
+            KvHandlers::start_with(backend, oracle, detection, counters.clone(), clock, long_reads)
+                .unwrap();
         let handlers = handlers.with_clock(|| NOW.get());
         let service = Service::new(handlers.clone());
         Store { service, handlers, engine, counters, wait_clock_ms }

@@ -11,6 +11,8 @@
 //! - long commands: those that a network thread has not finished within [`COMMAND_SLICE`], which
 //!   start again, and large ones ([`LARGE_COMMAND_BYTES`]), which do not try.
 //!
+//! Neither thread waits for the disk. A command that needs it goes to a disk thread ([`process`]).
+//!
 //! The worker also ends lock waits at their deadlines. The executor's mutex is never held during
 //! reads, writes or callbacks.
 //!
@@ -23,11 +25,12 @@
 
 pub(crate) mod deadlock_detection;
 mod gc;
+mod process;
 pub(crate) mod scheduler_timestamps;
 mod worker;
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,18 +40,20 @@ use raftstore::command::{Request, WriteResult};
 use raftstore::worker::Clock;
 use raftstore::worker::{WorkQueue, WorkSender};
 use raftstore::{ReadMiss, RegionError, Reply, RequestHeader};
-use txn::command::{Command, Outcome};
+use txn::command::Command;
 use txn::concurrency::{ConcurrencyManager, Leadership};
 use txn::executor::{CommandId, CommandResult, Effect, Executor, Limits};
-use txn::{KeyError, Modifies, RegionSnapshot, TimeStamp};
+use txn::{Modifies, TimeStamp};
 
 use self::deadlock_detection::{DeadlockDetection, WaitEvent};
+use self::process::Running;
 use self::scheduler_timestamps::{SchedulerClock, TimestampOracle};
 use self::worker::Job;
+use super::long_reads::LongReads;
 use super::origin::Allowance;
 use super::watched_ranges::{WatchedRanges, Written};
 use crate::backend::ReadError;
-use crate::backend::{Backend, RegionReader};
+use crate::backend::{Backend, CommandSnapshot, RegionReader};
 use crate::counters::Counters;
 
 /// Size of a request with about a thousand keys, which takes milliseconds to process. Clients of
@@ -56,7 +61,7 @@ use crate::counters::Counters;
 const LARGE_COMMAND_BYTES: usize = 64 << 10;
 
 /// How long a command may read on a network thread. A command just below [`LARGE_COMMAND_BYTES`]
-/// fits, unless its keys have long histories or are not cached.
+/// fits, unless its keys have long histories.
 const COMMAND_SLICE: Duration = Duration::from_millis(5);
 
 /// Receives the result of a command.
@@ -93,6 +98,8 @@ struct Inner {
     wait_clock: WaitClock,
     counters: Arc<Counters>,
     jobs: WorkSender<Job>,
+    /// The reference is weak, because the threads end with the handlers.
+    long_reads: Weak<LongReads>,
     watched_ranges: Arc<WatchedRanges>,
 }
 
@@ -124,6 +131,7 @@ impl TxnRunner {
         detection: Arc<dyn DeadlockDetection>,
         counters: Arc<Counters>,
         wait_clock: WaitClock,
+        long_reads: &Arc<LongReads>,
     ) -> io::Result<TxnRunner> {
         let concurrency = Arc::new(ConcurrencyManager::new());
         let (jobs, queue) = WorkQueue::unbounded();
@@ -136,6 +144,7 @@ impl TxnRunner {
             wait_clock,
             counters,
             jobs,
+            long_reads: Arc::downgrade(long_reads),
             watched_ranges: Arc::default(),
         });
         let jobs = inner.jobs.clone();
@@ -240,11 +249,11 @@ impl Inner {
     ) {
         let mut snapshot = None;
         let mut read = |reader: &RegionReader<'_>| {
-            snapshot = Some((reader.leadership(), reader.with_slice(slice).txn_view()));
+            snapshot = Some(reader.command_snapshot());
         };
         match (self.backend.read_now(&target.header, &mut read), snapshot) {
-            (Ok(()), Some((leadership, view))) => {
-                self.process(id, target, command, leadership, view);
+            (Ok(()), Some(snapshot)) => {
+                self.process(Running { id, target, command, snapshot }, slice);
             }
             (Err(ReadMiss::Refused(error)), _) => self.failed(id, error),
             // `read_now` succeeded without running the closure.
@@ -262,53 +271,6 @@ impl Inner {
                 self.backend.request_permit(header, reply);
             }
         }
-    }
-
-    /// Processes a command on its snapshot, and reports the outcome to the executor.
-    fn process(
-        self: &Arc<Self>,
-        id: CommandId,
-        target: Arc<Target>,
-        command: Arc<Command>,
-        leadership: Leadership,
-        mut view: RegionSnapshot,
-    ) {
-        if let Some(allowance) = &target.allowance {
-            view = view.with_reply_memory(allowance.clone());
-        }
-        let effects = if command.needs_synced_max_ts()
-            && !self.concurrency.is_max_ts_synced(leadership)
-        {
-            self.executor.lock().on_max_ts_unsynced(id, leadership)
-        } else {
-            let checked = command.process(&view, &*self.concurrency).and_then(|outcome| {
-                let refusal = match &target.allowance {
-                    Some(allowance) => allowance.refusal(&command, &outcome, &view)?,
-                    None => None,
-                };
-                Ok((outcome, refusal))
-            });
-            match checked {
-                Ok((outcome, None)) => self.processed(id, leadership, outcome),
-                Ok((_, Some(refusal))) => return self.failed(id, refusal),
-                Err(error @ txn::Error::Corrupt { .. }) => {
-                    let error = KeyError::Corrupt(error.to_string());
-                    self.executor.lock().on_corrupt(id, error)
-                }
-                // The command keeps its latches. Its second run replaces its memory locks.
-                Err(txn::Error::Engine(engine::Error::Interrupted)) => {
-                    return self.run_on_worker(Job::RunLarge { id, target, command });
-                }
-                Err(error) => return self.failed(id, self.region_error(error, leadership, &view)),
-            }
-        };
-        // Run the commands that waited for this one on the worker: the client of this thread does
-        // not wait for them.
-        self.run_effects(effects, RunOn::Worker);
-    }
-
-    fn processed(&self, id: CommandId, leadership: Leadership, outcome: Outcome) -> Effects {
-        self.executor.lock().on_processed(id, leadership, outcome, self.now())
     }
 
     fn failed(self: &Arc<Self>, id: CommandId, error: RegionError) {
@@ -358,17 +320,12 @@ impl Inner {
         }));
     }
 
-    fn region_error(
-        &self,
-        error: txn::Error,
-        leadership: Leadership,
-        view: &RegionSnapshot,
-    ) -> RegionError {
+    fn region_error(&self, error: txn::Error, snapshot: &CommandSnapshot) -> RegionError {
         let not_in_region = |key| RegionError::KeyNotInRegion {
             key,
-            region: leadership.region,
-            start_key: view.range().lower.clone(),
-            end_key: view.range().upper.clone().unwrap_or_default(),
+            region: snapshot.leadership.region,
+            start_key: snapshot.range.lower.clone(),
+            end_key: snapshot.range.upper.clone().unwrap_or_default(),
         };
         match ReadError::from_txn(error, not_in_region) {
             ReadError::Region(error) => error,
@@ -378,7 +335,8 @@ impl Inner {
                 RegionError::StoreStopped { reason: error.to_string() }
             }
             ReadError::Overloaded => RegionError::ServerIsBusy,
-            ReadError::Interrupted => unreachable!("an interrupted command runs again"),
+            // A command that runs in turns ends early only when the store stops.
+            ReadError::Interrupted => RegionError::StaleCommand,
         }
     }
 

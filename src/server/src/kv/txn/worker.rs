@@ -19,6 +19,7 @@ use txn::command::Command;
 use txn::deadlock::Deadlock;
 use txn::executor::CommandId;
 
+use super::process::Running;
 use super::{Inner, RunOn, Target};
 use crate::backend::RegionReader;
 
@@ -107,12 +108,11 @@ impl Inner {
             }
             Job::Permitted { id, target, permit, command } => {
                 let mut snapshot = None;
-                let mut read = |reader: &RegionReader<'_>| {
-                    snapshot = Some((reader.leadership(), reader.txn_view()))
-                };
+                let mut read =
+                    |reader: &RegionReader<'_>| snapshot = Some(reader.command_snapshot());
                 match (self.backend.read_with_permit(&permit, &mut read), snapshot) {
-                    (Ok(()), Some((leadership, view))) => {
-                        self.process(id, target, command, leadership, view)
+                    (Ok(()), Some(snapshot)) => {
+                        self.process(Running { id, target, command, snapshot }, Duration::MAX)
                     }
                     (Ok(()), None) => self.failed(id, RegionError::StaleCommand),
                     (Err(error), _) => self.failed(id, error),

@@ -9,6 +9,7 @@ mod mvcc;
 mod stream;
 mod two_phase;
 mod unavailable;
+mod uncached;
 mod whole_reads;
 
 use super::*;

@@ -1,0 +1,167 @@
+//! Keeps the applier from waiting for the disk, which would stop all regions for one.
+//!
+//! Before an entry is executed, the reads that it will make are attempted. If one needs the disk,
+//! the region is *parked*: its entries wait while other threads bring the data of all of them into
+//! the cache ([`Prefetch`]). The applier then reads again itself. So no result depends on what was
+//! prefetched, or on when.
+//!
+//! The applier does wait for an entry whose data do not stay in the cache, for a full table of
+//! sessions, and for the records that the rare changes of regions read.
+
+use std::collections::VecDeque;
+
+use engine::{Cf, reads};
+use proto::ids::RegionId;
+use raft::Entry;
+
+use super::applier::Applier;
+use super::error::ApplyError;
+use super::prefetch::{Prefetch, Read};
+use super::region::{Content, RegionApply};
+use super::task::{ApplyOutput, Proposal};
+use crate::command::{Command, Mutation, Request};
+use crate::keys::{self, Key};
+
+/// An entry is parked this often. If its data are missing again, the applier waits for them.
+const PARKINGS_MAX: u8 = 2;
+
+/// No further entries join a prefetch that has this many reads, so that the data fit into the cache.
+const READS_MAX: usize = 512;
+
+/// At most this many entries are decoded for a prefetch.
+const ENTRIES_MAX: usize = 512;
+
+/// Whether the next entry of a region may be parked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Parking {
+    /// It was parked this often before.
+    Allowed(u8),
+    /// Neither this entry nor a later one is parked.
+    Never,
+}
+
+/// The entries of a region that wait for a prefetch.
+#[derive(Debug)]
+pub(super) struct Parked {
+    pub(super) entries: VecDeque<Entry>,
+    pub(super) proposals: Vec<Proposal>,
+    /// How often the first entry was parked.
+    pub(super) count: u8,
+}
+
+impl Applier {
+    /// Decides about the next entry, and prepares `parking` for the one after it. If the entry
+    /// must be parked, returns how often it will then have been.
+    pub(super) fn must_park(
+        &mut self,
+        region: RegionId,
+        content: &Content,
+        parking: &mut Parking,
+        output: &mut ApplyOutput,
+    ) -> Option<u8> {
+        let Parking::Allowed(count) = parking else { return None };
+        let count = std::mem::take(count);
+        if !self.needs_disk(region, content) {
+            return None;
+        }
+        if count == PARKINGS_MAX {
+            output.disk_waits += 1;
+            return None;
+        }
+        Some(count + 1)
+    }
+
+    /// Errors are left to the execution of the entry.
+    fn needs_disk(&mut self, region: RegionId, content: &Content) -> bool {
+        let wanted = self.regions[&region].reads_of(content);
+        let engine = self.engine.as_ref();
+        let attempt = |read: &Read| match read {
+            Read::Key(Cf::Raw, key) => drop(self.batch.read(engine, key)),
+            other => other.run(engine),
+        };
+        !wanted.is_empty() && reads::without_waiting(|| wanted.iter().for_each(attempt)).is_err()
+    }
+
+    pub(super) fn park(&mut self, region: RegionId, parked: Parked, output: &mut ApplyOutput) {
+        let mut wanted = Vec::new();
+        let entries = parked.entries.iter().take(ENTRIES_MAX);
+        for content in entries.map_while(|entry| Content::decode(region, entry).ok()) {
+            wanted.extend(self.regions[&region].reads_of(&content));
+            if wanted.len() >= READS_MAX {
+                break;
+            }
+        }
+        output.prefetches.push(Prefetch::new(region, wanted));
+        self.parked.insert(region, parked);
+    }
+
+    /// Continues a region whose prefetch has ended, unless it was destroyed meanwhile.
+    pub(super) fn unpark(
+        &mut self,
+        region: RegionId,
+        output: &mut ApplyOutput,
+    ) -> Result<(), ApplyError> {
+        let Some(parked) = self.parked.remove(&region) else { return Ok(()) };
+        self.run(region, parked.entries, parked.proposals, Parking::Allowed(parked.count), output)
+    }
+
+    /// Executes the parked entries of a region that is about to be destroyed: a split among them
+    /// gives a part of its data to another region. Returns the merge targets that could go on.
+    pub(super) fn finish_parked(
+        &mut self,
+        region: RegionId,
+        output: &mut ApplyOutput,
+    ) -> Result<Vec<RegionId>, ApplyError> {
+        let Some(parked) = self.parked.remove(&region) else { return Ok(Vec::new()) };
+        self.run(region, parked.entries, parked.proposals, Parking::Never, output)?;
+        self.resume(output)
+    }
+}
+
+impl RegionApply {
+    /// The reads that the execution of an entry may make.
+    fn reads_of(&self, content: &Content) -> Vec<Read> {
+        // A frozen region executes nothing, and its target may take it at any time.
+        if self.merging.is_some() {
+            return Vec::new();
+        }
+        match content {
+            Content::Command(Command::Write { requests, .. }) => {
+                requests.iter().flat_map(|request| self.reads_of_request(request)).collect()
+            }
+            Content::Command(Command::ExpireSessions { .. }) => {
+                vec![Read::Range(Cf::Raft, keys::session_range(self.id()))]
+            }
+            Content::Command(_) | Content::Nothing | Content::ConfChange => Vec::new(),
+        }
+    }
+
+    fn reads_of_request(&self, request: &Request) -> impl Iterator<Item = Read> {
+        let (client, mutations) = match request {
+            Request::OpenSession { client } => (Some(*client), &[][..]),
+            Request::Mutate { mutations, session } => (session.map(|s| s.client), &mutations[..]),
+        };
+        let stored = client.filter(|client| !self.sessions.is_in_memory(*client));
+        let record = stored.map(|id| Read::Key(Cf::Raft, Key::Session(self.id(), id).encode()));
+        record.into_iter().chain(mutations.iter().filter_map(|mutation| self.read_of(mutation)))
+    }
+
+    fn read_of(&self, mutation: &Mutation) -> Option<Read> {
+        match mutation {
+            Mutation::Append { cf, key, .. }
+            | Mutation::CompareAndSwap { cf, key, .. }
+            | Mutation::DeleteExpired { cf, key, .. } => {
+                Some(Read::Key(Cf::Raw, keys::raw(*cf, key)))
+            }
+            // The engine deletes a small range key by key if it has the keys in memory.
+            Mutation::DeleteRange { cf, start, end } => {
+                let (start, end) = cf.bounds(start.max(&self.region().start_key), end);
+                Some(Read::FirstKey(cf.cf(), engine::KeyRange::new(start, end)))
+            }
+            Mutation::Put { .. }
+            | Mutation::PutExpiring { .. }
+            | Mutation::Delete { .. }
+            | Mutation::RaiseSafePoint { .. } => None,
+        }
+    }
+}
