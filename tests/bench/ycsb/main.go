@@ -3,7 +3,13 @@
 //
 // go-ycsb's own command compiles twenty drivers, and goes on after a failed operation. This program
 // ends with exit code 1 at the first one. It prints one line when it has connected, and one when
-// all operations have succeeded.
+// all operations have succeeded. go-ycsb's summary of the latencies follows.
+//
+// These properties are additions:
+//
+//	warmupreads=N      reads the first N records before the first line, which fills the cache of regions
+//	seconds=N          begins no read or update after this time
+//	blindupdates=true  updates a record without reading it
 package main
 
 import (
@@ -31,6 +37,7 @@ type record = map[string][]byte
 type checkedDB struct {
 	ycsb.DB
 	isRaw     bool
+	isBlind   bool
 	conflicts atomic.Int64
 }
 
@@ -67,7 +74,10 @@ func (db *checkedDB) Insert(ctx context.Context, table, key string, values recor
 
 // Update repeats a transaction that has lost a write conflict, as an application does.
 func (db *checkedDB) Update(ctx context.Context, table, key string, values record) error {
-	if db.isRaw {
+	update := db.DB.Update
+	if db.isBlind {
+		update = db.DB.Insert
+	} else if db.isRaw {
 		// The raw driver sends the same two requests, but reports success if the first fails.
 		merged, _ := db.Read(ctx, table, key, nil)
 		for field, value := range values {
@@ -75,13 +85,39 @@ func (db *checkedDB) Update(ctx context.Context, table, key string, values recor
 		}
 		return db.Insert(ctx, table, key, merged)
 	}
-	err := db.DB.Update(ctx, table, key, values)
+	err := update(ctx, table, key, values)
 	for tikverr.IsErrWriteConflict(err) {
 		db.conflicts.Add(1)
-		err = db.DB.Update(ctx, table, key, values)
+		err = update(ctx, table, key, values)
 	}
 	check("an update", err)
 	return nil
+}
+
+// uninterrupted is a workload whose running operations complete after the time limit.
+type uninterrupted struct{ ycsb.Workload }
+
+func (workload uninterrupted) DoTransaction(ctx context.Context, db ycsb.DB) error {
+	return workload.Workload.DoTransaction(context.WithoutCancel(ctx), db)
+}
+
+// warmUp does the reads of the property warmupreads, which are not in the summary.
+func warmUp(ctx context.Context, measured *properties.Properties, db ycsb.DB) {
+	reads, isWanted := measured.Get("warmupreads")
+	if !isWanted {
+		return
+	}
+	settings := properties.LoadMap(map[string]string{
+		"recordcount":         reads,
+		"operationcount":      reads,
+		"threadcount":         measured.GetString("threadcount", "1"),
+		"requestdistribution": "sequential",
+		"readproportion":      "1",
+		"updateproportion":    "0",
+	})
+	workload, err := ycsb.GetWorkloadCreator("core").Create(settings)
+	check("creating the warm-up", err)
+	client.NewClient(settings, workload, db).Run(ctx)
 }
 
 func main() {
@@ -97,12 +133,21 @@ func main() {
 	driver, err := creator.Create(settings)
 	check("connecting", err)
 	db := &checkedDB{DB: driver, isRaw: settings.GetString("tikv.type", "") == "raw"}
+	db.isBlind = settings.GetBool("blindupdates", false)
 
 	// The drivers open their connections at the first request.
 	ctx := context.Background()
 	db.Scan(ctx, "usertable", "", 1, nil)
+	warmUp(ctx, settings, db)
+	if seconds := settings.GetInt("seconds", 0); seconds > 0 {
+		limited, cancel := context.WithTimeout(ctx, time.Duration(seconds)*time.Second)
+		defer cancel()
+		ctx = limited
+		workload = uninterrupted{workload}
+	}
 	fmt.Println("connected")
 	started := time.Now()
 	client.NewClient(settings, workload, client.DbWrapper{DB: db}).Run(ctx)
 	fmt.Printf("finished in %.6f s with %d conflicts\n", time.Since(started).Seconds(), db.conflicts.Load())
+	measurement.Summary()
 }
