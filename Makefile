@@ -255,7 +255,7 @@ test-backups: build ## backups in a real S3 server under faults, and the drill o
 test-releases: ## the public API of the five offered crates beside that of each release
 	@scripts/deps
 	CACHE=$(CACHE) tests/releases/run $(SCOPE)
-test-bench: ## how `bench-programs` and `bench-zones` compute and report their figures
+test-bench: ## how `bench-growth`, `bench-programs` and `bench-zones` compute and report their figures
 	python3 -B -m unittest discover -s tests/bench
 
 ##@ Stages of the TinyKV course
@@ -366,11 +366,13 @@ cargo-install: ## as root, on a clean host: `cargo install --git` of the last co
 ##@ Benchmarks
 
 SIZE ?= 1GB
-.PHONY: bench bench-backup bench-logins bench-nodes bench-programs bench-zones bench-raft idle
+.PHONY: bench bench-backup bench-growth bench-logins bench-nodes bench-programs bench-zones bench-raft idle
 bench: build ## beside etcd 3.7 and this machine's limits, interleaved in one run; prints ratios: OPTIONS="--cases put-stream"
 	CACHE=$(CACHE) tests/bench/with-etcd $(FLOTILLA) bench $(OPTIONS)
 bench-backup: build ## puts beside a follower, a restore beside a load, and their memory: SIZE=1GB OPTIONS="--parts restore --stores 1"
 	@$(TEST_ENV) tests/bench/backup --size $(SIZE) $(OPTIONS)
+bench-growth: build ## as root: requests with many regions and with uncached data, beside etcd: OPTIONS="--parts regions --regions 3000"
+	@$(TEST_ENV) tests/bench/growth $(OPTIONS)
 bench-logins: build ## etcd's API with a login beside without, and in JSON beside etcd
 	@$(TEST_ENV) tests/clients/etcd/run --rates
 bench-nodes: build ## a lone node beside etcd, and three nodes beside nine processes: OPTIONS="--pairs 3"

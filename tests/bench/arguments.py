@@ -18,6 +18,10 @@ def at_least(minimum: int) -> Callable[[str], int]:
     return parse
 
 
+def ascending_numbers(minimum: int) -> Callable[[str], list[int]]:
+    return lambda text: sorted(set(map(at_least(minimum), text.split(","))))
+
+
 def some_of(known: Sequence[str]) -> Callable[[str], list[str]]:
     def parse(text: str) -> list[str]:
         names = text.lower().split(",")

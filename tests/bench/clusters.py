@@ -1,4 +1,4 @@
-"""Empty clusters of Flotilla and etcd with three replicas, which sync every write."""
+"""Empty clusters of Flotilla and etcd with three replicas by default, which sync every write."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ import json
 import socket
 import subprocess
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from processes import Failure, last_lines, running
@@ -23,6 +23,8 @@ class Cluster:
     # The addresses that a client is given, separated by commas.
     endpoints: str
     pids: Sequence[int]
+    # The address of each of Flotilla's stores, by its process id.
+    stores: Mapping[int, str] = field(default_factory=dict)
 
 
 def wait_for(find: Callable[[], str | None], servers: Sequence[subprocess.Popen[str]], log: Path) -> str:
@@ -36,8 +38,10 @@ def wait_for(find: Callable[[], str | None], servers: Sequence[subprocess.Popen[
 
 
 @contextmanager
-def flotilla(binary: Path, work: Path) -> Iterator[Cluster]:
-    """Three stores and a scheduler, with the default settings."""
+def flotilla(
+    binary: Path, work: Path, stores: int = REPLICAS, flags: Sequence[str] = (), variables: Sequence[str] = ()
+) -> Iterator[Cluster]:
+    """Stores and a scheduler. The playground gets the `flags`, and the environment `variables` as NAME=VALUE."""
     ready_file, log = work / "ready.json", work / "flotilla.log"
 
     def read_ready_file() -> str | None:
@@ -45,11 +49,13 @@ def flotilla(binary: Path, work: Path) -> Iterator[Cluster]:
         return text if text.rstrip().endswith("}") else None
 
     # With its own state directory, this is not the playground that the user's commands find.
-    command = ["env", f"XDG_STATE_HOME={work}", str(binary), "playground", f"--stores={REPLICAS}", "--port=0"]
-    command += [f"--data-dir={work}/data", f"--ready-file={ready_file}"]
+    command = ["env", f"XDG_STATE_HOME={work}", *variables, str(binary), "playground", f"--stores={stores}", "--port=0"]
+    command += [f"--data-dir={work}/data", f"--ready-file={ready_file}", *flags]
     with log.open("w") as output, running(command, output) as playground:
         ready = json.loads(wait_for(read_ready_file, [playground], log))
-        yield Cluster(",".join(ready["endpoints"]), [int(process["pid"]) for process in ready["processes"]])
+        servers = {int(process["pid"]): process for process in ready["processes"]}
+        addresses = {pid: server["address"] for pid, server in servers.items() if server["name"].startswith("store")}
+        yield Cluster(",".join(ready["endpoints"]), list(servers), addresses)
 
 
 def free_addresses(count: int) -> list[str]:

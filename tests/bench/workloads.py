@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -63,14 +63,22 @@ class Sample:
 
 
 def measure(
-    command: Sequence[str], cluster: Cluster, start: re.Pattern[str], end: re.Pattern[str]
+    command: Sequence[str],
+    cluster: Cluster,
+    start: re.Pattern[str],
+    end: re.Pattern[str],
+    at_each: Callable[[], None] = lambda: None,
 ) -> tuple[str, float]:
-    """Returns the output of a client, and the servers' processor time between two of its lines."""
+    """Returns the output of a client, and the servers' processor time between two of its lines.
+
+    `at_each` is called at both lines.
+    """
     readings = []
 
     def on_line(line: str) -> None:
         if start.search(line) or end.search(line):
             readings.append(cpu_seconds(cluster.pids))
+            at_each()
 
     output = run_client(command, cluster.pids, on_line)
     if len(readings) != 2:
@@ -97,19 +105,23 @@ def ycsb_properties(row: str, records: int, operations: int) -> tuple[int, dict[
     return count, {**properties, **MIXES[row]}
 
 
-def ycsb(
-    binary: Path, system: str, cluster: Cluster, rows: Sequence[str], records: int, operations: int
-) -> Iterator[tuple[str, Sample]]:
-    """Runs the rows on one cluster. If a row needs the records, they are loaded first."""
+def ycsb_command(binary: Path, system: str, cluster: Cluster, properties: Mapping[str, object]) -> list[str]:
     if system == "etcd":
         driver = ["db=etcd", f"etcd.endpoints={cluster.endpoints}"]
     else:
         driver = ["db=tikv", f"tikv.pd={cluster.endpoints}", f"tikv.type={'raw' if system == 'raw' else 'txn'}"]
+    return [str(binary), *driver, *(f"{name}={value}" for name, value in properties.items())]
+
+
+def ycsb(
+    binary: Path, system: str, cluster: Cluster, rows: Sequence[str], records: int, operations: int
+) -> Iterator[tuple[str, Sample]]:
+    """Runs the rows on one cluster. If a row needs the records, they are loaded first."""
     needs_records = any(row in MIXES for row in rows)
     for row in YCSB_ROWS:
         if row in rows or (row == "insert-64" and needs_records):
             count, properties = ycsb_properties(row, records, operations)
-            command = [str(binary), *driver, *(f"{name}={value}" for name, value in properties.items())]
+            command = ycsb_command(binary, system, cluster, properties)
             output, cpu = measure(command, cluster, YCSB_START, YCSB_END)
             [(seconds, conflicts)] = YCSB_END.findall(output)
             if row in rows:

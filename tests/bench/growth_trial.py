@@ -1,0 +1,118 @@
+"""A cluster of tests/bench/growth, with its commands, its metrics and its loads."""
+
+from __future__ import annotations
+
+import argparse
+import http.client
+import re
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import clusters
+from growth_figures import Load, metric_sum, ycsb_results
+from processes import run_client
+from workloads import THREADS, YCSB_END, YCSB_START, measure, ycsb_command
+
+Properties = Mapping[str, object]
+
+GETS: Properties = {"readproportion": 1, "updateproportion": 0}
+PUTS: Properties = {"readproportion": 0, "updateproportion": 1, "blindupdates": "true"}
+MESSAGES = "flotilla_raft_messages_sent_total"
+# This size or count is never reached.
+UNLIMITED = 1 << 40
+# Regions split neither by size, nor by load, nor by their number of keys.
+NO_SPLITS = [
+    f"--region-max-size={UNLIMITED}",
+    "--store-setting=split_requests_per_second=0",
+    f"--store-setting=region_max_keys={UNLIMITED}",
+]
+
+
+def http_get(address: str, path: str) -> str:
+    with closing(http.client.HTTPConnection(address, timeout=clusters.READY_SECONDS_MAX)) as connection:
+        connection.request("GET", path)
+        return connection.getresponse().read().decode()
+
+
+@dataclass(frozen=True)
+class Records:
+    count: int
+    value_bytes: int
+
+
+@dataclass(frozen=True)
+class Trial:
+    options: argparse.Namespace
+    system: str
+    records: Records
+    # Its process ids are those of the stores, or of etcd's members.
+    cluster: clusters.Cluster
+    work: Path
+
+    def flotilla(self, *arguments: str) -> None:
+        command = [str(self.options.flotilla), f"--endpoints={self.cluster.endpoints}", "--timeout=5m"]
+        run_client([*command, *arguments], self.cluster.pids)
+
+    def metric(self, name: str) -> float:
+        """The sum over all stores. etcd has no stores, so its sum is 0."""
+        return metric_sum([http_get(address, "/metrics") for address in self.cluster.stores.values()], name)
+
+    def ticked_peers(self) -> float:
+        return self.metric("flotilla_regions") - self.metric("flotilla_regions_asleep")
+
+    def disk_bytes(self) -> int:
+        counters = "".join(Path(f"/proc/{pid}/io").read_text() for pid in self.cluster.pids)
+        return sum(map(int, re.findall(r"read_bytes: (\d+)", counters)))
+
+    def ycsb_command(self, properties: Properties) -> list[str]:
+        defaults = {
+            "recordcount": self.records.count,
+            "fieldcount": 1,
+            "fieldlength": self.records.value_bytes,
+            "threadcount": THREADS,
+            "requestdistribution": "uniform",
+            "operationcount": UNLIMITED,
+            "seconds": self.options.seconds,
+        }
+        return ycsb_command(self.options.ycsb, self.system, self.cluster, {**defaults, **properties})
+
+    def insert_records(self) -> None:
+        run_client(self.ycsb_command({"dotransactions": "false", "seconds": 0}), self.cluster.pids)
+
+    def run(self, properties: Properties) -> Load:
+        messages = []
+        disk_bytes = []
+
+        def read_counters() -> None:
+            disk_bytes.append(self.disk_bytes())
+            messages.append(self.metric(MESSAGES))
+
+        output, cpu = measure(self.ycsb_command(properties), self.cluster, YCSB_START, YCSB_END, read_counters)
+        sample, p99 = ycsb_results(output, cpu)
+        return Load(sample, p99, messages[1] - messages[0], disk_bytes[1] - disk_bytes[0], self.ticked_peers())
+
+
+@contextmanager
+def new_trial(
+    options: argparse.Namespace,
+    system: str,
+    records: Records,
+    stores: int = clusters.REPLICAS,
+    flags: Sequence[str] = (),
+    variables: Sequence[str] = (),
+) -> Iterator[Trial]:
+    """An empty cluster whose regions change only by commands. The last three arguments do not apply to etcd."""
+    with tempfile.TemporaryDirectory(prefix="flotilla-growth-", dir=options.dir) as name:
+        work = Path(name)
+        if system == "etcd":
+            with clusters.etcd(options.etcd, work, all_members=False) as cluster:
+                yield Trial(options, system, records, cluster, work)
+        else:
+            with clusters.flotilla(options.flotilla, work, stores, [*NO_SPLITS, *flags], variables) as cluster:
+                trial = Trial(options, system, records, replace(cluster, pids=list(cluster.stores)), work)
+                trial.flotilla("balance", "pause")
+                trial.flotilla("config", "set", "region_max_bytes", str(UNLIMITED))
+                yield trial
