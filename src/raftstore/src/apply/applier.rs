@@ -10,8 +10,7 @@ use raft::{Entry, LogIndex, Term};
 
 use super::batch::ApplyBatch;
 use super::error::ApplyError;
-use super::parking::{Parked, Parking};
-use super::region::{Blocked, Content, Context, RegionApply, Source};
+use super::region::{Blocked, Content, Context, Parked, Parking, RegionApply, Source};
 use super::session::Sessions;
 use super::state::ApplyState;
 use super::task::{

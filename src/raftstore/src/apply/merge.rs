@@ -31,8 +31,7 @@ use raft::LogIndex;
 
 use super::applier::Applier;
 use super::error::ApplyError;
-use super::parking::Parking;
-use super::region::{Blocked, Content, Context, RegionApply, Source};
+use super::region::{Blocked, Content, Context, Parking, RegionApply, Source};
 use super::task::{ApplyOutput, Effect};
 use crate::command::{Command, Epoch};
 use crate::keys::{self, Key};

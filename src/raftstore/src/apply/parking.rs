@@ -8,46 +8,25 @@
 //! The applier does wait for an entry whose data do not stay in the cache, for a full table of
 //! sessions, and for the records that the rare changes of regions read.
 
-use std::collections::VecDeque;
-
 use engine::{Cf, reads};
 use proto::ids::RegionId;
-use raft::Entry;
 
 use super::applier::Applier;
 use super::error::ApplyError;
 use super::prefetch::{Prefetch, Read};
-use super::region::{Content, RegionApply};
-use super::task::{ApplyOutput, Proposal};
+use super::region::{Content, Parked, Parking, RegionApply};
+use super::task::ApplyOutput;
 use crate::command::{Command, Mutation, Request};
 use crate::keys::{self, Key};
 
 /// An entry is parked this often. If its data are missing again, the applier waits for them.
 const PARKINGS_MAX: u8 = 2;
 
-/// No further entries join a prefetch that has this many reads, so that the data fit into the cache.
+/// No further entries join a prefetch with this many reads, so that its data stay cached.
 const READS_MAX: usize = 512;
 
 /// At most this many entries are decoded for a prefetch.
 const ENTRIES_MAX: usize = 512;
-
-/// Whether the next entry of a region may be parked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Parking {
-    /// It was parked this often before.
-    Allowed(u8),
-    /// Neither this entry nor a later one is parked.
-    Never,
-}
-
-/// The entries of a region that wait for a prefetch.
-#[derive(Debug)]
-pub(super) struct Parked {
-    pub(super) entries: VecDeque<Entry>,
-    pub(super) proposals: Vec<Proposal>,
-    /// How often the first entry was parked.
-    pub(super) count: u8,
-}
 
 impl Applier {
     /// Decides about the next entry, and prepares `parking` for the one after it. If the entry

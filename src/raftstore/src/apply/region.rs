@@ -87,6 +87,24 @@ pub(super) struct Blocked {
     pub(super) proposals: Vec<Proposal>,
 }
 
+/// Whether the next entry of a region may be parked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Parking {
+    /// It was parked this often before.
+    Allowed(u8),
+    /// Neither this entry nor a later one is parked.
+    Never,
+}
+
+/// The entries of a region that wait for a prefetch.
+#[derive(Debug)]
+pub(super) struct Parked {
+    pub(super) entries: VecDeque<Entry>,
+    pub(super) proposals: Vec<Proposal>,
+    /// How often the first entry was parked.
+    pub(super) count: u8,
+}
+
 #[derive(Debug)]
 pub(super) struct RegionApply {
     id: RegionId,

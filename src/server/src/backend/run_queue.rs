@@ -89,7 +89,7 @@ impl RunPermit {
         self
     }
 
-    /// Runs `read`, which gives up its turn whenever it waits for the disk. It asks for the next one
+    /// Runs `read`, which gives up its turn whenever it waits for the disk. It asks for another
     /// at its next pause, because within the engine it may hold a lock that a running read needs.
     pub(crate) fn run<T>(self: &Arc<Self>, read: impl FnOnce() -> T) -> T {
         let permit = self.clone();

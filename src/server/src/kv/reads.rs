@@ -173,7 +173,7 @@ impl KvHandlers {
         self.long_reads.run_on_disk_thread(move || handlers.read_from_disk(read, handler, sink));
     }
 
-    /// Reads on a disk thread. A read that has much work, or finds no memory, goes on as a long one.
+    /// Reads on a disk thread. A read with much work, or without memory, goes on as a long one.
     fn read_from_disk<H: RegionRead>(
         &self,
         read: Box<LongRead>,

@@ -46,7 +46,6 @@ use txn::executor::{CommandId, CommandResult, Effect, Executor, Limits};
 use txn::{Modifies, TimeStamp};
 
 use self::deadlock_detection::{DeadlockDetection, WaitEvent};
-use self::process::Running;
 use self::scheduler_timestamps::{SchedulerClock, TimestampOracle};
 use self::worker::Job;
 use super::long_reads::LongReads;
@@ -83,6 +82,14 @@ impl Target {
     fn awaits_outcome(&self) -> bool {
         self.allowance.as_ref().is_some_and(|allowance| allowance.awaits_outcome)
     }
+}
+
+/// A command that has its latches and its snapshot.
+struct Running {
+    id: CommandId,
+    target: Arc<Target>,
+    command: Arc<Command>,
+    snapshot: CommandSnapshot,
 }
 
 /// Runs the commands of one store; clones share it.

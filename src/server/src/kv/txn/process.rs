@@ -9,22 +9,13 @@ use std::time::Duration;
 
 use engine::reads::{self, NeedsDisk};
 use raftstore::RegionError;
-use txn::command::{Command, Outcome};
-use txn::executor::CommandId;
+use txn::command::Outcome;
 use txn::{KeyError, RegionSnapshot};
 
 use super::worker::Job;
-use super::{Inner, RunOn, Target};
-use crate::backend::{CommandSnapshot, TimeLimit};
+use super::{Inner, RunOn, Running};
+use crate::backend::TimeLimit;
 use crate::kv::prefetch::{self, WantedKey};
-
-/// A command that has its latches and its snapshot.
-pub(super) struct Running {
-    pub(super) id: CommandId,
-    pub(super) target: Arc<Target>,
-    pub(super) command: Arc<Command>,
-    pub(super) snapshot: CommandSnapshot,
-}
 
 /// The outcome of a command, or why it must not be written.
 type Evaluation = Result<Result<Outcome, RegionError>, txn::Error>;

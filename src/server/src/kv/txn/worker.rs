@@ -19,8 +19,7 @@ use txn::command::Command;
 use txn::deadlock::Deadlock;
 use txn::executor::CommandId;
 
-use super::process::Running;
-use super::{Inner, RunOn, Target};
+use super::{Inner, RunOn, Running, Target};
 use crate::backend::RegionReader;
 
 /// Interval of the checks whether this store still leads the regions in which commands wait for
