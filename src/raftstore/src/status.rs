@@ -69,6 +69,8 @@ pub struct RegionStatus {
     /// The index up to which the peer has lost entries that it had acknowledged, if it has. It then
     /// takes no part any more and has to be replaced.
     pub lost_entries: Option<LogIndex>,
+    /// The peers that lack much of this leader's log.
+    pub far_behind: Vec<raft::NodeId>,
 }
 
 impl RegionStatus {

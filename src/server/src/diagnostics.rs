@@ -329,7 +329,8 @@ fn region_status(status: raftstore::RegionStatus) -> RegionStatus {
     let progress = raft.progress.iter().map(|progress| PeerProgress {
         peer_id: progress.id.0,
         match_index: progress.matched.0,
-        next_index: progress.next.0,
+        // Clients of all releases take an index before the log for a peer that catches up.
+        next_index: if status.far_behind.contains(&progress.id) { 0 } else { progress.next.0 },
         recent_active: progress.recent_active,
     });
     RegionStatus {

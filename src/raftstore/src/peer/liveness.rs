@@ -174,15 +174,16 @@ impl Peer {
         }
     }
 
-    /// Whether a peer has been heard from lately and follows the log without needing a snapshot.
+    /// Whether a peer has been heard from lately and follows the log closely.
     pub(super) fn is_live_and_replicating(&self, id: PeerId, context: &Context<'_>) -> bool {
         if id == self.peer_id() {
             return true;
         }
         let progress = self.raft.status().progress;
         let progress = progress.iter().find(|progress| progress.id.0 == id.get());
-        let follows =
-            progress.is_some_and(|p| p.state != ProgressState::Snapshot && p.matched > LogIndex(0));
+        let follows = progress.is_some_and(|p| {
+            p.state != ProgressState::Snapshot && p.matched > LogIndex(0) && !self.is_far_behind(p)
+        });
         follows && !self.raft.is_suspended(NodeId(id.get())) && self.is_live(id, context)
     }
 

@@ -37,6 +37,10 @@ const REGION_BYTES_MIN: u64 = 4 << 20;
 /// For a live follower it counts as this large: a healthy one lags by megabytes under load.
 const LAG_BYTES_MIN: u64 = 32 << 20;
 
+/// A follower that lacks more than this would delay commits noticeably, if they needed it.
+const FAR_BEHIND_BYTES: u64 = 8 << 20;
+const FAR_BEHIND_ENTRIES: u64 = 16 << 10;
+
 /// The state of log compaction: how much log there is, what was proposed, and what may be deleted.
 ///
 /// Entries are deleted only after the applier has recorded the truncated position with its data;
@@ -51,6 +55,8 @@ pub(super) struct LogGc {
     active: bool,
     /// Whether this leader has sent a snapshot, and its followers have lagged ever since.
     is_after_snapshot: bool,
+    /// Whether the region was split since the last truncation.
+    has_split: bool,
     /// The position last proposed, which is not proposed again.
     proposed: LogIndex,
     /// The position that the applier has recorded as truncated. The next log write deletes the
@@ -80,6 +86,10 @@ impl LogGc {
         self.is_after_snapshot = true;
     }
 
+    pub(super) fn on_split(&mut self) {
+        self.has_split = true;
+    }
+
     /// A snapshot has replaced the log.
     pub(super) fn on_replaced(&mut self) {
         self.log_bytes = 0;
@@ -92,6 +102,7 @@ impl LogGc {
     /// The log was truncated: of `before` entries `after` are left.
     fn on_truncated(&mut self, before: u64, after: u64) {
         self.log_bytes = self.log_bytes.saturating_mul(after) / before.max(1);
+        self.has_split = false;
     }
 
     /// The limit in entries for a log of `count` applied entries. The limit in bytes counts with
@@ -149,6 +160,14 @@ impl Peer {
     /// The size of the log beyond what a region keeps even if no member lags.
     pub(crate) fn kept_log_bytes(&self, context: &Context<'_>) -> u64 {
         self.log_gc.log_bytes.saturating_sub(settled_bytes(context))
+    }
+
+    /// Whether a follower lacks so much of the log that nothing should depend on it yet.
+    pub(super) fn is_far_behind(&self, follower: &ProgressStatus) -> bool {
+        let truncated = self.raft.storage().truncated_index();
+        let count = self.raft.last_index().distance_from(truncated);
+        let lag_max = self.log_gc.count_limit(count, FAR_BEHIND_ENTRIES, FAR_BEHIND_BYTES);
+        self.raft.commit_index().distance_from(follower.matched.max(truncated)) > lag_max.max(1)
     }
 
     /// Checks every `log_gc_ticks` whether this leader's log can be compacted.
@@ -261,8 +280,9 @@ impl Peer {
     }
 
     /// A new leader has not measured its region yet, and its predecessor is often the absent one.
+    /// A log with a split saves the snapshots of all parts.
     fn snapshot_bytes(&self, config: &Config) -> u64 {
-        match self.size.is_unknown(config) {
+        match self.size.is_unknown(config) || self.log_gc.has_split {
             true => config.region_max_bytes,
             false => self.size.approximate().bytes,
         }

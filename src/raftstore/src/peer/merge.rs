@@ -139,11 +139,12 @@ impl Peer {
             // The region would serve nobody while a peer catches up.
             let replicating = progress.recent_active
                 && progress.state != ProgressState::Snapshot
+                && !self.is_far_behind(&progress)
                 && self.keeps_entry(progress.matched.next());
             let me = progress.id.0 == self.me().id;
             if !me && !replicating {
                 let peer = progress.id;
-                return Err(refused(format!("peer {peer} is down, or waits for a snapshot")));
+                return Err(refused(format!("peer {peer} is down, lags, or waits for a snapshot")));
             }
         }
         Ok(())

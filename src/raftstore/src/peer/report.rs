@@ -32,10 +32,13 @@ impl Unhealthy {
 impl Peer {
     pub(crate) fn status(&self) -> RegionStatus {
         let size = self.size.approximate();
+        let raft = self.raft.status();
+        let far_behind = raft.progress.iter().filter(|progress| self.is_far_behind(progress));
         RegionStatus {
+            far_behind: far_behind.map(|progress| progress.id).collect(),
             region: self.region.meta().clone(),
             peer: self.me(),
-            raft: self.raft.status(),
+            raft,
             applied_index: self.apply.applied_index(),
             state_hash: self.apply.state_hash(),
             gc_safe_point: self.apply.gc_safe_point(),
@@ -81,6 +84,7 @@ impl Peer {
         // promoted before. One that has nothing may have acknowledged index 0.
         let is_pending = |p: &&ProgressStatus| match p.state {
             _ if self.raft.is_suspended(p.id) => true,
+            _ if self.is_far_behind(p) && self.is_live(p.id.0.into(), context) => true,
             ProgressState::Snapshot => true,
             ProgressState::Probe => p.is_learner,
             ProgressState::Replicate => p.matched == LogIndex(0),

@@ -60,6 +60,7 @@ impl Peer {
         let [left, ..] = regions else { return };
         self.set_region(left.clone(), context);
         self.region.siblings = regions.into();
+        self.log_gc.on_split();
         // Tells the followers the commit index, so that the new regions start there too.
         self.raft.ping();
     }

@@ -87,3 +87,20 @@ fn the_writes_during_a_snapshot_cost_no_second_one() {
     assert_eq!(snapshots_to_catch_up(&mut cluster), 1);
     assert!(kept_entries(&cluster) <= 15);
 }
+
+#[test]
+fn a_peer_that_lacks_few_but_large_entries_is_reported_until_it_has_them() {
+    let mut cluster = Cluster::led_by_with(1, |config| config.region_heartbeat_ticks = 10);
+    let reported = |cluster: &mut Cluster| {
+        let pending = cluster.node(1).seen.heartbeats.last().unwrap().pending_peers.len();
+        (pending, cluster.status(1).far_behind.len())
+    };
+    cluster.entries_blocked = Some(3);
+    overwrite(&mut cluster, 6 << 20);
+    assert_eq!(reported(&mut cluster), (0, 0));
+    overwrite(&mut cluster, 6 << 20);
+    assert_eq!(reported(&mut cluster), (1, 1));
+    cluster.entries_blocked = None;
+    assert_eq!(snapshots_to_catch_up(&mut cluster), 0);
+    assert_eq!(reported(&mut cluster), (0, 0));
+}
