@@ -24,8 +24,8 @@ pub(super) fn compact_part(
         return Ok(None);
     }
     let files = &Files::list(db)?[cf.index()];
-    // RocksDB may read twice `max_compaction_bytes` at once, and all of level 0.
-    check_free_space(db, files.bytes().min(3 * part_bytes))?;
+    // RocksDB may read twice `max_compaction_bytes` at once, a file beyond, and all of level 0.
+    check_free_space(db, files.bytes().min(3 * part_bytes + files.largest_bytes()))?;
     let rest = files.end_of_part(range, part_bytes);
     let mut options = CompactOptions::default();
     options.set_exclusive_manual_compaction(false);

@@ -24,6 +24,8 @@ pub(super) struct FileSizes {
     /// The size of that level's files.
     pub(super) first_bytes: u64,
     pub(super) bytes_max: u64,
+    /// The most that one compaction within the last level reads.
+    pub(super) joined_bytes_max: u64,
 }
 
 impl FileSizes {

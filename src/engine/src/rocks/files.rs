@@ -22,9 +22,6 @@ pub(super) const GARBAGE_BYTES_MIN: u64 = 4 << 20;
 /// Fewer tombstones than this are not worth a compaction, unless they delete [`GARBAGE_BYTES_MIN`].
 pub(super) const TOMBSTONES_MIN: u64 = 1000;
 
-/// Fewer small files than this are not worth joining.
-const JOINED_FILES_MIN: usize = 3;
-
 #[derive(Clone, Debug)]
 struct File {
     level: i32,
@@ -67,6 +64,10 @@ impl Files {
         bytes(&self.0)
     }
 
+    pub(super) fn largest_bytes(&self) -> u64 {
+        self.0.iter().map(|file| file.bytes).max().unwrap_or(0)
+    }
+
     pub(super) fn count(&self) -> usize {
         self.0.len()
     }
@@ -76,7 +77,7 @@ impl Files {
     pub(super) fn small_neighbours(&self, sizes: FileSizes) -> Vec<Range<Bytes>> {
         let levels: Vec<&[File]> = self.0.chunk_by(|a, b| a.level == b.level).collect();
         let Some(last_level) = levels.last() else { return Vec::new() };
-        let joined_bytes = sizes.in_last_level(bytes(*last_level));
+        let joined_bytes = sizes.in_last_level(bytes(*last_level)).min(sizes.joined_bytes_max);
         let mut found = Vec::new();
         for (depth, level) in levels.iter().enumerate().filter(|(_, files)| files[0].level > 0) {
             let runs = level.split(|file| file.bytes > joined_bytes / 2);
@@ -84,7 +85,7 @@ impl Files {
                 let end = group[group.len() - 1].end.clone();
                 let joined = File { end, ..group[0].clone() };
                 let mut below = levels[depth + 1..].iter().flat_map(|l| overlapping(l, &joined));
-                if group.len() >= JOINED_FILES_MIN && below.next().is_none() {
+                if group.len() > 1 && below.next().is_none() {
                     found.push(bounds(&joined));
                 }
             }

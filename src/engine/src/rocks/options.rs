@@ -249,12 +249,14 @@ impl OptionsFactory {
             first_level_bytes: 4 * memtable_bytes as u64,
             first_bytes: first_bytes as u64,
             bytes_max: first_bytes.max(grown_bytes) as u64,
+            // RocksDB counts each file twice there: as an input, and as what that overlaps.
+            joined_bytes_max: self.compaction_bytes() / 2,
         }
     }
 
     /// Options of a column family, also used for the files that are ingested into it.
     pub(super) fn family_options(&self, cf: Cf) -> Options {
-        let FileSizes { first_level_bytes, first_bytes, bytes_max } = self.file_sizes(cf);
+        let FileSizes { first_level_bytes, first_bytes, bytes_max, .. } = self.file_sizes(cf);
         // The C API allows setting these options only by name.
         let by_name = if DATA_FAMILIES.contains(&cf) {
             let (delay, seconds) = BOTTOMMOST_DELAY;

@@ -376,6 +376,25 @@ fn small_files_are_joined_only_when_there_are_too_many() {
 }
 
 #[test]
+fn joins_come_to_an_end_when_files_may_be_as_large_as_a_compaction() {
+    let mut fixture = Fixture::with_budget(MEMORY_BUDGET_BYTES_MIN);
+    fixture.put_large(Cf::Lock, 0..1);
+    let value = fixture.engine.get(Cf::Lock, &key(0)).unwrap().unwrap();
+    for file in 0..14 {
+        let mut pairs = (0..140).map(|row| Ok((key(file * 140 + row), value.clone())));
+        fixture.engine.ingest(Cf::Raw, &mut pairs).unwrap();
+    }
+    let db = fixture.engine.db.clone();
+    db.set_options_cf(cf_handle(&db, Cf::Raw), &[("max_bytes_for_level_base", "1000")]).unwrap();
+    fixture.cleaner.file_sizes[Cf::Raw.index()].first_level_bytes = 1000;
+    fixture.cleaner.files_max = 1;
+    fixture.pass_checks(3);
+    let files = &Files::list(&db).unwrap()[Cf::Raw.index()];
+    assert_eq!(files.count(), 5);
+    assert!(files.small_neighbours(fixture.cleaner.file_sizes[Cf::Raw.index()]).is_empty());
+}
+
+#[test]
 fn files_grow_with_the_data_as_the_cleaner_expects() {
     // With these sizes, 24 MiB fill as many levels as some gigabytes otherwise do.
     for (first_level_bytes, expected_bytes) in [(MIB, 8 * MIB), (MIB / 100, 16 * MIB)] {
