@@ -20,11 +20,25 @@ pub struct NeedsDisk;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Attempt {
     None,
-    Running,
+    WithoutWaiting,
+    WithoutLargeBlocks,
     Refused,
 }
 
-type WaitObserver = Option<Box<dyn Fn()>>;
+/// What a read is about to wait for. `file_reads.cc` has the same numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[repr(u8)]
+pub enum Wait {
+    /// A block of the usual size is read.
+    Block = 0,
+    /// A block of more than 256 KiB is read, which holds a large value.
+    LargeBlock = 1,
+    /// A file is opened.
+    File = 2,
+}
+
+type WaitObserver = Option<Box<dyn Fn(Wait)>>;
 
 thread_local! {
     static ATTEMPT: Cell<Attempt> = const { Cell::new(Attempt::None) };
@@ -35,7 +49,17 @@ thread_local! {
 /// Runs `read`, which must not write to an engine. From the first time that it needs the disk, its
 /// reads fail with [`Error::Interrupted`], and whatever it returns is dropped.
 pub fn without_waiting<T>(read: impl FnOnce() -> T) -> std::result::Result<T, NeedsDisk> {
-    let _restore = Restore::replace(&ATTEMPT, Attempt::Running);
+    attempt(Attempt::WithoutWaiting, read)
+}
+
+/// Like [`without_waiting`], but only a [large block](Wait::LargeBlock) ends it. Many threads can
+/// do this at once in little memory.
+pub fn without_large_blocks<T>(read: impl FnOnce() -> T) -> std::result::Result<T, NeedsDisk> {
+    attempt(Attempt::WithoutLargeBlocks, read)
+}
+
+fn attempt<T>(kind: Attempt, read: impl FnOnce() -> T) -> std::result::Result<T, NeedsDisk> {
+    let _restore = Restore::replace(&ATTEMPT, kind);
     let value = read();
     check_attempt().map(|()| value).map_err(|_| NeedsDisk)
 }
@@ -54,7 +78,7 @@ pub fn is_bulk() -> bool {
 
 /// Runs `read`, and calls `on_wait` each time before it waits for the disk. The engine may hold
 /// locks then, so `on_wait` must neither wait for another reader nor read.
-pub fn observing_waits<T>(on_wait: impl Fn() + 'static, read: impl FnOnce() -> T) -> T {
+pub fn observing_waits<T>(on_wait: impl Fn(Wait) + 'static, read: impl FnOnce() -> T) -> T {
     struct RestoreObserver(WaitObserver);
 
     impl Drop for RestoreObserver {
@@ -67,17 +91,23 @@ pub fn observing_waits<T>(on_wait: impl Fn() + 'static, read: impl FnOnce() -> T
     read()
 }
 
+/// Whether this thread must not wait for anything.
 pub(crate) fn is_attempt() -> bool {
-    ATTEMPT.get() != Attempt::None
+    matches!(ATTEMPT.get(), Attempt::WithoutWaiting | Attempt::Refused)
 }
 
 /// An engine calls this before it waits for the disk. Returns whether it may.
-pub(crate) fn ask_to_wait() -> bool {
-    if is_attempt() {
-        ATTEMPT.set(Attempt::Refused);
-        return false;
+pub(crate) fn ask_to_wait(wait: Wait) -> bool {
+    match (ATTEMPT.get(), wait) {
+        (Attempt::None, _) | (Attempt::WithoutLargeBlocks, Wait::Block) => {}
+        // No read may fail while a file is opened, or it might stay open without its filter.
+        (Attempt::WithoutLargeBlocks, Wait::File) => ATTEMPT.set(Attempt::None),
+        _ => {
+            ATTEMPT.set(Attempt::Refused);
+            return false;
+        }
     }
-    ON_WAIT.with_borrow(|observer| observer.iter().for_each(|on_wait| on_wait()));
+    ON_WAIT.with_borrow(|observer| observer.iter().for_each(|on_wait| on_wait(wait)));
     true
 }
 
@@ -86,7 +116,7 @@ pub(crate) fn ask_to_wait() -> bool {
 pub(crate) fn check_attempt() -> Result<()> {
     match ATTEMPT.get() {
         Attempt::Refused => Err(Error::Interrupted),
-        Attempt::None | Attempt::Running => Ok(()),
+        Attempt::None | Attempt::WithoutWaiting | Attempt::WithoutLargeBlocks => Ok(()),
     }
 }
 

@@ -7,6 +7,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use txn::KeyError;
 
+use crate::read_pool::DiskWaits;
+
 metrics::counters! {
     /// The counters of the key-value services.
     pub(crate) struct Counters {
@@ -46,6 +48,8 @@ metrics::counters! {
     unlisted {
         /// The part of `reads_by_quorum` that has run. The watchdog takes it as progress.
         pub(crate) permitted_reads_run: Counter,
+        /// The waits of the disk threads and the prefetch threads, for the watchdog.
+        pub(crate) disk_waits: DiskWaits,
         /// Write records that were proposed here. The pace of garbage collection follows it.
         pub(crate) future_garbage: Counter,
         /// [`raftstore::scan::expiry_work`] of the writes proposed here. The pace of expiry follows

@@ -49,7 +49,7 @@ impl ReadMeter {
             let step =
                 self.attempted_steps.fetch_add(reads::is_attempt().into(), Ordering::Relaxed);
             if step.is_multiple_of(period) {
-                reads::ask_to_wait();
+                reads::ask_to_wait(reads::Wait::Block);
             }
         }
         reads::check_attempt()

@@ -26,16 +26,21 @@ using rocksdb::IODebugContext;
 using rocksdb::IOOptions;
 using rocksdb::IOStatus;
 
+// This is `Wait` of `reads.rs`.
+enum class Wait : uint8_t { kBlock = 0, kLargeBlock = 1, kFile = 2 };
+
 // These are set once, before the first database is opened.
 struct {
   bool (*is_attempt)();
-  bool (*ask_to_wait)();
+  bool (*ask_to_wait)(Wait);
   void (*on_log_read)(uint64_t);
 } reader;
 
 IOStatus Refusal() { return IOStatus::IOError("the read would wait for the disk"); }
 
 #ifdef RWF_NOWAIT
+constexpr size_t kLargeBytes = 256 << 10;
+
 // This replaces RocksDB's own file, whose descriptor is private.
 class DataFile final : public rocksdb::FSRandomAccessFile {
  public:
@@ -47,8 +52,10 @@ class DataFile final : public rocksdb::FSRandomAccessFile {
   IOStatus Read(uint64_t offset, size_t bytes, const IOOptions&, rocksdb::Slice* result,
                 char* buffer, IODebugContext*) const override {
     *result = rocksdb::Slice(buffer, 0);
-    size_t done = ReadCached(offset, {buffer, bytes});
-    if (done < bytes && !reader.ask_to_wait()) {
+    // A large block takes much memory even if it is cached, so a thread that may wait is asked.
+    const bool is_large = bytes > kLargeBytes;
+    size_t done = is_large && !reader.is_attempt() ? 0 : ReadCached(offset, {buffer, bytes});
+    if (done < bytes && !reader.ask_to_wait(is_large ? Wait::kLargeBlock : Wait::kBlock)) {
       return Refusal();
     }
     while (done < bytes) {
@@ -132,7 +139,7 @@ class ReadFileSystem final : public rocksdb::FileSystemWrapper {
                                std::unique_ptr<rocksdb::FSRandomAccessFile>* file,
                                IODebugContext* debug) override {
     // RocksDB does not remember the failure, so the next reader opens the file.
-    if (!reader.ask_to_wait()) {
+    if (!reader.ask_to_wait(Wait::kFile)) {
       return Refusal();
     }
 #ifdef RWF_NOWAIT
@@ -158,7 +165,7 @@ class ReadFileSystem final : public rocksdb::FileSystemWrapper {
 
 }  // namespace
 
-extern "C" void flotilla_observe_reads(bool (*is_attempt)(), bool (*ask_to_wait)(),
+extern "C" void flotilla_observe_reads(bool (*is_attempt)(), bool (*ask_to_wait)(Wait),
                                        void (*on_log_read)(uint64_t)) {
   reader = {is_attempt, ask_to_wait, on_log_read};
 }

@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 use std::sync::Once;
 
-use crate::reads;
+use crate::reads::{self, Wait};
 
 /// The replay of the write-ahead log is reported in steps of this size.
 const REPLAY_STEP_BYTES: u64 = 32 << 20;
@@ -17,7 +17,7 @@ const REPLAY_STEP_BYTES: u64 = 32 << 20;
 unsafe extern "C" {
     safe fn flotilla_observe_reads(
         is_attempt: extern "C" fn() -> bool,
-        ask_to_wait: extern "C" fn() -> bool,
+        ask_to_wait: extern "C" fn(Wait) -> bool,
         on_log_read: extern "C" fn(u64),
     );
 }
@@ -45,8 +45,8 @@ extern "C" fn is_attempt() -> bool {
     reads::is_attempt()
 }
 
-extern "C" fn ask_to_wait() -> bool {
-    reads::ask_to_wait()
+extern "C" fn ask_to_wait(wait: Wait) -> bool {
+    reads::ask_to_wait(wait)
 }
 
 extern "C" fn on_log_read(bytes: u64) {

@@ -69,9 +69,25 @@ fn an_attempt_gets_only_what_is_in_memory() {
     assert_eq!(reads::without_waiting(|| count_rows(&engine)), Err(NeedsDisk));
     assert!(matches!(get(3000), Err(Error::Corruption { .. })), "other reads report the damage");
 
-    let put_back = move || std::fs::write(&file, &content).unwrap();
+    let put_back = move |_| std::fs::write(&file, &content).unwrap();
     let found = reads::observing_waits(put_back, || get(3000));
     assert_eq!(found, Ok(Some(key(3000).repeat(111).into())));
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_large_block_can_be_left_to_another_thread() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = with_rows(directory.path(), 1);
+    let noise = (0..1_u64 << 17).flat_map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes());
+    let large = Bytes::from_iter(noise);
+    engine.ingest(Cf::Raw, &mut std::iter::once(Ok((key(ROWS), large.clone())))).unwrap();
+    let get = |number| engine.get(Cf::Raw, &key(number));
+    // This opens the file, and caches nothing.
+    assert_eq!(reads::in_bulk(|| count_rows(&engine)), Ok(ROWS + 1));
+    assert_eq!(reads::without_large_blocks(|| get(7)), Ok(get(7)));
+    assert!(reads::without_large_blocks(|| get(ROWS)).is_err());
+    assert_eq!(get(ROWS), Ok(Some(large)));
 }
 
 #[test]

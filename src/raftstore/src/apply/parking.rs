@@ -61,16 +61,19 @@ impl Applier {
         !wanted.is_empty() && reads::without_waiting(|| wanted.iter().for_each(attempt)).is_err()
     }
 
+    /// The first prefetch of an entry also reads for those behind it, but no large values. The
+    /// second reads all that the entry itself needs.
     pub(super) fn park(&mut self, region: RegionId, parked: Parked, output: &mut ApplyOutput) {
         let mut wanted = Vec::new();
-        let entries = parked.entries.iter().take(ENTRIES_MAX);
+        let is_first = parked.count == 1;
+        let entries = parked.entries.iter().take(if is_first { ENTRIES_MAX } else { 1 });
         for content in entries.map_while(|entry| Content::decode(region, entry).ok()) {
             wanted.extend(self.regions[&region].reads_of(&content));
             if wanted.len() >= READS_MAX {
                 break;
             }
         }
-        output.prefetches.push(Prefetch::new(region, wanted));
+        output.prefetches.push(Prefetch::new(region, wanted, is_first));
         self.parked.insert(region, parked);
     }
 

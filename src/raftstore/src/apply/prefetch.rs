@@ -1,7 +1,7 @@
 //! The reads that other threads make for a parked region, only to fill the cache.
 
 use bytes::Bytes;
-use engine::{Cf, Engine, KeyRange};
+use engine::{Cf, Engine, KeyRange, reads};
 use proto::ids::RegionId;
 
 /// The search for a first key gives up after this many deleted ones.
@@ -42,21 +42,29 @@ impl Read {
 pub struct Prefetch {
     pub region: RegionId,
     reads: Vec<Read>,
+    /// Many large values at once would fit neither into memory nor into the cache.
+    skips_large: bool,
 }
 
 impl Prefetch {
-    pub(super) fn new(region: RegionId, mut reads: Vec<Read>) -> Prefetch {
+    pub(super) fn new(region: RegionId, mut reads: Vec<Read>, skips_large: bool) -> Prefetch {
         reads.dedup();
-        Prefetch { region, reads }
+        Prefetch { region, reads, skips_large }
     }
 
     /// Divides the reads among at most `count` threads.
     pub fn parts(&self, count: usize) -> impl Iterator<Item = Prefetch> {
+        let count = if self.skips_large { count } else { 1 };
         let chunks = self.reads.chunks(self.reads.len().div_ceil(count).max(1));
-        chunks.map(|reads| Prefetch { region: self.region, reads: reads.to_vec() })
+        chunks.map(|reads| Prefetch { reads: reads.to_vec(), ..*self })
     }
 
     pub fn run(&self, engine: &dyn Engine) {
-        self.reads.iter().for_each(|read| read.run(engine));
+        for read in &self.reads {
+            match self.skips_large {
+                true => _ = reads::without_large_blocks(|| read.run(engine)),
+                false => read.run(engine),
+            }
+        }
     }
 }

@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use engine::reads::{self, Wait};
 use parking_lot::{Condvar, Mutex};
 use tokio::time::Instant;
 
@@ -93,7 +94,13 @@ impl RunPermit {
     /// at its next pause, because within the engine it may hold a lock that a running read needs.
     pub(crate) fn run<T>(self: &Arc<Self>, read: impl FnOnce() -> T) -> T {
         let permit = self.clone();
-        engine::reads::observing_waits(move || permit.end_turn(), read)
+        // The turns also limit how many large blocks are in memory at once.
+        let on_wait = move |wait| {
+            if wait != Wait::LargeBlock {
+                permit.end_turn();
+            }
+        };
+        reads::observing_waits(on_wait, read)
     }
 
     fn end_turn(&self) {

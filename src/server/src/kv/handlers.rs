@@ -182,7 +182,7 @@ impl KvHandlers {
         detection: Arc<dyn DeadlockDetection>,
         counters: Arc<Counters>,
     ) -> io::Result<KvHandlers> {
-        let long_reads = Arc::new(LongReads::new(Limits::default())?);
+        let long_reads = Arc::new(LongReads::new(Limits::default(), counters.disk_waits.clone())?);
         KvHandlers::start_with(backend, oracle, detection, counters, wait_clock(), long_reads)
     }
 

@@ -3,9 +3,9 @@
 //! | a read that | goes to | and there |
 //! |---|---|---|
 //! | needs the disk | a *disk thread* | may do little work, but starts at once |
-//! | has much work, or is a bulk read | a *read thread* | shares a few processors in turns |
+//! | has much work or large values, or is a bulk read | a *read thread* | runs in turns |
 //!
-//! The pools are separate, so that a get never waits for a thread behind scans.
+//! The pools are separate, so that a get never waits for a thread behind long scans.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 
 use crate::backend::RunQueue;
-use crate::read_pool::ReadPool;
+use crate::read_pool::{DiskWaits, ReadPool};
 
 /// A disk in a cloud, or one with NVMe, needs about this many reads at once for its full rate.
 const DISK_THREADS: usize = 64;
@@ -65,9 +65,10 @@ struct Pools {
 }
 
 impl LongReads {
-    pub(super) fn new(limits: Limits) -> std::io::Result<LongReads> {
-        let read = ReadPool::new("read", STARTED_MAX)?;
-        let disk = ReadPool::new("disk", DISK_THREADS)?;
+    pub(super) fn new(limits: Limits, disk_waits: DiskWaits) -> std::io::Result<LongReads> {
+        // A long read may wait long for its turn, which says nothing about the disk.
+        let read = ReadPool::new("read", STARTED_MAX, DiskWaits::default())?;
+        let disk = ReadPool::new("disk", DISK_THREADS, disk_waits)?;
         let mut long_reads = LongReads::without_threads(limits);
         long_reads.pools = Some(Pools { read, disk });
         Ok(long_reads)

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use engine::{Cf, KeyRange, Snapshot};
+use engine::{Cf, KeyRange, Snapshot, reads};
 use txn::mvcc::MvccReader;
 use txn::{Key, RegionSnapshot, TimeStamp};
 
@@ -57,7 +57,8 @@ impl LongReads {
         // Neighbours often share a block, so they go to the same thread.
         for part in others.chunks(others.len().div_ceil(threads)).map(<[_]>::to_vec) {
             let snapshot = snapshot.clone();
-            self.run_on_disk_thread(move || part.iter().for_each(|key| drop(key.read(&snapshot))));
+            let read_all = move || part.iter().try_for_each(|key| key.read(&snapshot));
+            self.run_on_disk_thread(|| drop(reads::without_large_blocks(read_all)));
         }
     }
 }

@@ -186,7 +186,8 @@ impl KvHandlers {
         self.long_reads.prefetch(&read.snapshot, &handler.wanted_keys());
         let memory = Arc::new(ResultMemory::new(self.memory_for(sink.origin()), usize::MAX));
         let thread = ReadThread::without_turns(memory.clone(), self.batch_bytes_max);
-        let outcome = read.run(&thread, |reader| handler.run(reader));
+        let attempt = || read.run(&thread, |reader| handler.run(reader));
+        let outcome = reads::without_large_blocks(attempt).unwrap_or(Err(ReadError::Interrupted));
         let is_done = match &outcome {
             Ok(response) => memory.grow_to(response.encoded_len()),
             Err(error) => !matches!(error, ReadError::Interrupted | ReadError::Overloaded),

@@ -15,6 +15,7 @@ use super::port::StorePort;
 use super::region_heartbeats::RegionHeartbeats;
 use super::store_addresses::StoreAddresses;
 use crate::config::Config;
+use crate::counters::Counters;
 use crate::disk_space::{DiskReports, DiskSpace};
 use crate::read_pool::ReadPool;
 use crate::scheduler_client::{SchedulerClient, StoreResolver};
@@ -82,11 +83,12 @@ impl Connections {
     pub(super) fn store_environment(
         &self,
         on_fatal: OnFatal,
+        counters: &Counters,
         log: &slog::Logger,
     ) -> std::io::Result<StoreEnvironment> {
         let transport = Arc::new(self.store_addresses.transport.clone());
         // The pool is not that of the clients, so that no number of gets delays a committed write.
-        let pool = ReadPool::new("prefetch", PREFETCH_THREADS)?;
+        let pool = ReadPool::new("prefetch", PREFETCH_THREADS, counters.disk_waits.clone())?;
         Ok(StoreEnvironment {
             transport,
             placement: self.region_heartbeats.clone(),

@@ -292,7 +292,8 @@ impl Node {
         let incarnations = StoreIncarnations::new(incarnations, &engine);
         let connections = Connections::new(config, identity, incarnations, &scheduler, &port, &log);
         let (on_fatal, failed) = fatal_error_channel();
-        let environment = connections.store_environment(on_fatal, &log).map_err(no_thread)?;
+        let kv = Arc::new(Counters::default());
+        let environment = connections.store_environment(on_fatal, &kv, &log).map_err(no_thread)?;
         let parts = StoreParts { store, engine: engine.clone(), files: files.clone(), clock, tick };
         let (worker, store_loop) =
             Worker::start(parts, environment, worker_options(config)).map_err(no_thread)?;
@@ -302,7 +303,6 @@ impl Node {
         // Create the parts that read the engine and report the state of the store.
         let address = port.address;
         let advertised = config.advertised(address);
-        let kv = Arc::new(Counters::default());
         let health = Health::new();
         let info = process_info(identity, &advertised, &engine, &scheduler, &connections, &kv);
         let diagnostics = DiagnosticsService { info: Arc::new(info), store: Some(worker.router()) };

@@ -1,8 +1,7 @@
 //! Tells the store of the impairments that its own threads cannot see: a blocked network thread,
-//! and a scheduler that does not answer.
+//! a read from the disk that hangs, and a scheduler that does not answer.
 //!
-//! Reads run on the network threads, so a disk that hangs blocks these before any write reaches
-//! the store. The watchdog runs beside the store loop, which reads for no client.
+//! The watchdog runs beside the store loop, which reads for no client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,6 +55,23 @@ impl Probes {
     }
 }
 
+/// Finds a read from the disk that hangs.
+#[derive(Default)]
+struct OldestWait {
+    number: Option<u64>,
+    intervals: u32,
+}
+
+impl OldestWait {
+    /// Counts an interval at whose end this wait was the oldest. Returns whether it hangs.
+    fn end_interval(&mut self, number: Option<u64>) -> bool {
+        let has_lasted = number.is_some() && number == self.number;
+        let intervals = if has_lasted { self.intervals.saturating_add(1) } else { 0 };
+        *self = OldestWait { number, intervals };
+        intervals >= INTERVALS_MAX
+    }
+}
+
 /// Counts every step of a read: a slow one may outlast its lease, ask for a permit, and run again.
 fn read_steps(counters: &Counters) -> u64 {
     let Counters { reads_by_lease, reads_by_quorum, permitted_reads_run, .. } = counters;
@@ -73,6 +89,7 @@ pub(super) fn start(
     let runtimes = threads.clients.clone();
     threads.links.spawn(async move {
         let mut probes = Probes::default();
+        let mut oldest_wait = OldestWait::default();
         let mut was_blocked = false;
         let mut was_reachable = true;
         loop {
@@ -81,7 +98,8 @@ pub(super) fn start(
             tokio::time::sleep(interval).await;
             probes.end_interval(read_steps(&counters) - reads_before);
 
-            let is_blocked = probes.is_blocked();
+            let disk_hangs = oldest_wait.end_interval(counters.disk_waits.oldest());
+            let is_blocked = probes.is_blocked() || disk_hangs;
             let is_reachable = scheduler.is_reachable();
             // Sending fails only if the store has stopped.
             if is_blocked != was_blocked {

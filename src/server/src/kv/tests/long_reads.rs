@@ -15,7 +15,8 @@ fn long_reads() -> Arc<LongReads> {
     let slice = Duration::ZERO;
     let turn = Duration::ZERO;
     let memory_wait = Duration::ZERO;
-    Arc::new(LongReads::new(Limits { slice, turn, running_max: 1, memory_wait }).unwrap())
+    let limits = Limits { slice, turn, running_max: 1, memory_wait };
+    Arc::new(LongReads::new(limits, Default::default()).unwrap())
 }
 
 impl Store {

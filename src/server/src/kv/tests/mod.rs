@@ -54,7 +54,10 @@ impl Store {
     }
 
     fn with_oracle(oracle: impl TimestampOracle) -> Store {
-        Store::start(oracle, Arc::new(LongReads::new(Limits::default()).unwrap()))
+        Store::start(
+            oracle,
+            Arc::new(LongReads::new(Limits::default(), Default::default()).unwrap()),
+        )
     }
 
     fn start(oracle: impl TimestampOracle, long_reads: Arc<LongReads>) -> Store {

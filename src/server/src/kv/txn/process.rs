@@ -54,8 +54,9 @@ impl Inner {
             let keys = Vec::from_iter(keys.map(WantedKey::Records));
             long_reads.prefetch(&running.snapshot.engine, &keys);
             let view = running.snapshot.view_within(TimeLimit::little_work());
-            let evaluation = inner.evaluate(&running, view);
-            if !is_interrupted(&evaluation) {
+            if let Ok(evaluation) = reads::without_large_blocks(|| inner.evaluate(&running, view))
+                && !is_interrupted(&evaluation)
+            {
                 return inner.finish(&running, evaluation);
             }
             long_reads.run(move |run_queue| {
