@@ -49,6 +49,10 @@ impl Cluster {
             return Ok(());
         }
         self.record_event(store, &event);
+        self.handle_event(store, event)
+    }
+
+    fn handle_event(&mut self, store: usize, event: StoreEvent) -> Result<(), Failure> {
         match event {
             StoreEvent::Raft(message) => {
                 let sender = store_index(message.from_peer.as_ref().map_or(0, |p| p.store_id));

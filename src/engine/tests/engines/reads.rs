@@ -82,6 +82,8 @@ fn a_large_block_can_be_left_to_another_thread() {
     let noise = (0..1_u64 << 17).flat_map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes());
     let large = Bytes::from_iter(noise);
     engine.ingest(Cf::Raw, &mut std::iter::once(Ok((key(ROWS), large.clone())))).unwrap();
+    drop(engine);
+    let engine = RocksEngine::open(directory.path(), &RocksConfig::default()).unwrap();
     let get = |number| engine.get(Cf::Raw, &key(number));
     // This opens the file, and caches nothing.
     assert_eq!(reads::in_bulk(|| count_rows(&engine)), Ok(ROWS + 1));

@@ -403,7 +403,8 @@ fn files_grow_with_the_data_as_the_cleaner_expects() {
         fixture.compact_all(Cf::Raw);
         let db = &fixture.engine.db;
         let option = ("max_bytes_for_level_base", &first_level_bytes.to_string()[..]);
-        db.set_options_cf(cf_handle(db, Cf::Raw), &[option]).unwrap();
+        db.set_options_cf(cf_handle(db, Cf::Raw), &[option, ("max_compaction_bytes", "1G")])
+            .unwrap();
         compact_part(db, Cf::Raw, &KeyRange::prefix("key/"), 100 * MIB).unwrap();
         let largest = db.live_files().unwrap().iter().map(|file| file.size as u64).max().unwrap();
         assert!(largest.abs_diff(expected_bytes) < MIB / 4, "{largest} bytes");
