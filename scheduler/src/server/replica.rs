@@ -73,6 +73,9 @@ fn config(members: &Members) -> raftstore::Config {
         region_max_bytes: u64::MAX,
         region_max_keys: u64::MAX,
         hibernate_ticks: 0,
+        // So its size cannot limit the log. A scheduler has few data, and often a small disk.
+        log_gc_count_limit: 4096,
+        log_gc_total_bytes: 128 << 20,
         ..raftstore::Config::new(identity.cluster_id, identity.store_id)
     }
 }
