@@ -26,6 +26,10 @@ async fn compact_frees_the_space_of_deleted_data_and_names_a_store_that_is_down(
     // Followers apply, and logs are truncated, a moment after the reply.
     wait_for("the data on all stores", || all_have(|bytes| bytes > 500_000));
     client.delete_range("gone/", "gone0").await.expect("deleted");
+    // A log may keep its last 32 entries for good, so those must not be the loaded ones.
+    for _ in 0..40 {
+        client.put("kept", "value").await.expect("put");
+    }
     wait_for("stores without the data", || all_have(|bytes| bytes < 100_000));
     assert_eq!(client.get("kept").await.expect("get"), Some("value".into()));
 
