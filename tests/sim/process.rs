@@ -98,8 +98,8 @@ pub struct Process {
     pub scheduler_node: SchedulerNode,
     /// Sum of the injected jumps of the wall clock.
     pub jump_ms: i64,
-    /// Hibernated peers and wake-ups at the last check.
-    pub hibernation: (usize, u64),
+    /// Idle peers at the last check.
+    pub hibernation: usize,
     /// Scheduler node believed to lead.
     pub scheduler_leader: Option<usize>,
     /// Whether the scheduler has registered the store.
@@ -150,7 +150,7 @@ impl Process {
             draining: false,
             scheduler_node: SchedulerNode::default(),
             jump_ms: 0,
-            hibernation: (0, 0),
+            hibernation: 0,
             scheduler_leader: None,
             registered: false,
             asked_to_register: None,

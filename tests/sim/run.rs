@@ -267,8 +267,9 @@ impl Run {
             true => limit.times(REPLACEMENT_FACTOR).max(FAILED_OPERATORS_MAX),
             false => limit.max(OPERATOR_RETRY_MAX),
         };
-        // This is checked before the final reads, which wake hibernated regions.
+        // This is checked before the final reads, which may cause heartbeats.
         self.wait_until("every replica catches up", repair, Cluster::has_converged)?;
+        self.wait_for_rest(repair)?;
         self.end_transactions(timeout)?;
         for call in self.workload.final_reads() {
             self.cluster.submit(self.workload.clients(), call, CallOptions::UNTIL_ANSWERED);
@@ -292,6 +293,14 @@ impl Run {
         if ok < OK_CALLS_MIN {
             let what = format!("only {ok} calls succeeded; {OK_CALLS_MIN} are required");
             return Err(Failure::new("too little happened", what));
+        }
+        Ok(())
+    }
+
+    fn wait_for_rest(&mut self, limit: Nanos) -> Result<(), Failure> {
+        for region in self.cluster.regions() {
+            let what = format!("region {} comes to rest under a lease", region.id);
+            self.wait_until(&what, limit, |cluster| cluster.is_at_rest(region.id))?;
         }
         Ok(())
     }
@@ -353,7 +362,8 @@ impl Run {
                 self.cluster.check_logs()?;
                 self.cluster.check_nodes()?;
                 self.cluster.check_quorums()?;
-                self.cluster.check_hibernated_peers()?;
+                self.cluster.check_bindings()?;
+                self.cluster.check_leaderless_peers()?;
                 self.cluster.check_lagging_peers()?;
                 self.cluster.check_scheduler()?;
                 self.cluster.track_hibernation();

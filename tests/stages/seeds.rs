@@ -47,8 +47,7 @@ fn a_lost_majority_is_recovered() {
     }
 }
 
-/// Every scenario reaches its situation and passes all checks. Even seeds use the code paths for
-/// many regions.
+/// Every scenario reaches its situation and passes all checks.
 #[test]
 fn the_scenarios_pass() {
     for scenario in simulator::scenarios::all() {

@@ -122,12 +122,7 @@ impl Driver {
                 self.publish_role();
             }
             self.register_members().await;
-            // Reading renews the lease, so that the first timestamp after a pause does not wait for
-            // a quorum.
             let serving = self.leadership.lock().serving();
-            if let Some(term) = serving {
-                self.replica.has_lease(term);
-            }
             let is_alone = serving.is_some() && self.members.len() == 1;
             let interval = if is_alone { SOLE_ROLE_INTERVAL } else { ROLE_INTERVAL };
             tokio::select! {

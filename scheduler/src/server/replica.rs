@@ -220,8 +220,8 @@ impl Replica {
         self.role_changed.notified().await;
     }
 
-    /// Whether this member holds a lease of `term` now; reading renews it.
-    pub(super) fn has_lease(&self, term: Term) -> bool {
+    /// Whether this member holds a lease of `term` now.
+    fn has_lease(&self, term: Term) -> bool {
         self.reader.read(&journal::header(term), || self.clock.now(), |_| ()).is_ok()
     }
 

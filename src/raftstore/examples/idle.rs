@@ -1,4 +1,4 @@
-//! Measures what hibernated regions cost: memory of each replica, time of each tick. Three stores
+//! Measures what idle regions cost: memory of each replica, time of each tick. Three stores
 //! in one process, each with a peer of every region, over the in-memory engine.
 //!
 //! `cargo run --release -p flotilla-raftstore --example idle -- 10000`
@@ -40,17 +40,17 @@ fn main() {
         }
     }
     cluster.settle();
-    let hibernated = |cluster: &Cluster| {
-        cluster.nodes.iter().map(|node| node.store.hibernated_count()).collect::<Vec<_>>()
+    let idle = |cluster: &Cluster| {
+        cluster.nodes.iter().map(|node| node.store.idle_count()).collect::<Vec<_>>()
     };
     let mut ticks = 0;
-    while hibernated(&cluster).iter().any(|hibernated| *hibernated as u64 != count) {
+    while idle(&cluster).iter().any(|idle| *idle as u64 != count) {
         cluster.tick(1);
         ticks += 1;
-        assert!(ticks < 2000, "{:?} of {count} regions hibernate", hibernated(&cluster));
+        assert!(ticks < 2000, "{:?} of {count} regions become idle", idle(&cluster));
     }
     let grown = resident_bytes() - before;
-    println!("{count} regions hibernate on three stores after {ticks} ticks");
+    println!("{count} regions become idle on three stores after {ticks} ticks");
     println!("memory: {:.1} KiB for each replica", grown as f64 / (3 * count) as f64 / 1024.0);
     let start = Instant::now();
     cluster.tick(1000);

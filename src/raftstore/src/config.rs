@@ -1,13 +1,13 @@
 //! Settings of a store, checked once when it opens.
 //!
 //! # The longest safe lease
-//! A follower that has just heard from the leader refuses to vote for another peer during
-//! `election_timeout_ticks` of its own ticks. Its first tick may come at once, and the store
-//! accepts ticks a little early ([`TICK_SLACK_DIVISOR`]), so the guaranteed time is
-//! `(election_timeout_ticks - 1.5) * tick`, by the follower's clock. The leader measures the lease
-//! by *its* clock. Both clocks may be off by `clock_drift_percent_max`, in opposite directions.
-//! Hence
-//! `lease_ms <= (election_timeout_ticks - 1.5) * tick_ms * (100 - drift) / (100 + drift)`.
+//! A peer that has restarted has forgotten its binding, and one that a split has created has none.
+//! The first does not vote, and neither campaigns, during `election_timeout_ticks` of its own
+//! ticks. Its first tick may come at once, and the store accepts ticks a little early
+//! ([`TICK_SLACK_DIVISOR`]), so the guaranteed time is `(election_timeout_ticks - 1.5) * tick`, by
+//! the follower's clock. The leader measures the lease by *its* clock. Both clocks may be off by
+//! `clock_drift_percent_max`, in opposite directions. Hence `lease_ms <= (election_timeout_ticks -
+//! 1.5) * tick_ms * (100 - drift) / (100 + drift)`.
 //!
 //! A shorter lease makes failover faster: the followers of a store that has failed wait only for
 //! its lease, not for their election timeout.
@@ -71,7 +71,8 @@ settings::declare! {
     pub struct Config {
         /// Milliseconds per Raft tick.
         tick_ms: u64 = 50, min = 1;
-        /// Ticks between a leader's heartbeats.
+        /// Ticks between the pings of two stores, and between the heartbeats of a leader that
+        /// waits.
         heartbeat_ticks: u32 = 2, min = 1;
         /// Ticks without a leader before an election; the actual number is random, up to twice
         /// this, and less if the leader's store has failed.
@@ -100,26 +101,24 @@ settings::declare! {
         split_requests_per_second: u64 = 30_000;
         /// Ticks between the reports of a region's leader to the scheduler.
         region_heartbeat_ticks: u32 = 200, min = 1;
-        // A lower value saves ticks, but costs as much for requests to the followers.
-        /// Ticks without activity after which a region hibernates (sends no heartbeats); 0: never.
+        /// Ticks without activity after which a region counts as idle (asleep): it frees its cached
+        /// entries and reports less often, but keeps its lease; 0: never.
         hibernate_ticks: u32 = 40;
-        /// Ticks between the reports of a hibernated region's leader to the scheduler.
+        /// Ticks between the reports of an idle region's leader to the scheduler.
         sleeping_heartbeat_ticks: u32 = 1200, min = 1;
     }
     internal {
         /// Messages of other clusters are dropped.
         cluster_id: u64 = 0;
         store_id: StoreId = StoreId::new(0);
-        /// Seed for election timeouts, combined with store and region. It should differ at each
-        /// start.
+        /// Seed for election timeouts and for the ids of support. It must differ at each start:
+        /// otherwise leaders would rely on bindings that this store has forgotten.
         seed: u64 = 0;
 
         /// Duration of a lease; the module header has the upper limit.
         lease_ms: u64 = 400, min = 1;
         /// Maximum deviation of any store's clock from real time.
         clock_drift_percent_max: u64 = 10;
-        /// Number of active regions from which on a store ticks the quiet ones less often.
-        many_regions_min: usize = 64;
         /// Ticks between checks of a region's growth and load. A region is split by load after ten
         /// such periods above `split_requests_per_second`.
         split_check_ticks: u32 = 20, min = 1;
@@ -143,7 +142,7 @@ settings::declare! {
         old_entries_max: usize = 512, min = 1;
         /// Bytes of a region's entries kept in memory, in addition to those not yet written.
         entry_cache_bytes_max: usize = 4 << 20;
-        /// Bytes of the entry caches of all regions; those that do not hibernate get equal shares.
+        /// Bytes of the entry caches of all regions; those that are not idle get equal shares.
         entry_caches_bytes_max: usize = 32 << 20;
 
         /// Ticks between checks of the log's length.
@@ -228,6 +227,28 @@ impl Config {
         let half_ticks = u64::from(2 * self.election_timeout_ticks).saturating_sub(3);
         let drift = self.clock_drift_percent_max.min(99);
         half_ticks * self.tick_ms * (100 - drift) / (2 * (100 + drift))
+    }
+
+    /// The lease that this store tells the others. Without lease reads, `lease_ms` may be longer.
+    pub(crate) fn announced_lease_ms(&self) -> u32 {
+        u32::try_from(self.lease_ms.min(self.lease_ms_max())).unwrap_or(u32::MAX)
+    }
+
+    /// A number that is far from that of any other process, so that ids can be counted up from it.
+    pub(crate) fn process_id(&self) -> u64 {
+        self.seed_for(0)
+    }
+
+    /// One seed for each region of each store (the finalizer of SplitMix64 over the three numbers).
+    pub(crate) fn seed_for(&self, region: u64) -> u64 {
+        let mut x = self.seed;
+        for part in [self.store_id.get(), region] {
+            x = x.wrapping_add(0x9e37_79b9_7f4a_7c15).wrapping_add(part);
+            x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+            x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+            x ^= x >> 31;
+        }
+        x
     }
 
     pub fn tick(&self) -> Duration {

@@ -26,6 +26,7 @@
 //! | [`apply`], [`snapshot`], [`scan`] | the state machine, moving a whole region, reading one |
 //! | [`raw_changes`] | which raw keys have changed, for continuous backups |
 //! | [`local_reader`], [`log_read`] | reads of data and of old entries without the store loop |
+//! | `support`, `store_liveness` | leases between stores; which stores are alive |
 //! | [`command`], [`keys`], `records`, [`raw_value`] | what is in the log and on disk |
 //! | [`config`], [`error`], `status` | settings, errors for clients, reports for operators |
 
@@ -34,7 +35,6 @@ pub mod command;
 pub mod config;
 pub mod error;
 pub mod keys;
-mod lease;
 pub mod local_reader;
 pub mod log_read;
 pub mod membership;
@@ -56,6 +56,7 @@ mod status;
 pub mod store;
 mod store_liveness;
 mod store_reports;
+mod support;
 mod time;
 pub mod worker;
 

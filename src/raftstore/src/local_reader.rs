@@ -1,7 +1,7 @@
 //! Linearizable reads on the caller's own thread.
 //!
 //! For every region that it leads, the store loop publishes a [`ReadDelegate`]: the region, the
-//! term, and the end of the lease. A reader on any thread finds the delegate, checks the lease,
+//! term, and the lease. A reader on any thread finds the delegate, checks the lease,
 //! reads the engine, and checks the lease *again*. If the lease held at both times, it held during
 //! the read, so no other leader can have acknowledged a write that the engine did not show. The
 //! loop invalidates a delegate before it acts on anything that ends the leadership or makes the
@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use proto::ids::{PeerId, RegionId, StoreId};
 use proto::metapb;
 use raft::Term;
@@ -35,6 +35,7 @@ use raft::Term;
 use crate::error::RegionError;
 use crate::read_load::{ReadCounters, ReadLoad, ReadMeter};
 use crate::request_header::RequestHeader;
+use crate::support::Lease;
 use crate::time::Instant;
 
 /// `lease_until_ns` of a delegate without a lease.
@@ -47,9 +48,12 @@ pub(crate) struct ReadDelegate {
     peer: PeerId,
     term: Term,
     valid: AtomicBool,
+    lease: Mutex<Lease>,
+    /// The end of the lease when it was last computed; renewals may have extended it since. It is
+    /// written only under the lock of `lease`.
     lease_until_ns: AtomicU64,
-    /// Whether a read used the lease since the store loop last asked.
-    used: AtomicBool,
+    /// Whether the region is idle, so that the store loop must be told of a read.
+    reports_next_read: AtomicBool,
     gc_safe_point: AtomicU64,
     /// The store of a full follower that the region needs for a majority; 0 if there is none.
     full_follower: AtomicU64,
@@ -64,17 +68,18 @@ impl ReadDelegate {
             term,
             valid: AtomicBool::new(true),
             lease_until_ns: AtomicU64::new(NO_LEASE),
-            used: AtomicBool::new(false),
+            lease: Mutex::default(),
+            reports_next_read: AtomicBool::new(false),
             gc_safe_point: AtomicU64::new(0),
             full_follower: AtomicU64::new(0),
             counters: ReadCounters::default(),
         }
     }
 
-    /// Extends or ends the lease.
-    pub(crate) fn set_lease(&self, until: Option<Instant>) {
-        let ns = until.map_or(NO_LEASE, Instant::ns);
-        self.lease_until_ns.store(ns, Ordering::SeqCst);
+    pub(crate) fn set_lease(&self, lease: Lease) {
+        let mut current = self.lease.lock();
+        *current = lease;
+        self.lease_until_ns.store(NO_LEASE, Ordering::SeqCst);
     }
 
     /// From now on reads at a lower timestamp are refused.
@@ -89,12 +94,17 @@ impl ReadDelegate {
     /// Makes all further checks fail.
     pub(crate) fn void(&self) {
         self.valid.store(false, Ordering::SeqCst);
-        self.lease_until_ns.store(NO_LEASE, Ordering::SeqCst);
+        self.set_lease(Lease::default());
     }
 
-    /// Whether a read used the lease since the last call.
-    pub(crate) fn take_used(&self) -> bool {
-        self.used.load(Ordering::Relaxed) && self.used.swap(false, Ordering::Relaxed)
+    /// The next local read adds the region to [`ReadRegistry::take_read_regions`].
+    pub(crate) fn report_next_read(&self) {
+        self.reports_next_read.store(true, Ordering::Relaxed);
+    }
+
+    fn takes_report(&self) -> bool {
+        let reports = &self.reports_next_read;
+        reports.load(Ordering::Relaxed) && reports.swap(false, Ordering::Relaxed)
     }
 
     /// Reads since the last call, if there were any.
@@ -103,7 +113,14 @@ impl ReadDelegate {
     }
 
     fn has_lease(&self, now: Instant) -> bool {
-        now.ns() < self.lease_until_ns.load(Ordering::SeqCst)
+        now.ns() < self.lease_until_ns.load(Ordering::SeqCst) || now < self.compute_lease_end()
+    }
+
+    fn compute_lease_end(&self) -> Instant {
+        let lease = self.lease.lock();
+        let end = lease.end(&self.region, self.peer);
+        self.lease_until_ns.store(end.ns(), Ordering::SeqCst);
+        end
     }
 
     fn grant<'a>(self: &'a Arc<Self>, meter: &'a ReadMeter) -> Grant<'a> {
@@ -119,6 +136,7 @@ impl ReadDelegate {
 #[derive(Debug, Default)]
 pub(crate) struct ReadRegistry {
     delegates: RwLock<BTreeMap<RegionId, Arc<ReadDelegate>>>,
+    read_regions: Mutex<Vec<RegionId>>,
 }
 
 impl ReadRegistry {
@@ -142,6 +160,11 @@ impl ReadRegistry {
         let mut delegates = self.delegates.write();
         delegates.values().for_each(|delegate| delegate.void());
         delegates.clear();
+    }
+
+    /// The idle regions that were read since the last call.
+    pub(crate) fn take_read_regions(&self) -> Vec<RegionId> {
+        std::mem::take(&mut self.read_regions.lock())
     }
 
     fn find(&self, region: RegionId) -> Option<Arc<ReadDelegate>> {
@@ -280,8 +303,8 @@ impl LocalReader {
         header.check_term(delegate.term).map_err(ReadMiss::Refused)?;
         // The store loop can answer with the regions that this one was split into.
         header.check_version(&delegate.region).map_err(|_| ReadMiss::NoLease)?;
-        if !delegate.used.load(Ordering::Relaxed) {
-            delegate.used.store(true, Ordering::Relaxed);
+        if delegate.takes_report() {
+            self.registry.read_regions.lock().push(header.region);
         }
         let meter = delegate.counters.meter();
         let value = read(delegate.grant(&meter));
@@ -293,6 +316,14 @@ impl LocalReader {
 }
 
 impl LocalReader {
+    /// The regions that a local read would be served from at `now`, each with its leader's term.
+    /// This is for checks and tests; it does not count as a read.
+    pub fn leases(&self, now: Instant) -> Vec<(Arc<metapb::Region>, Term)> {
+        let delegates = self.registry.delegates.read();
+        let leased = delegates.values().filter(|delegate| delegate.has_lease(now));
+        leased.map(|delegate| (delegate.region.clone(), delegate.term)).collect()
+    }
+
     /// The region if this store leads it, as far as its loop has published.
     pub fn led_region(&self, region: RegionId) -> Option<Arc<metapb::Region>> {
         self.registry.find(region).map(|delegate| delegate.region.clone())
@@ -318,7 +349,9 @@ mod tests {
     fn reader() -> (LocalReader, Arc<ReadDelegate>, RequestHeader) {
         let registry = Arc::new(ReadRegistry::default());
         let epoch = metapb::RegionEpoch { conf_ver: 1, version: 1 };
-        let region = metapb::Region { id: 7, region_epoch: Some(epoch), ..Default::default() };
+        let peers = vec![metapb::Peer { id: 3, ..Default::default() }];
+        let region =
+            metapb::Region { id: 7, peers, region_epoch: Some(epoch), ..Default::default() };
         let delegate = Arc::new(ReadDelegate::new(Arc::new(region), PeerId::from(3), Term(6)));
         registry.publish(RegionId::from(7), delegate.clone());
         let header = RequestHeader::new(RegionId::from(7), epoch);
@@ -328,11 +361,9 @@ mod tests {
     #[test]
     fn the_lease_is_checked_before_and_after_the_read() {
         let (reader, delegate, header) = reader();
-        delegate.set_lease(Some(Instant::from_ms(100)));
+        delegate.set_lease(Lease { limit: Instant::from_ms(100), ..Lease::default() });
         let clock = Cell::new(Instant::from_ms(99));
         assert_eq!(reader.read(&header, || clock.get(), |_| 1), Ok(1));
-        assert!(delegate.take_used());
-        assert!(!delegate.take_used());
         let late = reader.read(&header, || clock.get(), |_| clock.set(Instant::from_ms(100)));
         assert_eq!(late, Err(ReadMiss::NoLease), "the process was paused while it read");
         let mut ran = false;
@@ -343,7 +374,7 @@ mod tests {
     #[test]
     fn a_delegate_invalidated_during_the_read_refuses_it() {
         let (reader, delegate, header) = reader();
-        delegate.set_lease(Some(Instant::from_ms(100)));
+        delegate.set_lease(Lease { limit: Instant::from_ms(100), ..Lease::default() });
         let read = reader.read(&header, || Instant::ZERO, |_| reader.registry.withdraw_all());
         assert_eq!(read, Err(ReadMiss::NoLease));
         let permit = ReadPermit::new(delegate);
@@ -364,7 +395,7 @@ mod tests {
     #[test]
     fn the_header_is_checked() {
         let (reader, delegate, header) = reader();
-        delegate.set_lease(Some(Instant::from_ms(100)));
+        delegate.set_lease(Lease { limit: Instant::from_ms(100), ..Lease::default() });
         let read = |header: &RequestHeader| reader.read(header, || Instant::ZERO, |_| ());
         let other = RequestHeader { store: Some(StoreId::from(2)), ..header.clone() };
         assert!(matches!(read(&other), Err(ReadMiss::Refused(RegionError::StoreNotMatch { .. }))));

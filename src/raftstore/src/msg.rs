@@ -143,8 +143,8 @@ pub enum StoreMsg {
         holder: metapb::Region,
     },
     /// The scheduler has lost its records of the regions, because another of its nodes leads now.
-    /// Every region that is led here sends a region heartbeat within some ticks, also if it
-    /// hibernates.
+    /// Every region that is led here sends a region heartbeat within some ticks, even if it is
+    /// idle.
     ReportRegions,
     /// Replaces the fence of a recovery. The reply is sent when it is durable.
     Fence {
@@ -322,7 +322,7 @@ pub struct RegionHeartbeat {
     /// The leader or the range is new, and a size check is outstanding.
     pub size_unknown: bool,
     /// The region is idle now, whatever `flow` says of the time since the last report.
-    pub hibernated: bool,
+    pub idle: bool,
     pub flow: Flow,
 }
 

@@ -85,7 +85,8 @@ pub(crate) struct ReadCounters {
 impl ReadCounters {
     /// Begins a read.
     pub(crate) fn meter(&self) -> ReadMeter {
-        let sampled = self.reads.load(Ordering::Relaxed).is_multiple_of(SAMPLE_EVERY);
+        // The first reads are not sampled, so a region with few of them keeps no keys.
+        let sampled = (self.reads.load(Ordering::Relaxed) + 1).is_multiple_of(SAMPLE_EVERY);
         ReadMeter { sampled, ..ReadMeter::default() }
     }
 
@@ -131,7 +132,7 @@ mod tests {
         }
         let load = counters.take().expect("something");
         assert_eq!((load.reads, load.keys, load.bytes), (32, 64, 32 * 13));
-        assert_eq!(load.sample, ["k00", "k16"]);
+        assert_eq!(load.sample, ["k15", "k31"]);
         assert_eq!(counters.take(), None);
     }
 

@@ -17,6 +17,7 @@ use raft::wire;
 use crate::apply::ApplyTask;
 use crate::msg::StoreReady;
 use crate::reply::Reply;
+use crate::support::wire::between_stores;
 
 #[derive(Debug)]
 pub(crate) struct ReadyBuilder {
@@ -126,12 +127,6 @@ pub fn is_bulk(message: &RaftMessage) -> bool {
 
 fn is_bulk_kind(kind: BriefKind) -> bool {
     matches!(kind, BriefKind::Append | BriefKind::Accepted)
-}
-
-/// An envelope that belongs to no region.
-pub(crate) fn between_stores(from: StoreId, to: StoreId) -> RaftMessage {
-    let peer = |store: StoreId| metapb::Peer { store_id: store.get(), ..Default::default() };
-    RaftMessage { from_peer: Some(peer(from)), to_peer: Some(peer(to)), ..RaftMessage::default() }
 }
 
 /// Expands the compact messages in `message` to whole ones, for observers. Their region epochs are

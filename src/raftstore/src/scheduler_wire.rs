@@ -13,7 +13,7 @@ impl RegionHeartbeat {
     /// Returns the request without its header. The flow's interval ends at `unix_seconds`.
     pub fn into_request(self, unix_seconds: u64) -> RegionHeartbeatRequest {
         // The scheduler takes the flow for the current rates.
-        let flow = if self.hibernated { Flow::default() } else { self.flow };
+        let flow = if self.idle { Flow::default() } else { self.flow };
         let down = |(peer, down_seconds)| PeerStats { peer: Some(peer), down_seconds };
         let start_timestamp = unix_seconds.saturating_sub(flow.interval_ms.div_ceil(1000));
         RegionHeartbeatRequest {

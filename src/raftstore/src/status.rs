@@ -17,8 +17,8 @@ pub struct StoreStatus {
     pub store_id: StoreId,
     /// The regions, in order of their ids.
     pub regions: Vec<RegionStatus>,
-    /// Number of hibernated peers.
-    pub hibernated: usize,
+    /// Number of idle peers.
+    pub idle: usize,
     pub log_writes_in_flight: usize,
     /// Whether log writes have not completed for an election timeout. Other stores lead the regions
     /// with writes meanwhile, if their disks respond.
@@ -58,8 +58,12 @@ pub struct RegionStatus {
     pub expiring_writes: u64,
     /// Whether the region is frozen as the source of a merge.
     pub merging: bool,
-    /// Whether the peer is hibernated.
-    pub hibernating: bool,
+    /// Whether the peer has had no activity for `hibernate_ticks`.
+    pub idle: bool,
+    /// Whether the peer waits for something, and therefore gets ticks.
+    pub ticked: bool,
+    /// Whether this follower is bound to its leader.
+    pub bound: bool,
     /// Whether a snapshot is being installed.
     pub installing: bool,
     /// Entries that were proposed here and not yet handed to the applier.
@@ -109,8 +113,10 @@ pub struct StoreCounters {
     pub snapshots_sent: u64,
     /// Snapshots given to the installer.
     pub snapshots_installed: u64,
-    /// Hibernated peers woken.
-    pub wakes: u64,
+    /// Ticks given to peers.
+    pub peer_ticks: u64,
+    /// Messages that peers have sent, whole or compact. Pings between stores do not count.
+    pub peer_messages_sent: u64,
     /// Splits applied.
     pub splits: u64,
     /// Merges applied, counted at the target.

@@ -3,15 +3,15 @@
 //! | state | begins | effect |
 //! |---|---|---|
 //! | suspected | its connection fails, or half an election timeout without a message | pings |
-//! | failed | see below | its leaders are replaced; regions hibernate without it |
+//! | failed | see below | its leaders are replaced; leaders do not wait for it |
 //!
 //! A store has failed when it was suspected for one lease and the promise to it has ended, or after
 //! an election timeout without a message.
 //!
 //! A failed connection does not prove that a process has ended: it may still serve reads. So each
 //! message renews a *promise* to its store, which lasts as long as a lease that rests on the
-//! message. When a store has failed, no peer here has a part in a lease of that store,
-//! whether the peer is hibernated or not, and it may vote and campaign.
+//! message. The leases of the previous release rest on any message. Today's rest on pings, for
+//! which [`crate::support`] keeps a [`Contact`] of its own with each process.
 //!
 //! The promise counts in time. Waiting for an answer counts in ticks, so that a pause of this
 //! process is not taken for a failure of another.
@@ -35,13 +35,44 @@ enum State {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Contact {
+pub(crate) struct Contact {
     tick: u64,
     promised_until: Instant,
     state: State,
 }
 
 impl Contact {
+    pub(crate) fn new(tick: u64, promised_until: Instant) -> Contact {
+        Contact { tick, promised_until, state: State::Live }
+    }
+
+    /// Notes a message. No later message shortens a promise.
+    pub(crate) fn renew(&mut self, tick: u64, promised_until: Instant) {
+        *self = Contact::new(tick, self.promised_until.max(promised_until));
+    }
+
+    pub(crate) fn suspect(&mut self, tick: u64) {
+        if self.is_live() {
+            self.state = State::Suspected { since_tick: tick };
+        }
+    }
+
+    pub(crate) fn tick(&mut self, tick: u64, now: Instant, config: &Config) {
+        self.state = self.next_state(tick, now, config);
+    }
+
+    pub(crate) fn is_live(&self) -> bool {
+        self.state == State::Live
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        self.state == State::Failed
+    }
+
+    pub(crate) fn has_promise_ended(&self, now: Instant) -> bool {
+        now >= self.promised_until
+    }
+
     fn next_state(&self, tick: u64, now: Instant, config: &Config) -> State {
         let timeout_ticks = u64::from(config.election_timeout_ticks);
         match self.state {
@@ -51,7 +82,7 @@ impl Contact {
             }
             State::Suspected { since_tick } => {
                 let unanswered = tick - since_tick > config.lease_ms.div_ceil(config.tick_ms);
-                match unanswered && now >= self.promised_until {
+                match unanswered && self.has_promise_ended(now) {
                     true => State::Failed,
                     false => self.state,
                 }
@@ -73,30 +104,19 @@ pub(crate) struct StoreLiveness {
 }
 
 impl StoreLiveness {
-    /// Notes a message from `store`. Returns whether the store had failed before, or was unknown.
-    pub(crate) fn record_contact(
-        &mut self,
-        store: StoreId,
-        tick: u64,
-        promised_until: Instant,
-    ) -> bool {
+    /// Notes a message from `store`.
+    pub(crate) fn record_contact(&mut self, store: StoreId, tick: u64, promised_until: Instant) {
         if let Some(contact) = self.stores.get_mut(&store) {
-            contact.tick = tick;
-            contact.promised_until = contact.promised_until.max(promised_until);
-            return std::mem::replace(&mut contact.state, State::Live) == State::Failed;
+            contact.renew(tick, promised_until);
+        } else if self.stores.len() < STORES_MAX {
+            self.stores.insert(store, Contact::new(tick, promised_until));
         }
-        if self.stores.len() < STORES_MAX {
-            self.stores.insert(store, Contact { tick, promised_until, state: State::Live });
-        }
-        true
     }
 
     /// The connection to `store` was closed, or cannot be made.
     pub(crate) fn suspect(&mut self, store: StoreId, tick: u64) {
-        if let Some(contact) = self.stores.get_mut(&store)
-            && contact.state == State::Live
-        {
-            contact.state = State::Suspected { since_tick: tick };
+        if let Some(contact) = self.stores.get_mut(&store) {
+            contact.suspect(tick);
         }
     }
 
@@ -104,11 +124,11 @@ impl StoreLiveness {
     pub(crate) fn tick(&mut self, tick: u64, now: Instant, config: &Config) -> Vec<StoreId> {
         let mut failed = Vec::new();
         for (store, contact) in &mut self.stores {
-            let state = contact.next_state(tick, now, config);
-            if state != contact.state && state == State::Failed {
+            let had_failed = contact.has_failed();
+            contact.tick(tick, now, config);
+            if contact.has_failed() && !had_failed {
                 failed.push(*store);
             }
-            contact.state = state;
         }
         failed
     }
@@ -129,10 +149,6 @@ impl StoreLiveness {
     /// The stores that have not failed.
     pub(crate) fn live(&self) -> impl Iterator<Item = StoreId> + '_ {
         self.stores.keys().copied().filter(|store| !self.has_failed(*store))
-    }
-
-    pub(crate) fn suspected(&self) -> impl Iterator<Item = StoreId> + '_ {
-        self.stores.keys().copied().filter(|store| self.is_suspected(*store))
     }
 
     /// The tick of the last message from a store; 0 if there was none.
@@ -159,13 +175,13 @@ mod tests {
     fn silence_is_reported_once_and_ends_with_a_message() {
         let mut liveness = StoreLiveness::default();
         assert!(liveness.has_failed(STORE), "never heard from");
-        assert!(liveness.record_contact(STORE, 5, Instant::ZERO));
-        assert!(!liveness.record_contact(STORE, 6, Instant::ZERO));
+        liveness.record_contact(STORE, 6, Instant::ZERO);
         assert_eq!(tick(&mut liveness, 17, 0), []);
         assert_eq!(tick(&mut liveness, 18, 0), [STORE]);
         assert_eq!(tick(&mut liveness, 19, 0), [], "reported already");
         assert!(liveness.has_failed(STORE));
-        assert!(liveness.record_contact(STORE, 20, Instant::ZERO) && !liveness.has_failed(STORE));
+        liveness.record_contact(STORE, 20, Instant::ZERO);
+        assert!(!liveness.has_failed(STORE));
         assert_eq!(liveness.last_contact_tick(STORE), 20);
     }
 

@@ -3,6 +3,9 @@
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
+/// A tick that never comes.
+pub(crate) const NEVER: u64 = u64::MAX;
+
 /// Nanoseconds since an arbitrary origin of this process, including those in which the machine was
 /// suspended. Never goes backwards; not comparable between machines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -10,6 +13,7 @@ pub struct Instant(u64);
 
 impl Instant {
     pub const ZERO: Instant = Instant(0);
+    pub const MAX: Instant = Instant(u64::MAX);
 
     pub const fn from_ns(ns: u64) -> Instant {
         Instant(ns)

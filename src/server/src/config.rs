@@ -141,6 +141,7 @@ impl Config {
 
     pub(crate) fn raftstore_config(&self, cluster_id: u64, store_id: StoreId) -> raftstore::Config {
         let mut config = self.raftstore.clone().for_store(cluster_id, store_id);
+        config.seed = getrandom::u64().expect("the operating system provides randomness");
         config.unapplied_bytes_max = self.memory().unapplied as u64;
         config.entry_caches_bytes_max = self.memory().entry_caches;
         // Failover waits for the lease, so the lease is short. It grows with the election timeout,

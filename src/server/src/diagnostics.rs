@@ -224,6 +224,12 @@ fn store_loop_counters(store: &StoreStatus) -> Vec<Metric> {
     add("ticks", "Raft ticks.", counters.ticks);
     add("raft_messages_received", "Raft messages handled by the store loop.", received);
     add("raft_messages_sent", "Raft messages given to the transport.", sent);
+    add("peer_ticks", "Ticks given to peers that wait.", counters.peer_ticks);
+    add(
+        "peer_messages_sent",
+        "Messages sent by peers, counted singly and without the pings between stores.",
+        counters.peer_messages_sent,
+    );
     add("splits", "Splits applied.", counters.splits);
     add("merges", "Merges applied.", counters.merges);
     add("conf_changes", "Membership changes applied.", counters.conf_changes);
@@ -244,7 +250,8 @@ fn store_loop_counters(store: &StoreStatus) -> Vec<Metric> {
 fn expose_store(store: &StoreStatus, impairment: Impairment, page: &mut Exposition) {
     let regions = || store.regions.iter();
     let led = regions().filter(|region| region.raft.role == Role::Leader).count();
-    let hibernated = regions().filter(|region| region.hibernating).count();
+    let idle = regions().filter(|region| region.idle).count();
+    let ticked = regions().filter(|region| region.ticked).count();
     let damaged = regions().filter(|region| region.damage.is_some()).count();
     let mut gauge = |name, help, value: usize| page.gauge(name, help, value as u64);
     gauge(
@@ -253,7 +260,8 @@ fn expose_store(store: &StoreStatus, impairment: Impairment, page: &mut Expositi
         regions().len(),
     );
     gauge("regions_led", "Regions that this store leads.", led);
-    gauge("regions_asleep", "Hibernated peers.", hibernated);
+    gauge("regions_asleep", "Peers without activity for hibernate_ticks.", idle);
+    gauge("regions_ticked", "Peers that wait for something, and therefore get ticks.", ticked);
     gauge("regions_damaged", "Peers whose data are known to be wrong.", damaged);
     gauge(
         "log_writes_in_flight",
@@ -314,7 +322,7 @@ fn region_status(status: raftstore::RegionStatus) -> RegionStatus {
     let raftstore::RegionStatus { region, peer, raft, applied_index, state_hash, .. } = status;
     let approximate_bytes = status.approximate_bytes;
     let approximate_keys = status.approximate_keys;
-    let hibernating = status.hibernating;
+    let hibernating = status.idle;
     let state = match (status.installing, status.merging) {
         (true, _) => PeerState::Applying,
         (false, true) => PeerState::Merging,

@@ -1,5 +1,5 @@
 //! `flotilla.Locks`: counts the locks of each transaction in the regions led here. It reads the
-//! engine directly, so hibernated regions stay hibernated.
+//! engine directly, so idle regions stay idle.
 
 use std::collections::BTreeMap;
 

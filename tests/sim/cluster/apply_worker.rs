@@ -175,16 +175,11 @@ impl Cluster {
         let point =
             self.model.region(region).and_then(|model| model.state_at(result.applied_index.0));
         let Some(described) = point.map(|point| point.region.clone()) else { return Ok(()) };
-        self.check_deposed(store, region, lead.raft.term.0)?;
-        // Comparing with every other region is expensive, so it is done only after a change of the
-        // leader or version, and at every 16th entry.
-        let epoch = described.region_epoch.unwrap_or_default();
-        let seen = (lead.raft.term.0, epoch.version);
-        let known = self.lease_checked_at.insert((store, region), seen) == Some(seen);
-        if known && !result.applied_index.0.is_multiple_of(16) {
-            return Ok(());
-        }
-        self.check_other_leases(store, &described)
+        let has_data = !self.is_scheduler_node(store);
+        let known = &mut self.invariants.one_lease;
+        let is_later_term = known.elected(region, lead.raft.term.0);
+        let is_later_version = has_data && known.serves(&described);
+        if is_later_term || is_later_version { self.check_all_leases() } else { Ok(()) }
     }
 
     fn check_applied(&mut self, store: usize, result: &ApplyResult) -> Result<(), Failure> {

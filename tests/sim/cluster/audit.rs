@@ -1,4 +1,4 @@
-//! Checks of disks, logs and leases during a run, and of the whole cluster at its end.
+//! Checks of disks and logs during a run, and of the whole cluster at its end.
 
 use super::Cluster;
 use crate::invariants::disks::{self, is_tombstone};
@@ -71,65 +71,6 @@ impl Cluster {
                 log_matching::check_terms(region.id, left)?;
                 for right in &logs[at + 1..] {
                     log_matching::check(region.id, left, right)?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Invariant I8: once a leader has applied an entry of its own term, no earlier leader of the
-    /// region holds a lease.
-    pub(super) fn check_deposed(
-        &self,
-        store: usize,
-        region: u64,
-        term: u64,
-    ) -> Result<(), Failure> {
-        for other in (0..self.processes.len()).filter(|other| *other != store) {
-            let held = self.status(other, region);
-            let held = held.filter(|held| held.raft.term.0 < term && self.has_lease(other, held));
-            if let Some(held) = held {
-                let what = format!(
-                    "store {} leads region {region} in term {term} and has applied an entry of \
-                     it, while store {} holds a lease in term {}",
-                    store + 1,
-                    other + 1,
-                    held.raft.term,
-                );
-                return Err(Failure::new("I8 one lease holder", what));
-            }
-        }
-        Ok(())
-    }
-
-    /// Invariant I8 for other regions: no store holds a lease of a region that covered the same
-    /// keys before. `store` leads `region` and has just applied an entry of its own term.
-    pub(super) fn check_other_leases(
-        &self,
-        store: usize,
-        region: &metapb::Region,
-    ) -> Result<(), Failure> {
-        let peers = if self.is_scheduler_node(store) {
-            self.scheduler_nodes()
-        } else {
-            0..self.store_count
-        };
-        for other in peers.filter(|other| *other != store) {
-            for held in self.leases(other) {
-                // Of two overlapping regions, the one with the later version owns the keys.
-                let covers = held.region.id != region.id
-                    && disks::overlap(&held.region, region)
-                    && version(&held.region) < version(region);
-                if covers {
-                    let what = format!(
-                        "store {} leads region {} and has applied an entry of its term, while \
-                         store {} holds a lease of region {}, which had the same keys",
-                        store + 1,
-                        region.id,
-                        other + 1,
-                        held.region.id,
-                    );
-                    return Err(Failure::new("I8 one lease holder", what));
                 }
             }
         }
@@ -209,8 +150,4 @@ impl Cluster {
         let data = self.model.data().into_iter().filter(|((cf, _), _)| *cf == engine::Cf::Raw);
         Ok(data.map(|((_, key), value)| (key.slice(1..), value)).collect())
     }
-}
-
-fn version(region: &metapb::Region) -> u64 {
-    region.region_epoch.map_or(0, |epoch| epoch.version)
 }

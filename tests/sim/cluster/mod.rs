@@ -23,7 +23,7 @@ mod call_state;
 mod call_wire;
 mod calls;
 mod held_messages;
-mod hibernation_checks;
+mod lease_checks;
 mod lifecycle;
 mod log_reader;
 mod log_writer;
@@ -40,6 +40,7 @@ mod second_cluster;
 mod silence;
 mod snapshots;
 mod store_loop;
+mod tick_checks;
 mod timeline_columns;
 mod timestamps;
 mod transactions;
@@ -129,7 +130,7 @@ pub struct Counts {
     /// Replicas whose data were changed.
     pub damaged: u64,
     pub destroyed: u64,
-    /// Peers that hibernated.
+    /// Peers that became idle.
     pub hibernations: u64,
     /// Batches of timestamps allocated.
     pub timestamps: u64,
@@ -174,19 +175,16 @@ pub struct Cluster {
     pub(super) process_rng: Rng,
     /// Time of the last message by region, receiving store and sending store.
     pub(super) last_received: BTreeMap<(u64, usize, usize), Nanos>,
-    /// When a store last heard that responses wait for another one's disk, by receiver and sender.
-    pub(super) slow_write_heard: BTreeMap<(usize, usize), Nanos>,
+    /// When a store last got another's support, or heard that responses wait for its disk, by
+    /// receiver and sender.
+    pub(super) store_heard: BTreeMap<(usize, usize), Nanos>,
     /// The leader transfers that the scheduler has asked for, each with its region and store.
     pub(super) instructed_transfers: Vec<(u64, usize)>,
     /// Since when a store has led a region with its current members, by store and region.
     leader_since: BTreeMap<(usize, u64), quorum_checks::LeaderSince>,
-    /// Since when a reachable store has lacked entries of a hibernated region, by region and store.
-    pub(super) lagging_since: BTreeMap<(u64, usize), Nanos>,
-    /// When a peer was last seen hibernated, by store and region.
-    pub(super) hibernated_at: BTreeMap<(usize, u64), Nanos>,
-    /// Term and region version at the last check of other stores' leases, by leader store and
-    /// region.
-    pub(super) lease_checked_at: BTreeMap<(usize, u64), (u64, u64)>,
+    /// Since when a reachable store has lacked an entry of a leader without ticks, by region and
+    /// store.
+    pub(super) lagging_since: BTreeMap<(u64, usize), (raft::LogIndex, Nanos)>,
     /// When a region last changed.
     pub(super) changed_at: BTreeMap<u64, Nanos>,
     /// Last timeline line of each region.
@@ -243,14 +241,12 @@ impl Cluster {
             invariants: Invariants::default(),
             leader_since: BTreeMap::new(),
             lagging_since: BTreeMap::new(),
-            hibernated_at: BTreeMap::new(),
-            lease_checked_at: BTreeMap::new(),
             changed_at: BTreeMap::new(),
             notices: VecDeque::new(),
             disk_rng: Rng::new(seed, Stream::Disk),
             process_rng,
             last_received: BTreeMap::new(),
-            slow_write_heard: BTreeMap::new(),
+            store_heard: BTreeMap::new(),
             instructed_transfers: Vec::new(),
             columns: BTreeMap::new(),
             cf: RawCf::Default,

@@ -25,7 +25,7 @@ pub(super) struct LeaderSince {
 
 impl Cluster {
     /// A leader that has heard from no majority for four election timeouts must have stepped down
-    /// (Raft thesis §6.2), unless its region is hibernated.
+    /// (Raft thesis §6.2).
     pub fn check_quorums(&mut self) -> Result<(), Failure> {
         let now = self.now();
         let timeout = self.config.election_timeout().times(4);
@@ -36,20 +36,15 @@ impl Cluster {
                 let region = status.region.id;
                 self.record_leader(store, &status);
                 let changed = self.changed_at.get(&region).copied().unwrap_or_default();
-                if status.hibernating {
-                    self.hibernated_at.insert((store, region), now);
-                }
-                let rested = self.hibernated_at.get(&(store, region)).copied().unwrap_or_default();
                 let led =
                     self.leader_since.get(&(store, region)).map_or(now, |leader| leader.since);
-                let settled = now.saturating_sub(changed.max(rested).max(led)) > timeout;
-                if rests || status.raft.role != raft::Role::Leader || status.hibernating || !settled
-                {
+                let settled = now.saturating_sub(changed.max(led)) > timeout;
+                if rests || status.raft.role != raft::Role::Leader || !settled {
                     continue;
                 }
                 let heard = |other: usize| {
                     let last = self.last_received.get(&(region, store, other));
-                    let last = last.max(self.slow_write_heard.get(&(store, other)));
+                    let last = last.max(self.store_heard.get(&(store, other)));
                     other == store || last.is_some_and(|at| now.saturating_sub(*at) <= timeout)
                 };
                 if !has_majority(&status.region, heard) {
@@ -92,10 +87,8 @@ impl Cluster {
             let Some((region, change)) = change_in(op) else { continue };
             let Some(status) = self.status(store, region) else { continue };
             let led = self.leader_since.get(&(store, region));
-            let rested = self.hibernated_at.get(&(store, region)).copied().unwrap_or_default();
             let knows = led
                 .is_some_and(|leader| leader.term == change.term && before(leader.since))
-                && before(rested)
                 && before(self.processes[store].state_since);
             if !knows || status.raft.term.0 != change.term {
                 continue;
@@ -109,6 +102,7 @@ impl Cluster {
                 let process = &self.processes[place];
                 // A delayed message may arrive long after its sender has crashed.
                 let heard = self.last_received.get(&(region, store, place));
+                let heard = heard.max(self.store_heard.get(&(store, place)));
                 let is_heard = heard.is_some_and(|at| now <= *at + self.config.election_timeout());
                 process.is_up() || !before(process.state_since) || is_heard
             };
@@ -138,7 +132,7 @@ fn change_in(op: &Op) -> Option<(u64, eraftpb::Entry)> {
 
 /// Whether the members for which `heard` returns true are a majority; in a joint membership, of
 /// both voter sets.
-fn has_majority(region: &metapb::Region, heard: impl Fn(usize) -> bool) -> bool {
+pub(super) fn has_majority(region: &metapb::Region, heard: impl Fn(usize) -> bool) -> bool {
     use proto::metapb::PeerRole::{DemotingVoter, IncomingVoter, Voter};
     let majority = |roles: [metapb::PeerRole; 2]| {
         let voters = region.peers.iter().filter(|peer| roles.contains(&peer.role()));

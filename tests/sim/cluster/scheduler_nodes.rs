@@ -239,8 +239,9 @@ impl Cluster {
     /// Whether the node leads in this term and holds a lease.
     fn holds_lease(&self, node: usize, term: Term) -> bool {
         let leader_status = self.status(node, SCHEDULER_REGION);
-        leader_status
-            .is_some_and(|status| status.raft.term == term && self.has_lease(node, &status))
+        leader_status.is_some_and(|status| {
+            status.raft.term == term && self.has_lease(node, status.region.id)
+        })
     }
 }
 

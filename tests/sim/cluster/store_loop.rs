@@ -18,6 +18,7 @@ use proto::eraftpb::MessageType;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::local_reader::ReadMiss;
 use raftstore::msg::{ReadRequest, StoreMsg, StoreReady, WriteRequest};
+use raftstore::store::{Ping, is_ping};
 use raftstore::{Reply, keys};
 use std::sync::atomic::Ordering;
 
@@ -49,7 +50,8 @@ impl Cluster {
             return Ok(());
         }
         self.record_event(store, &event);
-        self.handle_event(store, event)
+        self.handle_event(store, event)?;
+        self.check_leases(store)
     }
 
     fn handle_event(&mut self, store: usize, event: StoreEvent) -> Result<(), Failure> {
@@ -60,8 +62,8 @@ impl Cluster {
                 for region in briefs.chain([message.region_id]) {
                     self.last_received.insert((region, store, sender), self.queue.now());
                 }
-                if raftstore::store::announces_slow_write(&message) {
-                    self.slow_write_heard.insert((store, sender), self.queue.now());
+                if matches!(Ping::read_from(&message), Some(Ping::SlowWrite | Ping::Response(_))) {
+                    self.store_heard.insert((store, sender), self.queue.now());
                 }
                 let rejected = message.message.as_ref().is_some_and(|inner| inner.reject);
                 self.handle_msg(store, StoreMsg::Raft(*message));
@@ -249,6 +251,9 @@ impl Cluster {
         if self.config.mixed_leases && (from == 0 || to == 0) {
             message.lease_ms = 0;
         }
+        if is_ping(&message) && (self.gives_no_support(from) || self.gives_no_support(to)) {
+            message.start_key.clear();
+        }
         let arrivals = self.network.deliveries(self.queue.now(), from, to);
         if arrivals.is_empty() && self.network.is_cut(from, to) && self.process_rng.chance(50) {
             self.schedule(from, Nanos::millis(1), StoreEvent::Unreachable(to));
@@ -302,33 +307,23 @@ impl Cluster {
         }
         if self.invariants.one_leader.count() > leaders {
             self.counts.leaders += 1;
-            self.check_election(from, message.region_id)?;
+            let term = message.message.as_ref().map_or(0, |inner| inner.term);
+            self.invariants.one_lease.elected(message.region_id, term);
+            self.check_all_leases()?;
         }
         Ok(())
     }
 
-    /// Invariant I8: no leader is elected while another one holds a lease (Raft thesis §6.4.1).
-    fn check_election(&self, store: usize, region: u64) -> Result<(), Failure> {
-        let term = self.term(store, region);
-        for other in (0..self.processes.len()).filter(|other| *other != store) {
-            let held = self.status(other, region);
-            let held = held.filter(|status| self.has_lease(other, status));
-            if held.is_some_and(|status| status.raft.term.0 < term) {
-                let what = format!(
-                    "store {} is elected leader of region {region} while store {} holds a lease",
-                    store + 1,
-                    other + 1
-                );
-                return Err(Failure::new("I8 one lease holder", what));
-            }
-        }
-        Ok(())
+    /// Whether the pings between this store and the others lose their content, so that each takes
+    /// the other for the previous release. Every start may be an upgrade, or the way back.
+    pub(super) fn gives_no_support(&self, store: usize) -> bool {
+        self.config.mixed_leases && store == 0 && self.processes[store].incarnation % 2 == 1
     }
 
     /// Invariant I7: a lease read now would return current data.
     fn probe_lease(&self, store: usize) -> Result<(), Failure> {
-        for held in self.leases(store) {
-            let region = held.region.id;
+        for (held, _) in self.leases(store) {
+            let region = held.id;
             let position = self.invariants.fresh_reads.position(region);
             let applied = self.apply_state(store, region).applied_index.0;
             FreshReads::served(store, region, applied, position, "lease")?;

@@ -111,28 +111,6 @@ impl Cluster {
         stored.and_then(|bytes| ApplyState::decode(&bytes)).unwrap_or_default()
     }
 
-    /// Term of a region's Raft node on a store; 0 if the process is down.
-    pub(super) fn term(&self, store: usize, region: u64) -> u64 {
-        self.status(store, region).map_or(0, |status| status.raft.term.0)
-    }
-
-    /// Whether the store would serve a lease read of the region now.
-    pub(super) fn has_lease(&self, store: usize, status: &RegionStatus) -> bool {
-        let process = &self.processes[store];
-        let now = self.now();
-        let header = self.header(&status.region);
-        process.running.as_ref().is_some_and(|running| {
-            running.reader.read(&header, || process.clock.read(now), |_| ()).is_ok()
-        })
-    }
-
-    /// The regions for which a store holds a lease.
-    pub(super) fn leases(&self, store: usize) -> Vec<RegionStatus> {
-        let Some(running) = &self.processes[store].running else { return Vec::new() };
-        let led = running.store.led_regions().filter_map(|id| running.store.region_status(id));
-        led.filter(|status| self.has_lease(store, status)).collect()
-    }
-
     /// Index of the snapshot that is being installed, or 0.
     pub fn pending_snapshot(&self, store: usize, region: u64) -> u64 {
         let key = Key::PendingSnapshot(RegionId::from(region)).encode();

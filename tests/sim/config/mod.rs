@@ -136,7 +136,8 @@ pub struct SimConfig {
     /// Time for which a store loop does nothing else when it reads a value from the engine.
     pub engine_read: Nanos,
     /// Stores have leases of different lengths, which change with each start. The first store
-    /// neither announces its lease nor learns those of others, like an earlier version.
+    /// neither announces its lease nor learns those of others, and gives no support after every
+    /// other start, like earlier versions.
     pub mixed_leases: bool,
     /// The memory for a store's notes of changed raw keys. If it is set, stores ask the scheduler
     /// which keys are followed.

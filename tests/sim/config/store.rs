@@ -25,8 +25,6 @@ pub fn store_config(seed: u64, sim: &SimConfig) -> Config {
     config.region_part_bytes = (sim.region_max_bytes / 2).max(1);
     config.split_check_ticks = 4;
     config.hibernate_ticks = sim.hibernate_ticks;
-    // Half of the seeds use the code paths for many regions.
-    config.many_regions_min = if seed.is_multiple_of(2) { 1 } else { 64 };
     config.sleeping_heartbeat_ticks = sim.report_ticks * 8;
     config.stale_check_ticks = sim.election_timeout_ticks * 2;
     config.merge_timeout_ticks = sim.merge_timeout_ticks;

@@ -11,7 +11,8 @@
 //! | [`hard_state`] | I6: term and commit index never decrease | §3.8 |
 //! | [`promises`] | I6: terms, votes and acknowledged entries survive restarts | §3.4, §3.8 |
 //! | [`structure`] | the indexes of a Raft node are in order | §3.5 |
-//! | [`fresh_reads`] | I7, I8: reads are current; there is one lease holder | §6.4 |
+//! | [`fresh_reads`] | I7: reads are current | §6.4 |
+//! | [`one_lease`] | I8: no lease coexists with a later leader of its keys | §6.4.1 |
 //! | [`exactly_once`] | I8, I10, I11: data and range result from the applied entries | §5.1, §6.3 |
 //! | [`unique`] | I13: ids and timestamps are unique, timestamps grow | |
 //! | [`point_cost`] | I17: a request for given keys costs what these keys hold | |
@@ -36,6 +37,7 @@ pub mod hard_state;
 pub mod leader_complete;
 pub mod log_matching;
 pub mod one_leader;
+pub mod one_lease;
 pub mod point_cost;
 pub mod promises;
 pub mod scheduling;
@@ -73,6 +75,7 @@ impl<'a> Sent<'a> {
 #[derive(Debug, Default)]
 pub struct Invariants {
     pub one_leader: one_leader::OneLeader,
+    pub one_lease: one_lease::OneLease,
     pub leader_complete: leader_complete::LeaderComplete,
     pub state_machine: state_machine::StateMachine,
     pub commit_rule: commit_rule::CommitRule,

@@ -32,15 +32,11 @@ pub(super) const ALL: &[Scenario] = &[
 fn hibernating(config: &mut SimConfig) {
     config.hibernate_ticks = 5;
     config.heartbeat_interval_ticks = 2;
-    // A probe counts as a read, which keeps the region awake.
-    config.probe_leases = false;
-    // With its reports a hibernated leader also finds peers that lag.
-    config.report_ticks = 40;
 }
 
 fn await_hibernation(run: &mut Run) -> Result {
     run.until("the region hibernates", |cluster| {
-        (0..3).all(|store| cluster.status(store, REGION).is_some_and(|status| status.hibernating))
+        (0..3).all(|store| cluster.status(store, REGION).is_some_and(|status| status.idle))
     })
 }
 

@@ -130,6 +130,10 @@ impl Run {
         self.until("all replicas are up to date", Cluster::has_converged)
     }
 
+    pub(super) fn await_rest(&mut self) -> Result {
+        self.until("the region rests under a lease", |cluster| cluster.is_at_rest(REGION))
+    }
+
     pub(super) fn finish_calls(&mut self) -> Result {
         self.until("all calls have ended", |cluster| cluster.open_calls() == 0)
     }

@@ -16,9 +16,9 @@ use super::cluster::regions::RegionTree;
 
 /// An instruction without effect is repeated after this time.
 const REPEAT_MS: u64 = 2000;
-/// Longest wait for a region heartbeat after an instruction; an awake leader sends one every 10 s.
+/// Longest wait for a region heartbeat after an instruction; an active leader sends one every 10 s.
 const ANSWER_TIMEOUT_MS: u64 = 15_000;
-/// Longest wait for a region heartbeat without an instruction; a hibernated leader sends one every
+/// Longest wait for a region heartbeat without an instruction; an idle leader sends one every
 /// minute.
 const REPORT_TIMEOUT_MS: u64 = 150_000;
 

@@ -7,7 +7,7 @@
 //!   wait in [`repair_queue`].
 //! - [`stuck_work`] and [`blocked_moves`] report what does not get done.
 //!
-//! A region without a leader sends no heartbeats and a hibernated one few, so its last report is
+//! A region without a leader sends no heartbeats and an idle one few, so its last report is
 //! combined with the heartbeats of its stores.
 
 mod balance;

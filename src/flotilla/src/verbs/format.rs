@@ -3,7 +3,7 @@
 //! In JSON, ids and counters are strings, because a JSON number may lose the low bits of a u64;
 //! keys are escaped as the shell reads them; sizes are in bytes.
 //!
-//! Scripts compare names and states, such as `asleep` for a hibernated region, so these stay as
+//! Scripts compare names and states, such as `asleep` for an idle region, so these stay as
 //! they are. Sentences that explain something may be improved.
 
 pub(super) use admin::text::{count, damage, duration, line, size, time_ago, unix_time as time};

@@ -113,7 +113,7 @@ impl Peer {
     pub(super) fn hand_over(&mut self, entries: Vec<Entry>, out: &mut ReadyBuilder) {
         let Some(last) = entries.last().map(|entry| entry.index) else { return };
         self.apply.hand_over(&entries);
-        self.tick_rate.on_handed_over();
+        self.deferred_apply.on_handed_over();
         if let Some(entries) = self.snapshot.hold(entries) {
             let proposals = self.requests.proposals.take_up_to(last);
             let region = self.region.id();
@@ -123,6 +123,7 @@ impl Peer {
 
     /// The applier has made progress. Returns the effects that concern the store.
     pub(crate) fn on_applied(&mut self, result: ApplyResult, context: &Context<'_>) -> Vec<Effect> {
+        let was_changing_boundaries = self.is_changing_boundaries();
         self.apply.on_applied(&result);
         // The calls that wrote these entries have ended, and no longer account for their memory.
         self.trim_entry_cache(context.entry_cache_bytes);
@@ -166,6 +167,10 @@ impl Peer {
         self.raft.advance_apply_to(result.applied_index);
         self.observe_leadership(context);
         self.publish_delegate(context);
+        // A change that the applier has refused leaves the delegate in place, with a limited lease.
+        if was_changing_boundaries {
+            self.publish_lease(context);
+        }
         self.release_reads();
         for_store
     }

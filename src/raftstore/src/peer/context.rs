@@ -1,11 +1,12 @@
 //! What a peer sees of its store during one step.
 
-use proto::metapb::Impairment;
+use proto::metapb::{self, Impairment};
 
 use crate::config::Config;
 use crate::local_reader::ReadRegistry;
 use crate::store_liveness::StoreLiveness;
 use crate::store_reports::{DiskUsage, StoreReports};
+use crate::support::{HeldSupport, Standing};
 use crate::time::Instant;
 
 #[derive(Clone, Copy, Debug)]
@@ -13,12 +14,15 @@ pub(crate) struct Context<'a> {
     pub(crate) config: &'a Config,
     pub(crate) registry: &'a ReadRegistry,
     pub(crate) stores: &'a StoreLiveness,
+    pub(crate) support: &'a HeldSupport,
     pub(crate) reports: &'a StoreReports,
     /// How full this store's disk is.
     pub(crate) disk: DiskUsage,
     pub(crate) now: Instant,
     /// Ticks that the store has counted.
     pub(crate) tick: u64,
+    /// Ticks between the heartbeats of a leader that waits. They grow if many peers wait.
+    pub(crate) heartbeat_ticks: u32,
     /// The newest log write that is durable, and with it all before.
     pub(crate) persisted_write: u64,
     /// What keeps this store from serving.
@@ -32,6 +36,11 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// The standing of another peer's store.
+    pub(super) fn standing_of(&self, peer: &metapb::Peer) -> Standing {
+        self.support.standing(peer.store_id.into())
+    }
+
     /// What keeps a store from serving, as far as this one knows.
     pub(crate) fn impairment_of(&self, store: u64) -> Impairment {
         if store == self.config.store_id.get() {

@@ -77,6 +77,9 @@ impl EntryCache {
                 self.size_bytes -= entry.size_bytes();
             }
         }
+        if bytes_max == 0 {
+            self.entries.shrink_to_fit();
+        }
     }
 
     pub(super) fn clear(&mut self) {

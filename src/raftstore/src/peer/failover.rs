@@ -3,7 +3,7 @@
 //! (`store/failover.rs`).
 
 use proto::metapb;
-use raft::{Message, MessageBody, Role};
+use raft::{Message, MessageBody, NodeId, Role};
 
 use super::{Context, Peer};
 use crate::membership::is_voter;
@@ -12,28 +12,14 @@ use crate::membership::is_voter;
 const CAMPAIGN_STEP_TICKS: u32 = 3;
 
 impl Peer {
-    /// The store of this peer's leader has failed, so no lease rests on this peer any more.
+    /// The process of this peer's leader has failed, so no lease rests on this peer any more.
     /// `pre_vote` is a request that it had to ignore until now.
     pub(crate) fn forget_leader(&mut self, pre_vote: Option<Message>, context: &Context<'_>) {
-        self.hibernation.wake_to_campaign();
-        // Impaired stores go last. The others have another order in each region, so that they share
-        // the new leaders.
-        let region = self.region.id().get();
-        let order = |peer: &metapb::Peer| {
-            let mixed = peer.id.wrapping_add(region).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-            (context.impairment_of(peer.store_id), mixed)
-        };
-        let me = order(&self.me());
-        let rank = self.other_voters_left(context).filter(|peer| order(peer) < me).count();
+        self.binding = None;
         // A voter that campaigns already goes first.
-        let rank = rank.max(usize::from(pre_vote.is_some()));
-        // Voters of earlier versions wait for silence, and drop a request that is a tick early.
-        let timeout_ticks = u64::from(context.config.election_timeout_ticks);
-        let is_early =
-            |store| context.stores.last_contact_tick(store) + timeout_ticks > context.tick;
-        let at_once = self.leader_store().is_some_and(is_early);
-        self.raft.forget_leader(1 + rank as u32 * CAMPAIGN_STEP_TICKS);
-        if rank == 0 && at_once {
+        let rank = self.campaign_rank(context).max(u32::from(pre_vote.is_some()));
+        self.campaign_in_turn(rank, context);
+        if rank == 0 {
             self.raft.campaign();
         }
         if let Some(pre_vote) = pre_vote
@@ -42,6 +28,34 @@ impl Peer {
             self.campaign_if_ahead(&pre_vote, context);
         }
         self.observe_leadership(context);
+    }
+
+    /// The leader has released this peer. The first turn is left to the peer that may have made it
+    /// step down.
+    pub(super) fn await_successor(&mut self, context: &Context<'_>) {
+        self.campaign_in_turn(1 + self.campaign_rank(context), context);
+    }
+
+    /// Lets Raft vote from now on, and campaign after `rank` other voters.
+    fn campaign_in_turn(&mut self, rank: u32, context: &Context<'_>) {
+        // Before the store's start this peer may have been bound to another leader. Only Raft's own
+        // wait keeps that promise.
+        let may_be_promised = context.tick < context.config.election_timeout_ticks.into();
+        if !may_be_promised {
+            self.raft.forget_leader(1 + rank * CAMPAIGN_STEP_TICKS);
+        }
+    }
+
+    /// The number of voters that campaign before this one. Impaired stores go last. The others have
+    /// another order in each region, so that they share the new leaders.
+    fn campaign_rank(&self, context: &Context<'_>) -> u32 {
+        let region = self.region.id().get();
+        let order = |peer: &metapb::Peer| {
+            let mixed = peer.id.wrapping_add(region).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+            (context.impairment_of(peer.store_id), mixed)
+        };
+        let me = order(&self.me());
+        self.other_voters_left(context).filter(|peer| order(peer) < me).count() as u32
     }
 
     /// Campaigns before its turn if `pre_vote` is from the only other voter left, and that one
@@ -62,8 +76,10 @@ impl Peer {
         &'a self,
         context: &'a Context<'_>,
     ) -> impl Iterator<Item = &'a metapb::Peer> {
-        self.region
-            .others()
-            .filter(|peer| is_voter(peer) && !context.stores.has_failed(peer.store_id.into()))
+        self.region.others().filter(|peer| {
+            let store = peer.store_id.into();
+            let is_gone = context.stores.has_failed(store) || context.stores.is_suspected(store);
+            is_voter(peer) && !is_gone && self.raft.leader_id() != Some(NodeId(peer.id))
+        })
     }
 }

@@ -54,12 +54,16 @@ impl Peer {
     }
 
     /// A leader without space refuses new data, so it leaves if another one would accept them.
-    pub(super) fn leave_low_disk(&mut self, context: &Context<'_>) {
-        if context.disk != DiskUsage::Normal && self.lacks_space_to_lead(self.peer_id(), context) {
+    /// Returns whether it has to, even if no other store can lead at the moment.
+    pub(super) fn leave_low_disk(&mut self, context: &Context<'_>) -> bool {
+        let must_leave =
+            context.disk != DiskUsage::Normal && self.lacks_space_to_lead(self.peer_id(), context);
+        if must_leave {
             let others = self.region.others().filter(|peer| self.has_space(peer, context));
             let others: Vec<PeerId> = others.map(|peer| peer.id.into()).collect();
             self.transfer_to_best(|id| others.contains(&id), context);
         }
+        must_leave
     }
 
     /// Whether a peer lacks space while a majority has some, or gets no entries.

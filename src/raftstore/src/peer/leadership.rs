@@ -9,32 +9,26 @@
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
-use std::time::Duration;
 
 use proto::ids::{PeerId, StoreId};
 use proto::metapb::Impairment;
 use raft::{LogIndex, Role, Term};
 
+use super::lease::LeaseState;
 use super::{Context, Peer};
-use crate::config::ReadMode;
 use crate::error::RegionError;
-use crate::lease::Lease;
 use crate::local_reader::ReadDelegate;
 use crate::msg::RequestHeader;
-use crate::time::Instant;
 
 /// The term in which this peer leads, and its right to serve reads.
 ///
 /// Invariants:
 /// 1. Lease and delegate belong to one term; [`Leadership::end`] drops them.
 /// 2. A delegate that was published is in the store's registry until it is withdrawn.
-/// 3. There is no lease during a transfer, nor for the rest of the term once `MsgTimeoutNow` was
-///    sent: the campaign that it starts overrides the followers' election timeouts, whenever it
-///    arrives.
 #[derive(Debug, Default)]
 pub(super) struct Leadership {
     term: Option<Term>,
-    pub(super) lease: Option<Lease>,
+    pub(super) lease: LeaseState,
     delegate: Option<Arc<ReadDelegate>>,
     pub(super) transfer: Transfer,
     /// The target of the last transfer in this term.
@@ -58,11 +52,6 @@ impl Leadership {
         self.term
     }
 
-    pub(super) fn begin(&mut self, term: Term, lease: Duration) {
-        self.term = Some(term);
-        self.lease = Some(Lease::new(term, lease));
-    }
-
     /// Leadership is lost. The delegate must have been withdrawn before.
     pub(super) fn end(&mut self) {
         debug_assert!(self.delegate.is_none(), "readers would go on");
@@ -73,28 +62,6 @@ impl Leadership {
     /// only while this peer may serve.
     pub(super) fn delegate(&self) -> Option<&Arc<ReadDelegate>> {
         self.delegate.as_ref()
-    }
-
-    /// Extends the lease after a quorum has confirmed a message sent at `sent`. Returns whether it
-    /// became longer.
-    pub(super) fn renew_lease(&mut self, sent: Instant) -> bool {
-        let Some(term) = self.term else { return false };
-        self.lease.as_mut().is_some_and(|lease| lease.renew(term, sent))
-    }
-
-    /// This leader stops sending heartbeats: it has no lease until a later round is confirmed.
-    pub(super) fn suspend_lease(&mut self) {
-        if let Some(lease) = &mut self.lease {
-            lease.suspend();
-        }
-    }
-
-    pub(super) fn is_lease_void(&self) -> bool {
-        self.lease.is_some_and(|lease| lease.is_void())
-    }
-
-    pub(super) fn is_lease_running_out(&self, now: Instant) -> bool {
-        self.lease.is_some_and(|lease| lease.is_running_out(now))
     }
 }
 
@@ -114,15 +81,14 @@ impl Peer {
         }
         self.raft.defer_apply(false);
         if let Some(term) = leading {
-            self.leadership.begin(term, context.config.lease());
-            self.outgoing.heartbeat_due = true;
+            self.leadership.term = Some(term);
+            self.begin_leader_upkeep(context);
             self.load.restart(context.now);
             self.heartbeats.reset(context.tick, self.region.meta());
-            // Raft has proposed the first entry of the term itself. Its commit is the first thing
-            // that a quorum confirms.
+            // Raft has proposed the first entry of the term itself.
             let first = self.raft.last_index();
             self.requests.proposals.keep_awaited(first);
-            self.requests.proposals.push(first, term, context.now, Vec::new());
+            self.ticks.awaited_index = first;
             self.publish_delegate(context);
             self.suspend_full_followers(context);
         }
@@ -130,6 +96,7 @@ impl Peer {
 
     fn step_down(&mut self, context: &Context<'_>) {
         self.withdraw_delegate(context);
+        self.release_followers(&[]);
         // A stalled store would not apply the entries soon.
         let all_wait =
             self.leadership.is_transferring() && context.impairment != Impairment::Stalled;
@@ -145,7 +112,6 @@ impl Peer {
         self.raft.storage_mut().snapshot_requests_mut().clear();
         self.log_gc.on_leadership_lost();
         self.size.cancel_requests();
-        self.hibernation.stop_asking();
     }
 
     /// Ends the wait of a former leader's proposals, by the age of the last of them.
@@ -245,48 +211,6 @@ impl Peer {
         }
     }
 
-    /// A quorum has confirmed a message that this leader sent at `sent`. The lease is not renewed
-    /// while a split or merge is under way (see [`Peer::propose_boundary_change`]).
-    pub(super) fn renew_lease(&mut self, sent: Instant, context: &Context<'_>) {
-        if !self.is_leader() {
-            return;
-        }
-        if self.is_changing_boundaries() || self.is_merging() {
-            return;
-        }
-        // A store with shorter timeouts would vote before a longer lease has ended.
-        let limits = self.region.others().filter_map(|p| context.reports.of(p.store_id).lease());
-        let duration = limits.fold(context.config.lease(), Ord::min);
-        if let Some(lease) = &mut self.leadership.lease {
-            lease.set_duration(duration);
-        }
-        if self.leadership.renew_lease(sent) {
-            self.publish_lease(context);
-        }
-    }
-
-    /// Renews the lease from the time at which the newest committed entry was proposed: a quorum
-    /// has confirmed this leader since then.
-    pub(super) fn renew_lease_by_commit(&mut self, context: &Context<'_>) {
-        if !self.is_leader() {
-            return;
-        }
-        let commit = self.raft.commit_index();
-        if let Some(sent) = self.requests.proposals.newest_committed_at(self.raft.term(), commit) {
-            self.renew_lease(sent, context);
-        }
-    }
-
-    pub(super) fn publish_lease(&self, context: &Context<'_>) {
-        if self.has_applied_own_term()
-            && context.config.reads == ReadMode::Lease
-            && let (Some(lease), Some(delegate)) =
-                (self.leadership.lease, self.leadership.delegate())
-        {
-            delegate.set_lease(lease.until());
-        }
-    }
-
     pub(crate) fn commit_index(&self) -> LogIndex {
         self.raft.commit_index()
     }
@@ -308,28 +232,9 @@ impl Peer {
     /// Campaigns at once: this store's peer led the undivided region or is the only voter, so it is
     /// likely to be elected.
     pub(crate) fn campaign(&mut self, context: &Context<'_>) {
-        self.raft.campaign();
-        self.observe_leadership(context);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_transfer_ends_with_the_term_and_its_lease_before() {
-        let at = Instant::from_ms;
-        let mut leadership = Leadership::default();
-        assert!(!leadership.renew_lease(at(0)), "a follower has none");
-        leadership.begin(Term(7), Duration::from_millis(400));
-        assert!(leadership.renew_lease(at(100)));
-        leadership.begin_transfer();
-        leadership.give_up_transfer(true);
-        assert!(!leadership.renew_lease(at(200)), "void for the rest of the term");
-        leadership.begin_transfer();
-        leadership.end();
-        leadership.begin(Term(8), Duration::from_millis(400));
-        assert!(!leadership.is_transferring() && leadership.renew_lease(at(300)));
+        if self.binding.is_none() {
+            self.raft.campaign();
+            self.observe_leadership(context);
+        }
     }
 }

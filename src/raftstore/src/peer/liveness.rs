@@ -1,28 +1,17 @@
 //! Which of the region's other peers are alive.
 //!
-//! Most heartbeats say no more than that their sender is alive, and so does any other message of
-//! its store. So a message from a store counts as one of its peers: it resets the election timeout
-//! of the followers of a peer there, and counts when a leader checks for a quorum. Stores with
-//! nothing else to send ping each other.
+//! A leader that gets ticks sends heartbeats, and judges by the responses. One that gets none has
+//! all the responses that it needs, so a bound follower is alive as long as its support is renewed.
 //!
-//! A store's messages do not tell whether its peer still leads. So a peer that has lost its
-//! leadership and knows no leader tells all others (`MsgRegionWakeUp`), and its former followers
-//! stop counting its store's messages. Any peer also stops counting them when it has missed two
-//! heartbeats or their responses; then the usual timeouts apply.
-//!
-//! A follower's responses wait for its log writes. While those are slow, its store says so, and
-//! counts for the quorum of a leader however long they take.
-//!
-//! Leases stay safe: they rest on the followers' election timeouts, which these rules only
-//! lengthen.
+//! The check for a quorum is more patient, because an election does not help against overload. It
+//! counts bound, supported followers, and those whose store says that it waits for its disk.
 
 use proto::ids::{PeerId, StoreId};
 use proto::metapb;
-use raft::{LogIndex, NodeId, ProgressState, Role};
+use raft::{LogIndex, NodeId, ProgressState};
 
-use super::tick::quiet_heartbeat_ticks;
+use super::previous_release::heartbeat_interval;
 use super::{Context, Peer};
-use crate::config::Config;
 use crate::membership::has_majority;
 
 #[derive(Clone, Copy, Debug)]
@@ -64,14 +53,6 @@ impl PeerHeartbeats {
 
     pub(super) fn record(&mut self, id: PeerId, tick: u64) {
         if let Some(contact) = self.get_mut(id) {
-            contact.tick = tick;
-        }
-    }
-
-    /// The peer's store was heard from at `tick`, which counts for the peer unless it was heard
-    /// from since.
-    fn record_store(&mut self, id: PeerId, tick: u64) {
-        if let Some(contact) = self.get_mut(id) {
             contact.tick = tick.max(contact.tick);
         }
     }
@@ -91,87 +72,63 @@ impl PeerHeartbeats {
         (index == matched).then_some(tick.saturating_sub(since))
     }
 
-    /// For how many ticks a peer has been silent; `None` if it is no member.
-    pub(super) fn silent_ticks(&self, id: PeerId, tick: u64) -> Option<u64> {
-        self.get(id).map(|contact| tick.saturating_sub(contact.tick))
+    /// When a peer was last heard from; `None` if it is no member.
+    pub(super) fn heard_tick(&self, id: PeerId) -> Option<u64> {
+        self.get(id).map(|contact| contact.tick)
     }
-
-    /// Whether a peer was heard from within the last `timeout_ticks`.
-    pub(super) fn is_live(&self, id: PeerId, tick: u64, timeout_ticks: u32) -> bool {
-        self.silent_ticks(id, tick).is_some_and(|silent| silent < u64::from(timeout_ticks))
-    }
-}
-
-/// For how long a follower relies on the store of a leader that sends nothing itself: two quiet
-/// heartbeats.
-fn leader_store_ticks(config: &Config) -> u32 {
-    2 * quiet_heartbeat_ticks(config)
-}
-
-/// For how long a leader relies on the store of a follower that sends nothing itself. It is shorter
-/// than [`leader_store_ticks`], so that a leader without a quorum steps down in time.
-fn follower_store_ticks(config: &Config) -> u64 {
-    u64::from(quiet_heartbeat_ticks(config)) * 3 / 2
 }
 
 impl Peer {
-    /// Ticks Raft, and tells it which peers are alive according to their stores.
+    /// Ticks Raft, and tells a leader which followers count for its quorum without a response.
     pub(super) fn tick_raft(&mut self, context: &Context<'_>) {
         if self.lost_entries().is_some() {
             return;
         }
         let timeout_ticks = context.config.election_timeout_ticks;
-        if self.is_leader() && self.raft.election_elapsed_ticks() + 1 >= timeout_ticks {
-            // This tick checks for a quorum.
-            let is_live = |peer: &&metapb::Peer| {
-                let contact = context.stores.last_contact_tick(StoreId::from(peer.store_id));
-                let id = PeerId::from(peer.id);
-                let silent = self.heartbeats.silent_ticks(id, context.tick);
-                let is_heard = contact + u64::from(timeout_ticks) > context.tick
-                    && silent.is_some_and(|ticks| ticks < follower_store_ticks(context.config));
-                is_heard || context.waits_for_disk(peer.store_id)
-            };
-            let region = self.region.meta().clone();
-            for peer in region.peers.iter().filter(is_live) {
-                self.raft.mark_active(NodeId(peer.id));
+        let checks_quorum =
+            self.is_leader() && self.raft.election_elapsed_ticks() + 1 >= timeout_ticks;
+        if checks_quorum {
+            // Raft's timer goes on from where the last ticks have left it, so the followers may
+            // have had no time to respond.
+            let is_early = self.ticks.given < timeout_ticks;
+            for peer in &self.region.meta().clone().peers {
+                let is_supported = self.is_supported_by(peer, context);
+                if is_early || is_supported || context.waits_for_disk(peer.store_id) {
+                    self.raft.mark_active(NodeId(peer.id));
+                }
             }
         }
+        self.raft.set_heartbeat_interval(context.heartbeat_ticks);
         self.raft.tick();
-        if self.raft.role() != Role::Follower {
-            return;
-        }
-        let Some(leader) = self.raft.leader_id() else { return };
-        let contact =
-            self.leader_store().map_or(0, |store| context.stores.last_contact_tick(store));
-        if contact >= context.tick && self.relies_on_leader_store(context.config) {
-            self.raft.mark_active(leader);
+    }
+
+    /// For how many ticks another peer has given no sign of life; `None` if it is no member.
+    pub(super) fn silent_ticks(&self, id: PeerId, context: &Context<'_>) -> Option<u64> {
+        let support = self.leadership.lease.support_of(id).filter(|_| !self.is_ticked());
+        let renewed_tick = support.map_or(0, |support| support.renewed_tick());
+        Some(context.tick.saturating_sub(self.heartbeats.heard_tick(id)?.max(renewed_tick)))
+    }
+
+    /// Ticks begin. The silence of a follower counts from the last renewal of its support.
+    pub(super) fn record_support_as_contact(&mut self) {
+        for id in self.region.others().map(|peer| PeerId::from(peer.id)) {
+            if let Some(support) = self.leadership.lease.support_of(id) {
+                self.heartbeats.record(id, support.renewed_tick());
+            }
         }
     }
 
-    /// Whether messages from the leader's store count as heartbeats of the leader.
-    pub(super) fn relies_on_leader_store(&self, config: &Config) -> bool {
-        self.stale_check.has_heard_leader(leader_store_ticks(config))
-    }
-
-    /// Whether another peer was heard from lately, as often as it has reason to send something.
+    /// Whether another peer has given a sign of life lately.
     pub(super) fn is_live(&self, id: PeerId, context: &Context<'_>) -> bool {
-        let timeout_ticks =
-            context.config.election_timeout_ticks.max(3 * self.raft.heartbeat_interval());
-        let has_store_failed = |peer: &metapb::Peer| {
-            let store = StoreId::from(peer.store_id);
-            context.stores.last_contact_tick(store) > 0 && context.stores.has_failed(store)
-        };
-        self.heartbeats.is_live(id, context.tick, timeout_ticks)
-            && !self.find_peer(id).is_some_and(has_store_failed)
-    }
-
-    /// Counts the last message of each store as one of its peer, which sent nothing while the
-    /// region was hibernated.
-    pub(super) fn record_store_contacts(&mut self, context: &Context<'_>) {
-        for peer in &self.region.meta().peers {
-            let tick = context.stores.last_contact_tick(StoreId::from(peer.store_id));
-            self.heartbeats.record_store(PeerId::from(peer.id), tick);
-        }
+        let Some(peer) = self.find_peer(id) else { return false };
+        let config = context.config;
+        let interval_ticks = heartbeat_interval(peer, context);
+        let timeout_ticks = u64::from(config.election_timeout_ticks.max(3 * interval_ticks));
+        let store = StoreId::from(peer.store_id);
+        let has_store_failed =
+            context.stores.last_contact_tick(store) > 0 && context.stores.has_failed(store);
+        !has_store_failed
+            && self.silent_ticks(id, context).is_some_and(|ticks| ticks < timeout_ticks)
     }
 
     /// Whether a peer has been heard from lately and follows the log closely.
@@ -213,11 +170,10 @@ mod tests {
         heartbeats.reset(100, &region(&[1, 2]));
         heartbeats.record(one, 110);
         heartbeats.record(three, 110);
-        assert_eq!(heartbeats.silent_ticks(one, 115), Some(5));
-        assert!(heartbeats.is_live(one, 121, 12) && !heartbeats.is_live(two, 112, 12));
+        assert_eq!(heartbeats.heard_tick(one), Some(110));
         heartbeats.update_members(115, &region(&[2, 3]));
-        assert_eq!(heartbeats.silent_ticks(one, 115), None, "no longer a member");
-        assert_eq!(heartbeats.silent_ticks(two, 115), Some(15));
-        assert_eq!(heartbeats.silent_ticks(three, 115), Some(0));
+        assert_eq!(heartbeats.heard_tick(one), None, "no longer a member");
+        assert_eq!(heartbeats.heard_tick(two), Some(100));
+        assert_eq!(heartbeats.heard_tick(three), Some(115));
     }
 }

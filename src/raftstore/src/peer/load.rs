@@ -41,6 +41,15 @@ impl RegionLoad {
         *self = RegionLoad { flow_since: now, period_since: now, ..RegionLoad::default() };
     }
 
+    /// The region was idle until now, so a new period begins.
+    pub(super) fn end_idle_time(&mut self, now: Instant) {
+        self.period_since = now;
+    }
+
+    pub(super) fn drop_sample(&mut self) {
+        self.sample = None;
+    }
+
     pub(super) fn on_write(&mut self, request: &Request) {
         self.requests += 1;
         if self.requests.is_multiple_of(SAMPLE_EVERY)
@@ -102,18 +111,17 @@ fn first_key(request: &Request) -> Option<&[u8]> {
 }
 
 impl Peer {
-    /// Adds what the readers have counted to the region's load.
-    pub(super) fn collect_reads(&mut self) {
+    /// Adds what the readers have counted to the region's load. Returns whether there were reads.
+    pub(super) fn collect_reads(&mut self) -> bool {
         let delegate = self.leadership.delegate();
-        if let Some(load) = delegate.and_then(|delegate| delegate.take_load()) {
-            self.load.on_reads(load);
-        }
+        let Some(load) = delegate.and_then(|delegate| delegate.take_load()) else { return false };
+        self.load.on_reads(load);
+        true
     }
 
     /// Ends a period of `split_check_ticks` at the leader, and requests a split if the region has
     /// been busy for too long.
     pub(super) fn tick_load(&mut self, context: &Context<'_>) {
-        self.collect_reads();
         let limit = context.config.split_requests_per_second;
         if let Some(sample) = self.load.end_period(context.now, limit)
             && let Some(key) = split_key_of_sample(sample)

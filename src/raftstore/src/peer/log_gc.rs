@@ -170,14 +170,6 @@ impl Peer {
         self.raft.commit_index().distance_from(follower.matched.max(truncated)) > lag_max.max(1)
     }
 
-    /// Checks every `log_gc_ticks` whether this leader's log can be compacted.
-    pub(super) fn tick_log_gc(&mut self, context: &Context<'_>) {
-        let period = u64::from(context.config.log_gc_ticks);
-        if context.tick.wrapping_add(self.region.id().get()).is_multiple_of(period) {
-            self.propose_compaction(context);
-        }
-    }
-
     /// Compacts what all members have, if this leader's log has grown much since the last time.
     pub(super) fn compact_grown_log(&mut self, context: &Context<'_>) {
         // The newest entries are still on their way, so twice the limit is needed for a compaction.
@@ -192,9 +184,8 @@ impl Peer {
     }
 
     /// Limits the entries in memory. A region in which nothing happens keeps none.
-    pub(super) fn tick_entry_cache(&mut self, context: &Context<'_>) {
-        let check = context.tick.is_multiple_of(u64::from(context.config.log_gc_ticks));
-        let idle = check && !std::mem::take(&mut self.log_gc.active);
+    pub(super) fn trim_unused_entry_cache(&mut self, context: &Context<'_>) {
+        let idle = !std::mem::take(&mut self.log_gc.active);
         self.trim_entry_cache(if idle { 0 } else { context.entry_cache_bytes });
     }
 
@@ -229,7 +220,8 @@ impl Peer {
         (common.distance_from(truncated) > limit).then_some(common)
     }
 
-    fn propose_compaction(&mut self, context: &Context<'_>) {
+    /// Proposes to compact what no member needs, or what costs more than it saves.
+    pub(super) fn propose_compaction(&mut self, context: &Context<'_>) {
         if self.must_keep_log() {
             return;
         }

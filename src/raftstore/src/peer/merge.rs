@@ -125,7 +125,11 @@ impl Peer {
     }
 
     /// Whether this region, led here, can be merged into `target`.
-    fn check_source(&self, target: &metapb::Region) -> Result<(), RegionError> {
+    fn check_source(
+        &self,
+        target: &metapb::Region,
+        context: &Context<'_>,
+    ) -> Result<(), RegionError> {
         self.check_unchanging()?;
         let region = self.region();
         check_direction(region, target)?;
@@ -137,7 +141,7 @@ impl Peer {
         }
         for progress in self.raft.status().progress {
             // The region would serve nobody while a peer catches up.
-            let replicating = progress.recent_active
+            let replicating = self.is_live(progress.id.0.into(), context)
                 && progress.state != ProgressState::Snapshot
                 && !self.is_far_behind(&progress)
                 && self.keeps_entry(progress.matched.next());
@@ -168,7 +172,7 @@ impl Peer {
         target: metapb::Region,
         context: &Context<'_>,
     ) -> Result<(), RegionError> {
-        self.check_source(&target)?;
+        self.check_source(&target, context)?;
         let epoch = self.epoch();
         self.propose_boundary_change(Command::PrepareMerge { epoch, target }, context)
     }

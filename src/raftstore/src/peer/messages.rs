@@ -1,17 +1,19 @@
 //! Raft's messages: stepping those that arrive, and sending them whole or in compact form.
 //!
 //! A compact message shares an envelope with those of other regions ([`crate::ready`]). Its
-//! receiver must know the region. So a peer gets compact messages only if it has answered within
-//! the last two heartbeat intervals, or if its store has failed anyway; every other peer gets whole
-//! messages, which also create peers and tell removed ones that they are. Entries and their
-//! responses take the compact form only while this peer is quiet, that is, one of many.
+//! receiver must know the region. So a peer gets compact messages only if it has given a sign of
+//! life within the last two heartbeat intervals, or if its store has failed anyway. Every other
+//! peer gets whole messages, which also create peers and tell removed ones that they are.
 
 use bytes::Bytes;
+use internal::internalpb::Notice;
 use proto::ids::{PeerId, StoreId};
 use proto::metapb;
 use proto::raft_serverpb::{Brief, BriefKind, ExtraMessage, ExtraMessageType, RaftMessage};
-use raft::{LogIndex, Message, MessageBody, NodeId, Term};
+use raft::{LogIndex, Message, MessageBody, NodeId};
 
+use super::binding::is_transfer_vote;
+use super::previous_release::heartbeat_interval;
 use super::{Context, Peer};
 use crate::msg::RegionQuery;
 use crate::ready::{Outbox, ReadyBuilder};
@@ -20,6 +22,8 @@ use crate::ready::{Outbox, ReadyBuilder};
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
     pub(super) messages: Vec<RaftMessage>,
+    /// Notices for followers, each with its store. They are taken at the end of each visit.
+    pub(super) notices: Vec<(StoreId, Notice)>,
     /// Questions to the scheduler whether this peer is still a member.
     pub(super) questions: Vec<RegionQuery>,
     /// Whether the scheduler is to get a region heartbeat. A follower sends none.
@@ -79,17 +83,14 @@ impl Peer {
 
     /// The compact form of a message and the store it goes to, if it may be sent in this form.
     fn compact(&self, message: &Message, context: &Context<'_>) -> Option<(StoreId, Brief)> {
-        if !message.body.is_heartbeat() && !self.tick_rate.is_quiet() {
-            return None;
-        }
         let compact = raft::wire::message_to_compact(message)?;
         let to = self.find_peer(PeerId::from(compact.to))?;
         let store = StoreId::from(to.store_id);
-        let recent_ticks = 2 * self.raft.heartbeat_interval() + 1;
+        let recent_ticks = 2 * u64::from(heartbeat_interval(to, context));
         let is_response =
             matches!(compact.kind(), BriefKind::HeartbeatResponse | BriefKind::Accepted);
         let knows_region = is_response
-            || self.heartbeats.is_live(PeerId::from(to.id), context.tick, recent_ticks)
+            || self.silent_ticks(to.id.into(), context).is_some_and(|ticks| ticks <= recent_ticks)
             || context.stores.has_failed(store);
         let is_small = compact.commands.iter().map(Bytes::len).sum::<usize>() <= COMPACT_BYTES_MAX;
         (knows_region && is_small && compact.commit > 0)
@@ -137,12 +138,16 @@ impl Peer {
         message: Message,
         context: &Context<'_>,
     ) -> Result<(), raft::Error> {
+        if self.is_bound_against(&message) {
+            return Ok(());
+        }
         self.heartbeats.record(PeerId::from(message.from.0), context.tick);
-        let from_leader = matches!(
-            message.body,
-            MessageBody::Append(_) | MessageBody::Heartbeat { .. } | MessageBody::Snapshot(_)
-        );
-        if from_leader && message.term >= self.raft.term() {
+        let from_leader = message.term >= self.raft.term()
+            && matches!(
+                message.body,
+                MessageBody::Append(_) | MessageBody::Heartbeat { .. } | MessageBody::Snapshot(_)
+            );
+        if from_leader {
             self.stale_check.on_leader_message();
         }
         if let Some(commit) = self.lost_entries() {
@@ -157,25 +162,27 @@ impl Peer {
                 MessageBody::HeartbeatResponse { .. } | MessageBody::AppendResponse(_)
             );
         let from = PeerId::from(message.from.0);
+        let is_transfer_vote = is_transfer_vote(&message);
         let outcome = self.raft.step(message);
+        self.check_binding(is_transfer_vote && outcome.is_ok());
+        if from_leader {
+            self.renew_trust(context);
+        }
         if is_heartbeat {
             self.check_lost_entries(&outcome, context);
         }
         self.observe_leadership(context);
         if is_response && outcome.is_ok() {
+            self.ask_to_bind(from, context);
             self.on_response(from, context);
         }
         outcome
     }
 
-    /// Whether a message comes from the leader that this peer follows.
-    pub(crate) fn follows(&self, from: NodeId, term: Term) -> bool {
-        self.raft.leader_id() == Some(from) && term >= self.raft.term()
-    }
-
     /// Messages to this store do not arrive.
     pub(crate) fn on_unreachable(&mut self, store: StoreId) {
-        if !self.is_leader() {
+        // Only a review resumes the replication. A leader without one has nothing in flight.
+        if !self.is_leader() || !self.awaits_review() {
             return;
         }
         let there = self.region.meta().peers.iter().filter(|peer| peer.store_id == store.get());

@@ -12,16 +12,18 @@
 //! | file | feature |
 //! |---|---|
 //! | `open`, `region` | creation and restart; the region as this store has applied it |
-//! | `context`, `tick` | what the store passes in; time, and how often the peer is visited |
+//! | `context` | what the store passes in |
+//! | `tick`, `upkeep` | ticks while the peer waits; periodic work while it is active |
 //! | `messages`, `liveness` | Raft's messages; which other peers are alive |
 //! | `write`, `read`, `propose` | client requests, and their way into the log |
-//! | `ready`, `apply` | log writes; the exchange with the applier |
+//! | `ready`, `apply`, `deferred_apply` | log writes; the exchange with the applier |
 //! | `storage`, `entry_cache`, `old_entries`, `log_gc` | the Raft log and its compaction |
-//! | `leadership`, `transfer` | gaining, keeping, losing and passing on the leadership; the lease |
+//! | `leadership`, `transfer` | gaining, keeping, losing and passing on the leadership |
+//! | `lease`, `binding` | the lease, at the leader and at a follower |
 //! | `failover` | the election after the leader's store has failed |
 //! | `conf_change`, `split`, `merge` | changes of the region |
 //! | `incoming_snapshot`, `outgoing_snapshot` | snapshots |
-//! | `hibernate` | idle regions |
+//! | `previous_release` | regions with peers on stores that give no support |
 //! | `removal` | how a peer learns that it was removed |
 //! | `lost_entries` | a disk that was put back from an older copy |
 //! | `full_disks` | peers on stores without space |
@@ -39,15 +41,17 @@
 //! 4. While a snapshot is installed, no entries are handed over.
 
 mod apply;
+mod binding;
 mod conf_change;
 mod consistency;
 mod context;
+mod deferred_apply;
 mod entry_cache;
 mod failover;
 mod full_disks;
-mod hibernate;
 mod incoming_snapshot;
 mod leadership;
+mod lease;
 mod liveness;
 mod load;
 mod log_gc;
@@ -57,6 +61,7 @@ mod messages;
 mod old_entries;
 mod open;
 mod outgoing_snapshot;
+mod previous_release;
 mod propose;
 mod read;
 mod ready;
@@ -68,6 +73,7 @@ mod split;
 mod storage;
 mod tick;
 mod transfer;
+mod upkeep;
 mod write;
 
 use proto::metapb;
@@ -75,15 +81,16 @@ use raft::{LogIndex, RawNode};
 
 pub(crate) use self::consistency::SharedDamage;
 pub(crate) use self::context::Context;
-pub(crate) use self::hibernate::HibernateInfo;
 pub(crate) use self::messages::is_first_message;
 pub use self::open::PeerOpenError;
+pub(crate) use self::previous_release::wake_up_if_behind;
 pub(crate) use self::propose::refused;
 pub(crate) use self::write::entry_bytes;
 
 use self::apply::ApplyProgress;
+use self::binding::Binding;
 use self::consistency::ConsistencyChecks;
-use self::hibernate::Hibernation;
+use self::deferred_apply::DeferredApply;
 use self::incoming_snapshot::IncomingSnapshot;
 use self::leadership::Leadership;
 use self::liveness::PeerHeartbeats;
@@ -98,7 +105,8 @@ use self::region::RegionState;
 use self::removal::{RemovalNotices, StaleCheck};
 use self::size::RegionSize;
 use self::storage::PeerStorage;
-use self::tick::TickRate;
+use self::tick::Ticks;
+use self::upkeep::Upkeep;
 
 /// This store's replica of one region.
 pub(crate) struct Peer {
@@ -120,8 +128,12 @@ pub(crate) struct Peer {
     consistency: Option<Box<ConsistencyChecks>>,
     /// The index of the last snapshot that was installed since the store was opened.
     restored_index: LogIndex,
-    hibernation: Hibernation,
-    tick_rate: TickRate,
+    binding: Option<Binding>,
+    /// The tick until which a leader of the previous release need not be heard from.
+    trusts_leader_until: u64,
+    ticks: Ticks,
+    upkeep: Upkeep,
+    deferred_apply: DeferredApply,
     outgoing: Outgoing,
     lost_entries: Option<Box<LostEntries>>,
     frozen: Option<Box<Frozen>>,
@@ -148,8 +160,11 @@ impl Peer {
             expiring_writes: 0,
             consistency: None,
             restored_index: LogIndex(0),
-            hibernation: Hibernation::default(),
-            tick_rate: TickRate::default(),
+            binding: None,
+            trusts_leader_until: 0,
+            ticks: Ticks::default(),
+            upkeep: Upkeep::default(),
+            deferred_apply: DeferredApply::default(),
             outgoing: Outgoing::default(),
             lost_entries: None,
             frozen: None,
@@ -159,6 +174,10 @@ impl Peer {
 
     pub(crate) fn is_leader(&self) -> bool {
         self.leadership.term().is_some()
+    }
+
+    pub(crate) fn has_log_up_to(&self, index: LogIndex) -> bool {
+        self.raft.last_index() >= index
     }
 }
 

@@ -103,10 +103,8 @@ impl Peer {
     ) {
         let entries = result.entries.ok().filter(|_| self.is_current(&result.read));
         self.raft.storage_mut().offer_old_entries(entries.unwrap_or_default());
-        if !self.is_hibernated() {
-            self.raft.retry_appends();
-            self.collect_ready(context, out);
-        }
+        self.raft.retry_appends();
+        self.collect_ready(context, out);
         self.raft.storage_mut().release_old_entries();
     }
 }

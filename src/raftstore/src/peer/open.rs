@@ -204,23 +204,11 @@ fn raft_config(
         inflight_messages_max: config.append_inflight_max,
         uncommitted_bytes_max: config.uncommitted_bytes_max,
         ready_committed_bytes_max: config.apply_bytes_max,
-        // Followers serve no reads: the next append or heartbeat tells them the commit index.
+        // Followers serve no reads: the next append or a notice tells them the commit index.
         commit_broadcast: false,
-        seed: mix(config.seed, config.store_id.get(), region.get()),
+        seed: config.seed_for(region.get()),
         vote_cooldown_after_restart: true,
         bootstrap_index: INITIAL_INDEX,
         ..raft::Config::default()
     }
-}
-
-/// One seed for each region of each store (the finalizer of SplitMix64 over the three numbers).
-fn mix(seed: u64, store: u64, region: u64) -> u64 {
-    let mut x = seed;
-    for part in [store, region] {
-        x = x.wrapping_add(0x9e37_79b9_7f4a_7c15).wrapping_add(part);
-        x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        x ^= x >> 31;
-    }
-    x
 }

@@ -83,12 +83,6 @@ impl Proposals {
         self.pending.push_back(PendingProposal { proposal, proposed_at: now });
     }
 
-    /// When the newest entry of `term` at or below `commit` was proposed.
-    pub(super) fn newest_committed_at(&self, term: Term, commit: LogIndex) -> Option<Instant> {
-        let committed = self.pending.iter().take_while(|p| p.proposal.index <= commit);
-        committed.last().filter(|p| p.proposal.term == term).map(|pending| pending.proposed_at)
-    }
-
     /// Takes the proposals up to and including `last`, whose entries go to the applier; those
     /// without replies are left out.
     pub(super) fn take_up_to(&mut self, last: LogIndex) -> Vec<Proposal> {
@@ -226,6 +220,7 @@ impl Peer {
         let mark = if renumber { Bytes::from_static(RENUMBER_SESSIONS) } else { Bytes::new() };
         let index = self.propose_with_context(mark, command, context)?;
         self.requests.proposals.boundary_index = index;
+        self.limit_lease(context);
         Ok(())
     }
 
@@ -280,9 +275,6 @@ mod tests {
             let replies = if index == 6 { vec![] } else { vec![Reply::ignored()] };
             proposals.push(LogIndex(index), Term(6), Instant::from_ms(index), replies);
         }
-        assert_eq!(proposals.newest_committed_at(Term(6), LogIndex(5)), None);
-        assert_eq!(proposals.newest_committed_at(Term(7), LogIndex(8)), None);
-        assert_eq!(proposals.newest_committed_at(Term(6), LogIndex(8)), Some(Instant::from_ms(8)));
         let taken: Vec<_> = proposals.take_up_to(LogIndex(8)).iter().map(|p| p.index.0).collect();
         assert_eq!(taken, [7, 8]);
         assert_eq!(proposals.len(), 1);

@@ -5,8 +5,6 @@
 //! the round with an index → when that index is applied here, the reads of the round get their
 //! permits. A confirmed round also confirms the rounds that started before it.
 //!
-//! A confirmed round renews the lease, from the time at which the round started.
-//!
 //! No read waits forever: losing leadership answers all of them, an unconfirmed round is followed
 //! by another one, and a read past its deadline is answered "not ready".
 
@@ -16,12 +14,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 use raft::{LogIndex, ReadState, Term};
 
 use super::{Context, Peer};
-use crate::config::{READ_DEADLINE_TICKS, READ_ROUNDS_MAX, ReadMode, WAITING_READS_MAX};
+use crate::config::{READ_DEADLINE_TICKS, READ_ROUNDS_MAX, WAITING_READS_MAX};
 use crate::error::RegionError;
 use crate::local_reader::ReadPermit;
 use crate::msg::{ReadRequest, RequestHeader};
 use crate::reply::Reply;
-use crate::time::Instant;
 
 #[derive(Debug)]
 pub(super) struct QueuedRead {
@@ -34,7 +31,6 @@ pub(super) struct QueuedRead {
 #[derive(Debug)]
 struct Round {
     number: u64,
-    started: Instant,
     age_ticks: u32,
     reads: Vec<QueuedRead>,
 }
@@ -47,8 +43,6 @@ pub(super) struct ReadQueue {
     /// Reads of confirmed rounds with the index that must be applied first; oldest first.
     confirmed: VecDeque<(LogIndex, Vec<QueuedRead>)>,
     last_round: u64,
-    /// Whether a read has used the lease since that last began to run out.
-    has_used_lease: bool,
     count: usize,
 }
 
@@ -83,30 +77,26 @@ impl ReadQueue {
     }
 
     /// Starts a round for all waiting reads. Returns the context by which Raft will name the round.
-    fn start_round(&mut self, term: Term, now: Instant) -> Bytes {
+    fn start_round(&mut self, term: Term) -> Bytes {
         self.last_round += 1;
         let reads = std::mem::take(&mut self.waiting);
-        self.rounds.push_back(Round { number: self.last_round, started: now, age_ticks: 0, reads });
+        self.rounds.push_back(Round { number: self.last_round, age_ticks: 0, reads });
         round_context(term, self.last_round)
     }
 
     /// Raft has confirmed a round: its reads, and those of earlier rounds, may be served once
-    /// `index` is applied. Returns when the round was started, unless a later one was confirmed
-    /// before.
-    fn confirm_round(&mut self, context: &[u8], index: LogIndex) -> Option<Instant> {
-        let number = round_number(context)?;
+    /// `index` is applied.
+    fn confirm_round(&mut self, context: &[u8], index: LogIndex) {
+        let Some(number) = round_number(context) else { return };
         let mut reads = Vec::new();
-        let mut started = None;
         while self.rounds.front().is_some_and(|round| round.number <= number) {
             if let Some(round) = self.rounds.pop_front() {
-                started = (round.number == number).then_some(round.started);
                 reads.extend(round.reads);
             }
         }
         if !reads.is_empty() {
             self.confirmed.push_back((index, reads));
         }
-        started
     }
 
     /// Raft has given a round up; its reads wait for another one.
@@ -180,27 +170,24 @@ impl Peer {
         if self.requests.reads.count >= WAITING_READS_MAX {
             return reply.fail(RegionError::ReadIndexNotReady { region: self.region.id() });
         }
-        self.hibernation.note_activity();
         self.requests.reads.push(header, reply);
     }
 
     /// Starts a round if reads wait for one.
-    pub(super) fn start_read_round(&mut self, context: &Context<'_>) {
+    pub(super) fn start_read_round(&mut self) {
         if self.requests.reads.wants_round() {
-            self.force_read_round(context.now);
+            self.force_read_round();
         }
     }
 
-    fn force_read_round(&mut self, now: Instant) {
-        let round = self.requests.reads.start_round(self.raft.term(), now);
+    fn force_read_round(&mut self) {
+        let round = self.requests.reads.start_round(self.raft.term());
         self.raft.read_index(round);
     }
 
     /// Raft has confirmed a round.
-    pub(super) fn on_read_state(&mut self, state: &ReadState, context: &Context<'_>) {
-        if let Some(started) = self.requests.reads.confirm_round(&state.context, state.index) {
-            self.renew_lease(started, context);
-        }
+    pub(super) fn on_read_state(&mut self, state: &ReadState) {
+        self.requests.reads.confirm_round(&state.context, state.index);
         self.release_reads();
     }
 
@@ -220,7 +207,7 @@ impl Peer {
         }
     }
 
-    /// Expires reads, and renews a lease that is in use and about to end.
+    /// Expires reads, and repeats a round that may have been lost.
     pub(super) fn tick_reads(&mut self, context: &Context<'_>) {
         let config = context.config;
         let retry_ticks = 2 * config.heartbeat_ticks;
@@ -231,18 +218,8 @@ impl Peer {
         for read in expired.reads {
             read.reply.fail(RegionError::ReadIndexNotReady { region: self.region.id() });
         }
-        let used = self.leadership.delegate().is_some_and(|delegate| delegate.take_used());
-        if used || !self.requests.reads.is_idle() {
-            self.hibernation.note_activity();
-        }
-        // A use counts until the lease runs out, so the next read within the length of a lease
-        // needs no round trip. Among many active regions, that would add a round to most reads.
-        let was_used = used || (self.requests.reads.has_used_lease && !self.tick_rate.is_quiet());
-        let is_running_out = self.leadership.is_lease_running_out(context.now);
-        self.requests.reads.has_used_lease = was_used && !is_running_out;
-        let renew = was_used && is_running_out && config.reads == ReadMode::Lease;
-        if expired.retry || (renew && self.requests.reads.rounds.is_empty()) {
-            self.force_read_round(context.now);
+        if expired.retry {
+            self.force_read_round();
         }
     }
 }
@@ -263,12 +240,12 @@ mod tests {
         let mut queue = ReadQueue::default();
         let term = Term(6);
         push(&mut queue);
-        let first = queue.start_round(term, Instant::from_ms(10));
+        let first = queue.start_round(term);
         push(&mut queue);
         push(&mut queue);
-        let second = queue.start_round(term, Instant::from_ms(20));
-        assert_eq!(queue.confirm_round(&second, LogIndex(9)), Some(Instant::from_ms(20)));
-        assert_eq!(queue.confirm_round(&first, LogIndex(9)), None, "confirmed already");
+        let second = queue.start_round(term);
+        queue.confirm_round(&second, LogIndex(9));
+        queue.confirm_round(&first, LogIndex(8));
         assert_eq!(queue.next_confirmed(), Some(LogIndex(9)));
         assert_eq!(queue.take_confirmed().len(), 3);
         assert!(queue.is_idle());
@@ -279,10 +256,10 @@ mod tests {
         let mut queue = ReadQueue::default();
         let term = Term(6);
         push(&mut queue);
-        let round = queue.start_round(term, Instant::ZERO);
+        let round = queue.start_round(term);
         queue.drop_round(&round);
         assert!(queue.wants_round(), "the read waits for another round");
-        queue.start_round(term, Instant::ZERO);
+        queue.start_round(term);
         push(&mut queue);
         let expired: Vec<_> = (0..4).map(|_| queue.tick(2, 2)).collect();
         assert_eq!(expired.iter().map(|e| e.reads.len()).collect::<Vec<_>>(), [0, 0, 2, 0]);

@@ -148,7 +148,7 @@ impl Peer {
         if self.is_leader() {
             self.propose_writes(context);
             self.compact_grown_log(context);
-            self.start_read_round(context);
+            self.start_read_round();
         }
         self.delete_compacted(out);
         self.start_install(out);
@@ -160,7 +160,7 @@ impl Peer {
         }
         let defer = self.raft.role() == Role::Follower
             && self.requests.is_idle()
-            && self.tick_rate.may_defer_apply(self.apply.handed_index(), context.config);
+            && self.deferred_apply.may_defer_apply(self.apply.handed_index(), context.config);
         self.raft.defer_apply(defer);
         out.ready.discarded_snapshots.extend(self.take_refused_snapshot());
         out.outbox.extend(self.outgoing.messages.drain(..));
@@ -199,9 +199,8 @@ impl Peer {
         context: &Context<'_>,
         out: &mut ReadyBuilder,
     ) {
-        self.renew_lease_by_commit(context);
         for state in &ready.read_states {
-            self.on_read_state(state, context);
+            self.on_read_state(state);
         }
         for dropped in &ready.dropped_reads {
             self.requests.reads.drop_round(dropped);
@@ -239,7 +238,7 @@ impl Peer {
         if !ready.entries.is_empty() {
             self.log_gc.on_appended(ready.entries.iter().map(Entry::size_bytes).sum());
             self.raft.storage_mut().append(&ready.entries, &mut out.batch);
-            self.tick_rate.on_appended(&ready.entries);
+            self.deferred_apply.on_appended(&ready.entries);
             wrote = true;
         }
         if let Some(state) = &ready.hard_state {

@@ -98,6 +98,11 @@ impl Peer {
         self.region.meta()
     }
 
+    /// The same as [`Peer::region`]. A change of the region replaces the `Arc`.
+    pub(crate) fn shared_region(&self) -> &Arc<metapb::Region> {
+        self.region.meta()
+    }
+
     /// The region's epoch as of what is applied.
     pub(crate) fn epoch(&self) -> Epoch {
         Epoch::from(&self.region().region_epoch.unwrap_or_default())
@@ -130,6 +135,7 @@ impl Peer {
     /// The region has changed. Readers must not go on with the old one.
     pub(super) fn set_region(&mut self, region: metapb::Region, context: &Context<'_>) {
         self.withdraw_delegate(context);
+        self.release_followers(&region.peers);
         self.size.cancel_requests();
         self.region.update(region);
         self.heartbeats.update_members(context.tick, self.region.meta());

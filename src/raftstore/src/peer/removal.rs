@@ -8,8 +8,8 @@
 //! from then on nobody needs the removed peer's vote or log.
 //!
 //! # Stale checks
-//! The notice may be lost, so a peer that has not heard from a leader for a while asks whether it
-//! is still a member.
+//! The notice may be lost. But the leader also releases the peer, and an unbound peer that has not
+//! heard from a leader for a while asks whether it is still a member.
 //!
 //! Raft forgets a leader only when it campaigns, which learners and removed peers never do; so the
 //! ticks are counted here.
@@ -75,8 +75,6 @@ pub(super) struct StaleCheck {
     silent_ticks: u32,
     /// Questions since a leader was heard from.
     asked: u32,
-    /// The leader has said that it leads no more, and has not been heard from since.
-    leadership_lost: bool,
     unknown_peers: Vec<metapb::Peer>,
 }
 
@@ -84,17 +82,6 @@ impl StaleCheck {
     pub(super) fn on_leader_message(&mut self) {
         self.silent_ticks = 0;
         self.asked = 0;
-        self.leadership_lost = false;
-    }
-
-    /// The peer that was the leader says that it knows none.
-    pub(super) fn on_leadership_lost(&mut self) {
-        self.leadership_lost = true;
-    }
-
-    /// Whether a leader was heard from less than `ticks` ago, and has not stepped down since.
-    pub(super) fn has_heard_leader(&self, ticks: u32) -> bool {
-        self.silent_ticks < ticks && self.asked == 0 && !self.leadership_lost
     }
 
     /// A tick has passed in which this peer did not lead. Returns a question every `period_ticks`
@@ -205,7 +192,7 @@ impl Peer {
     }
 
     /// Asks all known peers whether this one is still a member.
-    pub(super) fn stale_questions(&self) -> Vec<RaftMessage> {
+    fn stale_questions(&self) -> Vec<RaftMessage> {
         let known = self.region().peers.iter().chain(&self.stale_check.unknown_peers);
         let others = known.filter(|peer| peer.id != self.me().id);
         others
@@ -236,6 +223,7 @@ impl Peer {
     /// answered.
     pub(crate) fn prepare_destroy(&mut self, context: &Context<'_>) {
         self.withdraw_delegate(context);
+        self.release_followers(&[]);
         // The remaining peers may still commit what was proposed here, so the outcome is open.
         for reply in self.requests.proposals.take_replies() {
             reply.fail(RegionError::StaleCommand);
@@ -265,11 +253,9 @@ mod tests {
         let mut check = StaleCheck::default();
         let asked: Vec<_> = (0..10).filter_map(|_| check.tick(2)).collect();
         assert_eq!(asked, [Ask::Peers, Ask::Peers, Ask::Peers, Ask::Scheduler, Ask::Peers]);
-        assert!(!check.has_heard_leader(100));
+        check.tick(2);
         check.on_leader_message();
-        assert!(check.has_heard_leader(1));
-        check.on_leadership_lost();
-        assert!(!check.has_heard_leader(1));
+        assert_eq!(check.tick(2), None);
     }
 
     #[test]

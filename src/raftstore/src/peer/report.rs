@@ -30,9 +30,13 @@ impl Unhealthy {
 }
 
 impl Peer {
-    pub(crate) fn status(&self) -> RegionStatus {
+    pub(crate) fn status(&self, context: &Context<'_>) -> RegionStatus {
         let size = self.size.approximate();
-        let raft = self.raft.status();
+        let mut raft = self.raft.status();
+        // Raft's own flags change only while it gets ticks.
+        for progress in raft.progress.iter_mut().filter(|progress| progress.id.0 != self.me().id) {
+            progress.recent_active = self.is_live(progress.id.0.into(), context);
+        }
         let far_behind = raft.progress.iter().filter(|progress| self.is_far_behind(progress));
         RegionStatus {
             far_behind: far_behind.map(|progress| progress.id).collect(),
@@ -46,7 +50,9 @@ impl Peer {
             approximate_keys: size.keys,
             expiring_writes: self.expiring_writes,
             merging: self.is_merging(),
-            hibernating: self.is_hibernated(),
+            idle: self.is_idle(),
+            ticked: self.is_ticked(),
+            bound: self.binding.is_some(),
             installing: self.snapshot.is_installing(),
             proposals: self.requests.proposals.len(),
             damage: self.damage(),
@@ -73,7 +79,7 @@ impl Peer {
             approximate_keys: size.keys,
             unmeasured_bytes: self.size.unmeasured_bytes(),
             size_unknown: self.size.is_unknown(context.config),
-            hibernated: self.is_hibernated(),
+            idle: self.is_idle(),
             flow,
         }
     }
@@ -100,7 +106,7 @@ impl Peer {
 
     /// Reports as soon as a peer that was reported as unhealthy has recovered, because the
     /// scheduler may wait for it.
-    pub(super) fn tick_unhealthy(&mut self, context: &Context<'_>) {
+    pub(super) fn report_recovered_peers(&mut self, context: &Context<'_>) {
         if !self.outgoing.reported_unhealthy.is_empty() {
             let unhealthy = self.unhealthy(context);
             self.outgoing.compare_unhealthy(unhealthy.ids());
@@ -129,7 +135,7 @@ impl Peer {
         let heartbeats = &self.heartbeats;
         let seconds = |ticks: u64| ticks.saturating_mul(context.config.tick_ms) / 1000;
         if !self.is_live(id, context) {
-            return Some(heartbeats.silent_ticks(id, context.tick).map_or(0, seconds));
+            return Some(self.silent_ticks(id, context).map_or(0, seconds));
         }
         let stalled = seconds(heartbeats.stalled_ticks(id, progress.matched, context.tick)?);
         (stalled >= STALLED_SECONDS_MIN).then_some(stalled)

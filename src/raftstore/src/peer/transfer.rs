@@ -12,7 +12,6 @@ use raft::NodeId;
 
 use super::leadership::{Leadership, Transfer};
 use super::{Context, Peer};
-use crate::config::ReadMode;
 use crate::error::RegionError;
 use crate::membership::has_majority;
 use crate::msg::RequestHeader;
@@ -54,9 +53,7 @@ impl Leadership {
     }
 
     pub(super) fn begin_transfer(&mut self) {
-        if let Some(lease) = &mut self.lease {
-            lease.void_for_transfer();
-        }
+        self.lease.is_void = true;
         self.transfer = Transfer::Running { extensions_left: SLOW_DISK_EXTENSIONS };
     }
 
@@ -84,9 +81,7 @@ impl Leadership {
     /// The transfer timed out; this peer goes on as leader.
     pub(super) fn give_up_transfer(&mut self, has_sent_timeout_now: bool) {
         self.transfer = Transfer::None;
-        if let Some(lease) = self.lease.as_mut().filter(|_| !has_sent_timeout_now) {
-            lease.allow_renewal();
-        }
+        self.lease.is_void = has_sent_timeout_now;
     }
 }
 
@@ -104,8 +99,9 @@ impl Peer {
                     Some(to) => self.raft.transfer_leader(NodeId(to.get())),
                     None => self.leadership.give_up_transfer(status.lease_void),
                 }
+                self.publish_lease(context);
             }
-        } else if self.leadership.is_lease_void() && context.config.reads == ReadMode::Lease {
+        } else if self.leadership.lease.is_void {
             let period = NEW_TERM_TIMEOUTS * u64::from(context.config.election_timeout_ticks);
             if context.tick.is_multiple_of(period) {
                 self.transfer_to_best(|_| true, context);
@@ -164,8 +160,8 @@ impl Peer {
             return;
         }
         self.leadership.ask_transferee(to, context.config.election_timeout_ticks);
+        self.review_by(context.tick + 1);
         self.raft.ping();
-        self.hibernation.note_activity();
     }
 
     /// A follower has responded. If a transfer waits for that, this leader stops serving.
@@ -253,8 +249,6 @@ impl Peer {
 
     /// Transfers leadership to a peer on one of the stores `to`.
     pub(crate) fn leave(&mut self, to: &[u64], context: &Context<'_>) {
-        // A hibernated peer would not be ticked, and its transfer never end.
-        self.stay_awake();
         let successors = self.region.others().filter(|peer| to.contains(&peer.store_id));
         let successors: Vec<_> = successors.map(|peer| PeerId::from(peer.id)).collect();
         self.transfer_to_best(|id| successors.contains(&id), context);

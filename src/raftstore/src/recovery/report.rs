@@ -1,5 +1,5 @@
 //! What a surviving store tells the planner. It is read from the disk, so it is the same for a peer
-//! that is hibernated, campaigns or takes itself for the leader.
+//! that is idle, campaigns or takes itself for the leader.
 
 use engine::Engine;
 use proto::flotillapb::{

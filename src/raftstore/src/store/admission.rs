@@ -17,7 +17,6 @@ use proto::raft_serverpb::{Brief, ExtraMessageType, RaftMessage};
 use raft::{LogIndex, Message, MessageBody, StorageError};
 
 use super::Store;
-use crate::peer::Peer;
 use crate::snapshot::{self, MergedAway, ReceivedSnapshot};
 use crate::status::DropReason;
 
@@ -25,7 +24,7 @@ impl Store {
     pub(super) fn on_raft(&mut self, message: RaftMessage) {
         self.counters.messages_received += 1;
         if let Some(store) = self.env.reports.record(&message, self.env.clock.count()) {
-            self.wake_leaders_with_peer_on(store);
+            self.review_leaders_with_peer_on(&[store]);
         }
         let early = self.may_be_early(&message).then(|| message.clone());
         if let Err(reason) = self.dispatch(message) {
@@ -63,12 +62,9 @@ impl Store {
         if matches!(message.body, MessageBody::Snapshot(_)) {
             return Err(DropReason::WrongKind);
         }
-        let from = message.from;
-        let term = message.term;
-        let by_leader = |peer: &Peer| peer.follows(from, term);
         let pre_vote =
             matches!(message.body, MessageBody::RequestPreVote(_)).then(|| message.clone());
-        let outcome = self.visit(region, by_leader, |peer, context| peer.step(message, context));
+        let outcome = self.with_peer(region, |peer, context| peer.step(message, context));
         if let (Some(pre_vote), Some(Ok(()))) = (pre_vote, &outcome) {
             self.after_pre_vote(region, pre_vote);
         }
@@ -270,7 +266,6 @@ impl Store {
         let message = raft::wire::message_from_compact(compact).ok_or(DropReason::Malformed)?;
         let from = message.from;
         let to = PeerId::from(message.to.0);
-        let term = message.term;
         if self.fence.suspends(region, to) {
             return Err(DropReason::Fenced);
         }
@@ -282,9 +277,8 @@ impl Store {
         if !peer.knows_peer_on(PeerId::from(from.0), store) {
             return Err(DropReason::UnknownSender);
         }
-        let by_leader = |peer: &Peer| peer.follows(from, term);
         let mut outbox = std::mem::take(&mut self.output.outbox);
-        let outcome = self.visit(region, by_leader, |peer, context| {
+        let outcome = self.with_peer(region, |peer, context| {
             let outcome = peer.step(message, context);
             peer.send_heartbeats(context, &mut outbox);
             outcome
@@ -321,10 +315,11 @@ impl Store {
                 let from = PeerId::from(from.id);
                 self.with_peer(region, |peer, _| peer.on_wake_up(from));
             }
-            ExtraMessageType::MsgHibernateRequest => self.on_hibernate_request(region, from, index),
-            ExtraMessageType::MsgHibernateResponse => {
-                self.on_hibernate_response(region, from, index);
+            ExtraMessageType::MsgHibernateRequest => {
+                self.with_peer(region, |peer, _| peer.refuse_to_hibernate(&from));
             }
+            // This store has asked before its upgrade.
+            ExtraMessageType::MsgHibernateResponse => {}
             ExtraMessageType::MsgDataHash => {
                 let from = PeerId::from(from.id);
                 let hash = extra.hash;

@@ -154,7 +154,7 @@ impl Store {
             Ok(peer) => {
                 self.destroy_queue.forget_tombstone(region);
                 self.peers.insert(region, peer);
-                self.dirty_peers.mark(region);
+                self.agenda.mark(region);
                 self.counters.peers_created += 1;
                 if let Err(reason) = self.dispatch(first_message) {
                     self.count_dropped(reason);

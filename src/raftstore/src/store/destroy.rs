@@ -190,11 +190,11 @@ impl Store {
 
     /// Takes a peer out of the store loop and answers its requests.
     fn remove_peer(&mut self, region: RegionId) -> Option<Peer> {
-        let mut peer = self.peers.remove(region)?;
-        self.activity.forget(region);
-        peer.prepare_destroy(&self.env.context());
-        self.output.discarded_snapshots.extend(peer.take_refused_snapshot());
-        Some(peer)
+        let mut slot = self.peers.remove(region)?;
+        slot.peer.prepare_destroy(&self.env.context());
+        self.agenda.forget(region, &mut slot, &mut self.env);
+        self.output.discarded_snapshots.extend(slot.peer.take_refused_snapshot());
+        Some(slot.peer)
     }
 
     /// The applier has deleted the region's data and written its tombstone.

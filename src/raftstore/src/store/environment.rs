@@ -10,6 +10,7 @@ use crate::local_reader::ReadRegistry;
 use crate::peer::Context;
 use crate::store_liveness::StoreLiveness;
 use crate::store_reports::{DiskUsage, StoreReport, StoreReports};
+use crate::support::HeldSupport;
 use crate::time::Instant;
 
 #[derive(Debug)]
@@ -17,10 +18,13 @@ pub(super) struct Environment {
     pub(super) config: Config,
     pub(super) registry: Arc<ReadRegistry>,
     pub(super) liveness: StoreLiveness,
+    pub(super) support: HeldSupport,
     pub(super) reports: StoreReports,
     pub(super) disk: DiskUsage,
     pub(super) clock: TickClock,
     pub(super) now: Instant,
+    /// Ticks between the heartbeats of a leader that waits.
+    pub(super) heartbeat_ticks: u32,
     /// The newest log write that is durable.
     pub(super) persisted_write: u64,
     /// Whether log writes are under way and none has completed for an election timeout.
@@ -49,6 +53,8 @@ impl Environment {
     pub(super) fn new(config: Config) -> Environment {
         Environment {
             entry_cache_bytes: config.entry_cache_bytes_max as u64,
+            heartbeat_ticks: config.heartbeat_ticks,
+            support: HeldSupport::new(&config),
             config,
             registry: Arc::default(),
             liveness: StoreLiveness::default(),
@@ -87,9 +93,7 @@ impl Environment {
 
     /// What this store tells the others.
     pub(super) fn report(&self) -> StoreReport {
-        // A store that reads without leases may have any `lease_ms`.
-        let lease_ms = self.config.lease_ms.min(self.config.lease_ms_max());
-        let lease_ms = u32::try_from(lease_ms).unwrap_or(0);
+        let lease_ms = self.config.announced_lease_ms();
         let impairment = self.impairment();
         StoreReport { disk: self.disk, impairment, lease_ms }
     }
@@ -100,10 +104,12 @@ impl Environment {
             config: &self.config,
             registry: &self.registry,
             stores: &self.liveness,
+            support: &self.support,
             reports: &self.reports,
             disk: self.disk,
             now: self.now,
             tick: self.clock.count(),
+            heartbeat_ticks: self.heartbeat_ticks,
             persisted_write: self.persisted_write,
             impairment: self.impairment(),
             apply_full: self.apply_full,

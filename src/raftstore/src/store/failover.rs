@@ -6,7 +6,7 @@
 //!
 //! Tests: `tests/store/failover.rs`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::ids::{RegionId, StoreId};
@@ -15,6 +15,7 @@ use super::{Drain, Store};
 use crate::error::RegionError;
 use crate::msg::{ReadRequest, RequestHeader, WriteRequest};
 use crate::peer::entry_bytes;
+use crate::support::SupportId;
 use crate::time::Instant;
 
 /// Memory of all requests that wait for a leader. Further ones are answered at once.
@@ -107,37 +108,36 @@ impl WaitingRequests {
 /// The longest wait of a request for a leader: half of what clients give an attempt by default.
 const REQUEST_WAIT_MAX: Duration = Duration::from_secs(1);
 
+/// What has failed with one tick.
+pub(super) struct Failures {
+    withdrawn: Vec<SupportId>,
+    stores: Vec<StoreId>,
+}
+
 impl Store {
-    pub(super) fn tick_failover(&mut self) {
+    pub(super) fn detect_failures(&mut self) -> Failures {
+        let tick = self.env.clock.count();
+        Failures {
+            withdrawn: self.given_support.tick(tick, self.env.now, &self.env.config),
+            stores: self.env.liveness.tick(tick, self.env.now, &self.env.config),
+        }
+    }
+
+    pub(super) fn tick_failover(&mut self, failures: &Failures) {
         let tick = self.env.clock.count();
         self.failover.elections.retain(|_, until| tick < *until);
-        for store in self.env.liveness.tick(tick, self.env.now, &self.env.config) {
-            self.replace_leaders(store);
-            self.check_majorities(store);
+        if !failures.withdrawn.is_empty() || !failures.stores.is_empty() {
+            self.replace_leaders(&failures.withdrawn, &failures.stores);
+            self.check_reachability();
         }
         let mut pre_votes = std::mem::take(&mut self.failover.pre_votes);
         pre_votes.retain(|region, _| self.suspects_leader(*region));
         self.failover.pre_votes = pre_votes;
-        self.ping_suspected();
     }
 
-    /// Pings the suspected stores that lead regions here, and the other stores of these regions.
-    /// Followers exchange no messages otherwise, and an election needs to know which are alive.
-    fn ping_suspected(&mut self) {
-        let mut stores = BTreeSet::new();
-        for store in self.env.liveness.suspected() {
-            for peer in self.led_by(store).into_iter().filter_map(|id| self.peers.get(id)) {
-                stores.extend(peer.region().peers.iter().map(|peer| StoreId::from(peer.store_id)));
-            }
-        }
-        stores.remove(&self.env.config.store_id);
-        self.send_pings(stores, true);
-    }
-
-    fn led_by(&self, store: StoreId) -> Vec<RegionId> {
-        let mut led = self.activity.led_by(store);
-        led.extend(self.activity.awake().filter(|id| self.leader_store(*id) == Some(store)));
-        led
+    /// Whether the leaders on `store` may be about to be replaced.
+    pub(super) fn suspects(&self, store: StoreId) -> bool {
+        self.env.liveness.is_suspected(store) || self.given_support.is_suspected(store)
     }
 
     fn leader_store(&self, region: RegionId) -> Option<StoreId> {
@@ -145,13 +145,18 @@ impl Store {
     }
 
     fn suspects_leader(&self, region: RegionId) -> bool {
-        self.leader_store(region).is_some_and(|store| self.env.liveness.is_suspected(store))
+        self.leader_store(region).is_some_and(|store| self.suspects(store))
     }
 
-    /// Makes the followers of the leaders on `store` campaign, and wakes the hibernated ones.
-    fn replace_leaders(&mut self, store: StoreId) {
+    /// Makes the followers campaign that were bound under a `withdrawn` id, and the unbound ones
+    /// whose leader is on a `failed` store.
+    fn replace_leaders(&mut self, withdrawn: &[SupportId], failed: &[StoreId]) {
+        let leaderless = self.peers.regions_where(|peer| match peer.bound_under() {
+            Some(id) => withdrawn.contains(&id),
+            None => peer.leader_store().is_some_and(|store| failed.contains(&store)),
+        });
         let until = self.env.clock.count() + u64::from(self.env.config.election_timeout_ticks);
-        for region in self.led_by(store) {
+        for region in leaderless {
             self.failover.elections.insert(region, until);
             let pre_vote = self.failover.pre_votes.remove(&region);
             self.with_peer(region, |peer, context| peer.forget_leader(pre_vote, context));
@@ -175,7 +180,7 @@ impl Store {
             return false;
         }
         match peer.leader_store() {
-            Some(store) => self.env.liveness.is_suspected(store),
+            Some(store) => self.suspects(store),
             None => self.failover.elections.contains_key(&region),
         }
     }

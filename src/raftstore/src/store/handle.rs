@@ -1,5 +1,6 @@
 //! The inputs of a store.
 
+use proto::flotillapb::RecoveryFence;
 use proto::ids::{PeerId, RegionId, StoreId};
 use proto::metapb;
 
@@ -55,10 +56,7 @@ impl Store {
                 self.with_peer(region, |peer, context| peer.campaign(context));
             }
             StoreMsg::ReportRegions => self.report_all(),
-            StoreMsg::Fence { fence, reply } => {
-                self.fence.replace(fence, &mut self.output.records);
-                self.reply_when_persisted(reply);
-            }
+            StoreMsg::Fence { fence, reply } => self.on_fence(fence, reply),
             StoreMsg::SchedulerReachable(is_reachable) => self.on_scheduler_reachable(is_reachable),
             StoreMsg::ThreadBlocked(is_blocked) => self.env.has_blocked_thread = is_blocked,
             StoreMsg::Drain => self.on_drain(),
@@ -75,9 +73,10 @@ impl Store {
         self.check_progress();
         self.share_entry_cache();
         self.env.kept_log_bytes = self.peers.kept_log_bytes();
-        self.tick_awake();
-        self.tick_hibernated();
-        self.tick_failover();
+        let failures = self.detect_failures();
+        self.tick_pings();
+        self.run_timers();
+        self.tick_failover(&failures);
         self.leave_if_impaired();
         self.drive_merges();
         self.expire_sessions();
@@ -112,7 +111,7 @@ impl Store {
             self.output.tasks.extend(held.tasks);
             held.replies.into_iter().for_each(|reply| reply.send(Ok(())));
         }
-        for region in self.dirty_peers.take_awaiting_write() {
+        for region in self.agenda.take_awaiting_write() {
             self.with_peer(region, |_, _| ());
         }
     }
@@ -196,18 +195,29 @@ impl Store {
     fn on_unreachable(&mut self, store: StoreId) {
         let tick = self.env.clock.count();
         self.env.liveness.suspect(store, tick);
+        self.given_support.suspect(store, tick);
         let period = u64::from(UNREACHABLE_REPORT_TICKS);
         let last = self.unreachable.get(&store);
         if last.is_some_and(|last| tick < last + period) {
             return;
         }
         self.unreachable.insert(store, tick);
-        // Hibernated peers have sent nothing.
-        for region in self.activity.awake() {
+        for region in self.busy_regions() {
             if let Some(peer) = self.peers.get_mut(region) {
                 peer.on_unreachable(store);
             }
         }
+    }
+
+    fn on_fence(&mut self, fence: RecoveryFence, reply: Reply<()>) {
+        self.fence.replace(fence, &mut self.output.records);
+        // A suspended leader gets no responses, but pings would go on renewing its lease.
+        let is_suspended =
+            |peer: &Peer| self.fence.suspends(peer.region().id.into(), peer.peer_id());
+        for region in self.peers.regions_where(is_suspended) {
+            self.with_peer(region, Peer::resign);
+        }
+        self.reply_when_persisted(reply);
     }
 
     fn on_bootstrap(&mut self, region: metapb::Region, reply: Reply<()>) {
@@ -230,7 +240,7 @@ impl Store {
                 held.tasks.push(register);
                 held.replies.push(reply);
                 self.peers.insert(id, peer);
-                self.dirty_peers.mark(id);
+                self.agenda.mark(id);
             }
             Err(_) => reply.fail(RegionError::RegionNotFound { region: id }),
         }

@@ -22,7 +22,7 @@
 //!
 //! Tests: `tests/store/overload.rs`, `tests/store/impairments.rs`.
 
-use proto::ids::{RegionId, StoreId};
+use proto::ids::StoreId;
 use proto::metapb::Impairment;
 
 use super::Store;
@@ -133,7 +133,7 @@ impl Store {
         }
     }
 
-    /// Begins the transfers that are due. Leaders without a successor stay, and may hibernate.
+    /// Begins the transfers that are due. Leaders without a successor stay.
     pub(super) fn leave_if_impaired(&mut self) {
         let Some(Departure { all, tolerated, recovered_timeouts }) = self.departure() else {
             return;
@@ -149,24 +149,12 @@ impl Store {
         if to.is_empty() {
             return;
         }
-        let leaving = self.peers.iter().filter(|(_, peer)| {
+        let leaving = self.peers.regions_where(|peer| {
             peer.has_successor(&to, !self.env.log_stalled, &context)
                 && (all || peer.has_unapplied_commits())
         });
-        for region in leaving.map(|(region, _)| region).collect::<Vec<RegionId>>() {
+        for region in leaving {
             self.with_peer(region, |peer, context| peer.leave(&to, context));
-        }
-    }
-
-    /// `store` has failed. Hibernated leaders that have no majority without it wake, so that they
-    /// step down: the others may still hear this store, and would not replace them.
-    pub(super) fn check_majorities(&mut self, store: StoreId) {
-        let mut regions = self.activity.led_here_with_peer_on(store);
-        regions
-            .retain(|region| self.peers.get(*region).is_some_and(|peer| self.lacks_majority(peer)));
-        self.check_reachability();
-        for region in regions {
-            self.wake(region, false);
         }
     }
 
@@ -174,7 +162,7 @@ impl Store {
         peer.is_initialized() && !peer.has_live_majority(&self.env.context())
     }
 
-    fn check_reachability(&mut self) {
+    pub(super) fn check_reachability(&mut self) {
         self.env.is_unreached = self.env.liveness.live().next().is_none()
             && self.peers.iter().any(|(_, peer)| self.lacks_majority(peer));
     }
@@ -184,12 +172,13 @@ impl Store {
     /// elected again, because a commit may really need that time.
     fn check_commits(&mut self) {
         let context = self.env.context();
+        let busy = self.busy_regions();
         let waits = &mut self.commit_waits;
         let mut resigning = Vec::new();
         waits.retain(|region, wait| {
             self.peers.get(*region).is_some_and(|peer| peer.commit_index() == wait.commit)
         });
-        for region in self.activity.awake() {
+        for region in busy {
             let commit = self.peers.get(region).and_then(|peer| peer.awaited_commit(&context));
             let Some(commit) = commit else { continue };
             let first = CommitWait { commit, timeouts: 0, timeouts_max: COMMIT_TIMEOUTS };

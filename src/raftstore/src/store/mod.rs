@@ -21,8 +21,9 @@
 //! | `admission` | messages from other stores |
 //! | `split`, `merge`, `consistency` | admin commands and what follows from them |
 //! | `creation`, `stale`, `destroy` | peers: created by a message, found to be removed, destroyed |
-//! | `hibernate` | which peers are ticked, and pings for idle regions |
-//! | `failover` | another store fails: pings, elections, requests that wait for a leader |
+//! | `visits` | visits of peers, and their timers |
+//! | `pings` | support between stores, and notices for followers |
+//! | `failover` | another store fails: elections, requests that wait for a leader |
 //! | `impairment` | leaders leave a store that cannot serve |
 //! | `overload` | limits of memory and disk space |
 //! | `session_expiry` | sessions that are no longer used |
@@ -52,7 +53,6 @@ mod destroy;
 mod environment;
 mod failover;
 mod handle;
-mod hibernate;
 mod ident;
 mod impairment;
 mod inventory;
@@ -60,10 +60,12 @@ mod merge;
 mod open;
 mod overload;
 mod peers;
+mod pings;
 mod ready;
 mod session_expiry;
 mod split;
 mod stale;
+mod visits;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -71,7 +73,6 @@ use std::sync::Arc;
 use engine::Engine;
 use proto::ids::{PeerId, RegionId, StoreId};
 
-pub use self::hibernate::announces_slow_write;
 pub use self::ident::{
     IdentError, Identity, admit_store, confirm_start, erase, format, read_ident, record_start,
 };
@@ -79,24 +80,24 @@ pub use self::inventory::{read_inventory, save_checkpoint};
 pub use self::open::OpenError;
 pub use crate::ready::{is_bulk, unpack};
 pub use crate::status::{DropReason, StoreCounters};
+pub use crate::support::wire::{Ping, is_ping};
 
 use self::creation::PendingPeers;
 use self::destroy::DestroyQueue;
 use self::environment::Environment;
 use self::failover::Failover;
-use self::hibernate::PeerActivity;
 use self::impairment::CommitWait;
 use self::merge::Merges;
-use self::peers::{DirtyPeers, Peers};
+use self::peers::{Agenda, Peers};
 use self::ready::PendingOutput;
 use self::session_expiry::SessionRounds;
 use self::split::EarlyMessages;
 use crate::local_reader::LocalReader;
 use crate::log_read::LogReadResult;
-use crate::peer::{Context, Peer};
 use crate::ready::LogWrites;
 use crate::recovery::Fence;
 use crate::status::{RegionStatus, StoreStatus};
+use crate::support::GivenSupport;
 
 /// All region peers of one process. See [`crate::store`].
 #[derive(Debug)]
@@ -104,8 +105,8 @@ pub struct Store {
     engine: Arc<dyn Engine>,
     env: Environment,
     peers: Peers,
-    dirty_peers: DirtyPeers,
-    activity: PeerActivity,
+    agenda: Agenda,
+    given_support: GivenSupport,
     pending_peers: PendingPeers,
     destroy_queue: DestroyQueue,
     merges: Merges,
@@ -146,10 +147,10 @@ impl Store {
     fn new(engine: Arc<dyn Engine>, env: Environment) -> Store {
         Store {
             engine,
+            given_support: GivenSupport::new(&env.config),
             env,
             peers: Peers::default(),
-            dirty_peers: DirtyPeers::default(),
-            activity: PeerActivity::default(),
+            agenda: Agenda::default(),
             pending_peers: PendingPeers::default(),
             destroy_queue: DestroyQueue::default(),
             merges: Merges::default(),
@@ -172,66 +173,29 @@ impl Store {
         }
     }
 
-    /// Visits a region's peer, if there is one, and wakes it if it is hibernated.
-    fn with_peer<T>(
-        &mut self,
-        region: RegionId,
-        act: impl FnOnce(&mut Peer, &Context<'_>) -> T,
-    ) -> Option<T> {
-        self.visit(region, |_| false, act)
-    }
-
-    /// Visits a peer like [`Store::with_peer`]. If the peer is hibernated, `by_leader` is asked
-    /// whether the input comes from its leader, which then need not be woken.
-    fn visit<T>(
-        &mut self,
-        region: RegionId,
-        by_leader: impl FnOnce(&Peer) -> bool,
-        act: impl FnOnce(&mut Peer, &Context<'_>) -> T,
-    ) -> Option<T> {
-        let mut slot = self.peers.slot(region)?;
-        if !slot.peer.is_ticked() {
-            let by_leader = by_leader(&slot.peer);
-            self.wake(region, by_leader);
-            slot = self.peers.slot(region)?;
-        }
-        let context = self.env.context();
-        slot.peer.catch_up(&context);
-        let value = act(&mut slot.peer, &context);
-        if slot.peer.needs_earlier_visit(&context) {
-            self.activity.visit_next_tick(region);
-        }
-        self.dirty_peers.end_visit(region, slot);
-        Some(value)
-    }
-
     /// Returns a reader that needs no store loop while there is a lease. It is cheap to clone and
     /// usable on any thread.
     pub fn local_reader(&self) -> LocalReader {
         LocalReader::new(self.env.config.store_id, self.env.registry.clone())
     }
 
-    /// The number of hibernated peers.
-    pub fn hibernated_count(&self) -> usize {
-        self.activity.hibernated_count()
-    }
-
-    /// The regions that this store leads.
-    pub fn led_regions(&self) -> impl Iterator<Item = RegionId> {
-        self.peers.iter().filter(|(_, peer)| peer.is_leader()).map(|(id, _)| id)
+    /// The number of idle peers.
+    pub fn idle_count(&self) -> usize {
+        self.agenda.idle_count()
     }
 
     /// One region's state, if it has a peer on this store.
     pub fn region_status(&self, region: RegionId) -> Option<RegionStatus> {
-        self.peers.get(region).map(Peer::status)
+        self.peers.get(region).map(|peer| peer.status(&self.env.context()))
     }
 
     pub fn status(&self) -> StoreStatus {
+        let context = self.env.context();
         StoreStatus {
             cluster_id: self.env.config.cluster_id,
             store_id: self.env.config.store_id,
-            regions: self.peers.values().map(Peer::status).collect(),
-            hibernated: self.activity.hibernated_count(),
+            regions: self.peers.values().map(|peer| peer.status(&context)).collect(),
+            idle: self.idle_count(),
             log_writes_in_flight: self.log_writes.in_flight(),
             log_stalled: self.env.log_stalled,
             apply_stalled: self.env.apply_stalled,

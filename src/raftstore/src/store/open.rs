@@ -70,7 +70,7 @@ impl Store {
                     store.merges.frozen.insert(id);
                 }
                 store.peers.insert(id, peer);
-                store.dirty_peers.mark(id);
+                store.agenda.mark(id);
             }
         }
         Ok(store)

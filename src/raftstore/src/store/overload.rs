@@ -17,7 +17,7 @@
 
 use std::collections::VecDeque;
 
-use proto::ids::{RegionId, StoreId};
+use proto::ids::RegionId;
 use raft::{Entry, LogIndex};
 
 use super::Store;
@@ -66,27 +66,17 @@ impl UnappliedEntries {
 }
 
 impl Store {
-    /// Divides the memory for applied entries among the regions that do not hibernate.
+    /// Divides the memory for applied entries among the regions that are not idle.
     pub(super) fn share_entry_cache(&mut self) {
         let config = &self.env.config;
-        let share = config.entry_caches_bytes_max / self.activity.awake().len().max(1);
+        let active = self.peers.len() - self.agenda.idle_count();
+        let share = config.entry_caches_bytes_max / active.max(1);
         self.env.entry_cache_bytes = share.min(config.entry_cache_bytes_max) as u64;
     }
 
     pub(super) fn on_disk_usage(&mut self, usage: DiskUsage) {
         if std::mem::replace(&mut self.env.disk, usage) != usage {
-            self.wake_leaders_with_peer_on(self.env.config.store_id);
-        }
-    }
-
-    /// The disk usage of `store` has changed. Leaders act on it with their next tick; refused
-    /// writes would not wake a hibernated one.
-    pub(super) fn wake_leaders_with_peer_on(&mut self, store: StoreId) {
-        let affected = self.peers.iter().filter(|(_, peer)| {
-            peer.is_leader() && peer.region().peers.iter().any(|p| p.store_id == store.get())
-        });
-        for region in affected.map(|(region, _)| region).collect::<Vec<_>>() {
-            self.with_peer(region, |peer, _| peer.stay_awake());
+            self.review_leaders_with_peer_on(&[self.env.config.store_id]);
         }
     }
 

@@ -1,14 +1,18 @@
 //! The peers of a store, and which of them must be visited.
 //!
-//! Invariant: a visit begins with [`Peer::catch_up`] and ends with [`DirtyPeers::end_visit`].
+//! Invariant: a visit begins with [`Peer::begin_visit`] and ends with [`Agenda::end_visit`].
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
-use proto::ids::RegionId;
+use proto::ids::{RegionId, StoreId};
+use proto::metapb;
 
+use super::environment::Environment;
 use super::overload::UnappliedEntries;
 use super::session_expiry::RegionSessions;
 use crate::peer::Peer;
+use crate::time::NEVER;
 
 /// A peer, and what the store knows of it without a visit.
 #[derive(Debug)]
@@ -19,22 +23,67 @@ pub(super) struct PeerSlot {
     pub(super) sessions: RegionSessions,
     /// Every change of this must also be counted with [`Peers::count_kept_log`].
     pub(super) kept_log_bytes: u64,
+    /// The following are as of the end of the last visit.
+    timer_tick: u64,
+    is_idle: bool,
+    /// The region whose stores are pinged for this peer.
+    shared: Option<Arc<metapb::Region>>,
 }
 
-/// The peers to be visited, in the next round or after the next log write.
+impl PeerSlot {
+    /// Has the stores of `region` pinged, instead of those that were for this peer.
+    fn share(&mut self, region: Option<Arc<metapb::Region>>, env: &mut Environment) {
+        let here = env.config.store_id;
+        let before = std::mem::replace(&mut self.shared, region);
+        other_stores(self.shared.as_deref(), here)
+            .for_each(|store| env.support.share_region(store));
+        other_stores(before.as_deref(), here).for_each(|store| env.support.unshare_region(store));
+    }
+
+    fn send_notices(&mut self, env: &mut Environment) {
+        for (store, notice) in self.peer.take_notices() {
+            env.support.notify(store, notice);
+        }
+    }
+}
+
+fn other_stores(region: Option<&metapb::Region>, here: StoreId) -> impl Iterator<Item = StoreId> {
+    let peers = region.into_iter().flat_map(|region| &region.peers);
+    peers.map(|peer| StoreId::from(peer.store_id)).filter(move |store| *store != here)
+}
+
+/// The peers to be visited: in the next round, after the next log write, or at a later tick.
 #[derive(Debug, Default)]
-pub(super) struct DirtyPeers {
+pub(super) struct Agenda {
     /// Peers that have something for the next `StoreReady`; may hold duplicates.
     dirty: Vec<RegionId>,
     /// Peers that wait for a log write; may hold duplicates.
     awaiting_write: Vec<RegionId>,
     /// Leaders that want to read old entries, in the order in which they asked. Each is here once.
     awaiting_reads: VecDeque<RegionId>,
+    /// The tick at which each peer is due, unless that is never.
+    timers: BTreeSet<(u64, RegionId)>,
+    idle_count: usize,
 }
 
-impl DirtyPeers {
+impl Agenda {
     /// Notes what the peer waits for, and whether it has something for the next `StoreReady`.
-    pub(super) fn end_visit(&mut self, region: RegionId, slot: &mut PeerSlot) {
+    pub(super) fn end_visit(
+        &mut self,
+        region: RegionId,
+        slot: &mut PeerSlot,
+        env: &mut Environment,
+    ) {
+        let timer_tick = slot.peer.end_visit(&env.context());
+        self.set_timer(region, slot, timer_tick);
+        self.idle_count -= usize::from(slot.is_idle);
+        slot.is_idle = slot.peer.is_idle();
+        self.idle_count += usize::from(slot.is_idle);
+        let current = slot.peer.shared_region();
+        if !slot.shared.as_ref().is_some_and(|shared| Arc::ptr_eq(shared, current)) {
+            slot.share(Some(current.clone()), env);
+        }
+        slot.send_notices(env);
         if slot.peer.awaits_log_write() {
             self.awaiting_write.push(region);
         }
@@ -44,6 +93,31 @@ impl DirtyPeers {
         if slot.peer.is_dirty() {
             self.dirty.push(region);
         }
+    }
+
+    /// Ends the last visit of a peer that was taken from the store.
+    pub(super) fn forget(&mut self, region: RegionId, slot: &mut PeerSlot, env: &mut Environment) {
+        self.set_timer(region, slot, NEVER);
+        self.idle_count -= usize::from(slot.is_idle);
+        slot.send_notices(env);
+        slot.share(None, env);
+    }
+
+    fn set_timer(&mut self, region: RegionId, slot: &mut PeerSlot, tick: u64) {
+        let before = std::mem::replace(&mut slot.timer_tick, tick);
+        if before != tick {
+            self.timers.remove(&(before, region));
+            self.timers.extend((tick != NEVER).then_some((tick, region)));
+        }
+    }
+
+    /// The peers whose timers are due at `tick` or before.
+    pub(super) fn due_by(&self, tick: u64) -> Vec<RegionId> {
+        self.timers.iter().take_while(|(at, _)| *at <= tick).map(|(_, region)| *region).collect()
+    }
+
+    pub(super) fn idle_count(&self) -> usize {
+        self.idle_count
     }
 
     pub(super) fn mark(&mut self, region: RegionId) {
@@ -93,16 +167,19 @@ impl Peers {
             unapplied: UnappliedEntries::default(),
             sessions: RegionSessions::default(),
             kept_log_bytes: 0,
+            timer_tick: NEVER,
+            is_idle: false,
+            shared: None,
         };
-        self.remove(region);
-        self.slots.insert(region, Box::new(slot));
+        let replaced = self.slots.insert(region, Box::new(slot));
+        assert!(replaced.is_none(), "region {region} has a peer here already");
     }
 
-    pub(super) fn remove(&mut self, region: RegionId) -> Option<Peer> {
+    pub(super) fn remove(&mut self, region: RegionId) -> Option<Box<PeerSlot>> {
         let slot = self.slots.remove(&region)?;
         self.unapplied_bytes -= slot.unapplied.bytes();
         self.kept_log_bytes -= slot.kept_log_bytes;
-        Some(slot.peer)
+        Some(slot)
     }
 
     /// The applier was given `added` bytes of entries, and has applied `applied` bytes, according
@@ -134,7 +211,7 @@ impl Peers {
         self.slots.get(&region).map(|slot| &slot.peer)
     }
 
-    /// A peer as it was at its last visit, for changes that do not depend on the ticks since then.
+    /// A peer as it was at its last visit, for changes that need no timer and no output.
     pub(super) fn get_mut(&mut self, region: RegionId) -> Option<&mut Peer> {
         self.slots.get_mut(&region).map(|slot| &mut slot.peer)
     }
@@ -146,6 +223,15 @@ impl Peers {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (RegionId, &Peer)> {
         self.slots.iter().map(|(region, slot)| (*region, &slot.peer))
+    }
+
+    /// Looks at all peers, so it is for rare events only.
+    pub(super) fn regions_where(&self, holds: impl Fn(&Peer) -> bool) -> Vec<RegionId> {
+        self.iter().filter(|(_, peer)| holds(peer)).map(|(region, _)| region).collect()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.slots.len()
     }
 
     pub(super) fn values(&self) -> impl Iterator<Item = &Peer> {

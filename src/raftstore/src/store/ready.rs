@@ -1,7 +1,7 @@
 //! The outputs of a store: what all dirty peers want done, in one [`StoreReady`].
 
 use engine::WriteBatch;
-use proto::ids::RegionId;
+use proto::ids::{RegionId, StoreId};
 use proto::metapb;
 
 use super::{Drain, Store};
@@ -11,6 +11,7 @@ use crate::msg::{LogWrite, SplitRequest, StoreReady};
 use crate::peer::{Context, Peer};
 use crate::ready::{Outbox, ReadyBuilder};
 use crate::snapshot::ReceivedSnapshot;
+use crate::support::wire::Ping;
 use crate::time::Instant;
 
 /// Outputs of the store for the next `StoreReady`, beside those that its peers keep themselves.
@@ -19,6 +20,7 @@ pub(super) struct PendingOutput {
     /// Records of peers that are created or destroyed, for the next log write.
     pub(super) records: WriteBatch,
     pub(super) outbox: Outbox,
+    pub(super) pings: Vec<(StoreId, Ping)>,
     pub(super) tasks: Vec<ApplyTask>,
     pub(super) discarded_snapshots: Vec<ReceivedSnapshot>,
     pub(super) split_requests: Vec<SplitRequest>,
@@ -26,9 +28,10 @@ pub(super) struct PendingOutput {
 }
 
 impl PendingOutput {
-    /// Takes everything: the beginning of a `StoreReady`, the messages, and the log write.
+    /// Takes all but the pings: the beginning of a `StoreReady`, the messages, and the log write.
     pub(super) fn take(&mut self) -> (StoreReady, Outbox, WriteBatch) {
         let output = std::mem::take(self);
+        self.pings = output.pings;
         let ready = StoreReady {
             apply: output.tasks,
             discarded_snapshots: output.discarded_snapshots,
@@ -62,7 +65,7 @@ impl Store {
         let mut out = self.begin_ready();
         let mut requests = PeerRequests::default();
         // Prefetching the memory of the next peers has no measurable effect.
-        for region in self.dirty_peers.take() {
+        for region in self.agenda.take() {
             self.collect(region, &mut out, &mut requests, |peer, context, out| {
                 peer.collect_ready(context, out);
             });
@@ -87,26 +90,22 @@ impl Store {
     ) {
         let context = self.env.context();
         let Some(slot) = self.peers.slot(region) else { return };
-        slot.peer.catch_up(&context);
+        slot.peer.begin_visit(&context);
         let peer = &mut slot.peer;
-        // A new peer is ticked from now on, whatever made it dirty.
-        if !peer.is_hibernated() && peer.mark_ticked(context.tick) {
-            self.activity.wake(region);
-        }
         let tasks_before = out.ready.apply.len();
         act(peer, &context, out);
         requests.merge_sources.extend(peer.take_merge_sources().into_iter().map(|s| (s, region)));
         if peer.wants_snapshot() {
             requests.snapshots.push(region);
         }
-        self.dirty_peers.end_visit(region, slot);
         let added = slot.unapplied.add(&out.ready.apply[tasks_before..]);
         let kept_bytes = slot.peer.kept_log_bytes(&context);
         let kept_before = std::mem::replace(&mut slot.kept_log_bytes, kept_bytes);
+        self.agenda.end_visit(region, slot, &mut self.env);
         self.peers.count_kept_log(kept_before, kept_bytes);
         self.peers.count_unapplied(added, 0);
         if added > 0 {
-            self.apply_awaited_since.get_or_insert(context.tick);
+            self.apply_awaited_since.get_or_insert(self.env.clock.count());
         }
     }
 
@@ -129,7 +128,7 @@ impl Store {
             });
         }
         while self.log_reads_in_flight + out.ready.log_reads.len() < LOG_READS_MAX
-            && let Some(region) = self.dirty_peers.next_awaiting_reads()
+            && let Some(region) = self.agenda.next_awaiting_reads()
         {
             self.collect(region, out, requests, Peer::begin_log_read);
         }
@@ -157,9 +156,9 @@ impl Store {
         if wanting.is_empty() {
             return;
         }
-        // Hibernated peers have no open requests.
+        let busy = self.busy_regions();
         let open = |region| self.peers.get_mut(region).map_or(0, |peer| peer.open_snapshots());
-        let open: usize = self.activity.awake().map(open).sum();
+        let open: usize = busy.into_iter().map(open).sum();
         let used = open + self.sending.len() + out.ready.snapshots.len();
         let mut left = self.env.config.snapshot_sends_max.saturating_sub(used);
         for region in wanting {
@@ -175,6 +174,10 @@ impl Store {
         let ReadyBuilder { mut ready, outbox, write_number, batch, sync, log_writes, .. } = out;
         self.log_writes = log_writes;
         ready.messages = outbox.into_messages();
+        let of_peers = ready.messages.iter().map(|message| message.briefs.len().max(1) as u64);
+        self.counters.peer_messages_sent += of_peers.sum::<u64>();
+        // Pings go first, so that the other messages of this round cannot fill the queue before.
+        ready.messages.splice(..0, self.take_pings());
         let report = self.env.report();
         ready.messages.iter_mut().for_each(|message| report.write_to(message));
         if sync || !batch.is_empty() || self.log_writes.next_is_awaited() {

@@ -17,10 +17,11 @@
 
 use proto::ids::{PeerId, RegionId};
 use proto::metapb;
-use proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
+use proto::raft_serverpb::RaftMessage;
 use raft::{LogIndex, Term};
 
 use super::Store;
+use crate::peer::wake_up_if_behind;
 use crate::records::RegionRecord;
 use crate::status::DropReason;
 use crate::store_reports::DiskUsage;
@@ -52,23 +53,8 @@ impl Store {
         if self.tell_if_removed(region, &from, &message.region_epoch.unwrap_or_default()) {
             return Ok(());
         }
-        // Only a hibernated leader sends an index.
-        let index = LogIndex(message.extra_msg.map_or(0, |extra| extra.index));
-        if index == LogIndex(0) {
-            return Err(DropReason::OldNews);
-        }
-        let has_all = self.peers.get(region).is_some_and(|peer| peer.has_log_up_to(index));
-        if !has_all && self.env.disk < DiskUsage::Full {
-            let kind = ExtraMessageType::MsgRegionWakeUp;
-            self.output.outbox.push(RaftMessage {
-                region_id: message.region_id,
-                from_peer: message.to_peer,
-                to_peer: Some(from),
-                region_epoch: message.region_epoch,
-                extra_msg: Some(ExtraMessage { r#type: kind.into(), ..ExtraMessage::default() }),
-                ..RaftMessage::default()
-            });
-        }
+        let wake_up = wake_up_if_behind(self.peers.get(region), message);
+        self.output.outbox.extend(wake_up.filter(|_| self.env.disk < DiskUsage::Full));
         Ok(())
     }
 

@@ -10,6 +10,7 @@ use proto::raft_serverpb::RaftMessage;
 use super::counters::{Counters, Histograms};
 use super::inbox::{Inbox, Input};
 use crate::msg::StoreMsg;
+use crate::support::wire::is_ping;
 
 /// Maximum number of Raft messages that wait for the store loop. Further ones are dropped: Raft
 /// resends them, and an overloaded store gains nothing from old heartbeats.
@@ -63,9 +64,24 @@ impl Router {
         }
     }
 
-    /// Queues Raft messages that arrived together: all of them, or none if too many wait already.
-    pub fn send_raft(&self, messages: Vec<RaftMessage>) -> Result<(), SendError> {
-        self.push(self.admit(messages)?)
+    /// Queues Raft messages that arrived together. If too many wait already, only the pings are
+    /// queued: the leases of all regions depend on them.
+    pub fn send_raft(&self, mut messages: Vec<RaftMessage>) -> Result<(), SendError> {
+        let bytes = messages.iter().map(entry_bytes).sum();
+        if self.has_room(bytes) {
+            return self.push_raft(messages, bytes);
+        }
+        let count = messages.len();
+        // A store loop that hangs must not collect pings without end.
+        let takes_pings =
+            self.queued.messages.load(Ordering::Relaxed) < 2 * RAFT_MESSAGES_QUEUED_MAX;
+        messages.retain(|message| takes_pings && is_ping(message));
+        self.counters.raft_messages_dropped.add((count - messages.len()) as u64);
+        if !messages.is_empty() {
+            messages.shrink_to_fit();
+            self.push_raft(messages, 0)?;
+        }
+        Err(SendError::Full)
     }
 
     /// The work of the threads so far.
@@ -96,20 +112,19 @@ impl Router {
         if self.inbox.push(input) { Ok(()) } else { Err(SendError::Stopped) }
     }
 
-    fn admit(&self, messages: Vec<RaftMessage>) -> Result<Input, SendError> {
-        let bytes = messages.iter().map(entry_bytes).sum();
+    fn has_room(&self, bytes: usize) -> bool {
         let queued = self.queued.as_ref();
         let waiting = queued.bytes.load(Ordering::Relaxed);
         // A busy queue is never empty, so a nearly empty one takes entries of any size, too.
         let full = queued.messages.load(Ordering::Relaxed) >= RAFT_MESSAGES_QUEUED_MAX
             || (waiting > queued.bytes_max / 16 && bytes > 0 && waiting + bytes > queued.bytes_max);
-        if full {
-            self.counters.raft_messages_dropped.add(messages.len() as u64);
-            return Err(SendError::Full);
-        }
-        queued.messages.fetch_add(messages.len(), Ordering::Relaxed);
-        queued.bytes.fetch_add(bytes, Ordering::Relaxed);
-        Ok(Input::Raft(messages, bytes))
+        !full
+    }
+
+    fn push_raft(&self, messages: Vec<RaftMessage>, bytes: usize) -> Result<(), SendError> {
+        self.queued.messages.fetch_add(messages.len(), Ordering::Relaxed);
+        self.queued.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.push(Input::Raft(messages, bytes))
     }
 
     /// Counts Raft messages that have left the queue.

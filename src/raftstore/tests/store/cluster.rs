@@ -9,8 +9,8 @@ use engine::mem::MemEngine;
 use engine::{Cf, Engine};
 use parking_lot::Mutex;
 use proto::ids::{PeerId, RegionId, StoreId};
+use proto::metapb;
 use proto::raft_serverpb::RaftMessage;
-use proto::{eraftpb, metapb};
 use raftstore::apply::ApplyError;
 use raftstore::command::{ClientId, Mutation, Request, Session, WriteResult};
 use raftstore::keys::{self, RawCf};
@@ -25,6 +25,9 @@ use raftstore::{
     Applier, Config, Instant, LocalReader, ReadPermit, ReadRequest, RegionError, RegionStatus,
     Reply, RequestHeader, Store, StoreMsg, StoreReady, WriteRequest,
 };
+
+#[path = "network.rs"]
+mod network;
 
 pub(crate) const CLUSTER: u64 = 77;
 pub(crate) const REGION: RegionId = RegionId::new(2);
@@ -118,10 +121,13 @@ pub(crate) struct Cluster {
     pub(crate) region_blocked: Option<(u64, u64)>,
     /// This store gets no messages that carry entries.
     pub(crate) entries_blocked: Option<u64>,
-    /// This store sends entries without a context, as the first release did, and no lease.
+    /// This store sends entries without a context, as the first release did, no lease and no
+    /// support.
     pub(crate) earlier_version: Option<u64>,
     /// The last id that was allocated.
     pub(crate) last_id: u64,
+    /// Restarts so far; each needs another seed.
+    starts: u64,
 }
 
 fn epoch() -> metapb::RegionEpoch {
@@ -182,6 +188,7 @@ impl Cluster {
             entries_blocked: None,
             earlier_version: None,
             last_id: 100,
+            starts: 0,
         };
         for store in 1..=count {
             let config = cluster.config_of(store);
@@ -392,49 +399,6 @@ impl Cluster {
         self.deliver();
     }
 
-    /// Removes the commit index from a message to a store that must not learn it.
-    fn muted(&self, to: u64, mut message: RaftMessage) -> Option<RaftMessage> {
-        message.briefs.retain(|brief| {
-            let place = Some((to, brief.region_id));
-            self.commit_hidden != place && self.region_blocked != place
-        });
-        if self.commit_hidden == Some((to, message.region_id)) {
-            let content = message.message.as_mut();
-            let content: &mut eraftpb::Message = content.filter(|c| !c.entries.is_empty())?;
-            content.commit = 0;
-        }
-        Some(message)
-    }
-
-    /// Delivers the messages in flight. Returns whether there were any.
-    pub(crate) fn deliver(&mut self) -> bool {
-        let messages = std::mem::take(&mut self.wire);
-        let moved = !messages.is_empty();
-        for (from, mut message) in messages {
-            if self.earlier_version == Some(from.get()) {
-                for entry in message.message.iter_mut().flat_map(|content| &mut content.entries) {
-                    entry.context.clear();
-                }
-                message.lease_ms = 0;
-            }
-            let to = message.to_peer.as_ref().unwrap().store_id;
-            let exists = self.stores().contains(&to);
-            let has_entries = message.message.iter().any(|content| !content.entries.is_empty())
-                || message.briefs.iter().any(|brief| !brief.commands.is_empty());
-            let blocked = self.region_blocked == Some((to, message.region_id))
-                || has_entries && self.entries_blocked == Some(to);
-            let lost = blocked || self.blocked_links.contains(&(from.get(), to));
-            if exists
-                && !lost
-                && !self.node(to).down
-                && let Some(message) = self.muted(to, message)
-            {
-                self.send(to, StoreMsg::Raft(message));
-            }
-        }
-        moved
-    }
-
     fn process_ready(&mut self, store: u64) -> bool {
         let now = self.now;
         let node = self.node(store);
@@ -571,7 +535,8 @@ impl Cluster {
 
     /// Starts the process again, and delivers no message yet.
     pub(crate) fn reopen(&mut self, store: u64) {
-        let config = Config { seed: store + 100, ..self.config_of(store) };
+        self.starts += 1;
+        let config = Config { seed: store + 100 * self.starts, ..self.config_of(store) };
         let (engine, files) = {
             let node = self.node(store);
             (node.engine.clone(), node.files.clone())

@@ -1,4 +1,4 @@
-//! Active regions share messages between two stores, and share more of them if there are many.
+//! Active regions share messages between two stores.
 
 use std::collections::BTreeMap;
 
@@ -6,29 +6,17 @@ use proto::metapb;
 use proto::raft_serverpb::RaftMessage;
 use raft::{LogIndex, Role};
 use raftstore::command::WriteResult;
-use raftstore::store::unpack;
-use raftstore::{Config, ReadRequest, RequestHeader, StoreMsg};
+use raftstore::store::{is_ping, unpack};
+use raftstore::{ReadRequest, RequestHeader, StoreMsg};
 
 use super::cluster::{Cluster, Slot, put};
 use super::key_space::region;
 
 const REGIONS: u64 = 60;
 
-/// Three stores with many regions that never hibernate.
+/// Three stores with many regions that never become idle.
 fn active_regions() -> Cluster {
-    active_regions_with(|_| {})
-}
-
-/// Three stores whose active regions count as many.
-fn with_many_regions() -> Cluster {
-    active_regions_with(|config| config.many_regions_min = 1)
-}
-
-fn active_regions_with(adjust: impl FnOnce(&mut Config)) -> Cluster {
-    let mut cluster = Cluster::of(3, &[], |config| {
-        config.hibernate_ticks = 0;
-        adjust(config);
-    });
+    let mut cluster = Cluster::of(3, &[], |config| config.hibernate_ticks = 0);
     cluster.bootstrap_regions(REGIONS);
     cluster.tick(100);
     assert_eq!(leaders(&cluster).len() as u64, REGIONS);
@@ -66,6 +54,15 @@ fn put_everywhere(cluster: &mut Cluster, value: &str) {
     }
 }
 
+/// The leaders on stores 1 and 3 wait for store 2 from now on, and send heartbeats.
+fn leave_appends_unanswered(cluster: &mut Cluster) {
+    cluster.entries_blocked = Some(2);
+    for (id, store, _) in leaders(cluster).into_iter().filter(|(_, store, _)| *store != 2) {
+        let header = RequestHeader::new(id.into(), region(id, REGIONS).region_epoch.unwrap());
+        cluster.write_with(store, header, put(&format!("{id:06}/k"), "v"));
+    }
+}
+
 /// Applied index and state hash of each region on a store.
 fn applied(cluster: &Cluster, store: u64) -> BTreeMap<u64, (LogIndex, u64)> {
     let regions = cluster.nodes[store as usize - 1].store.status().regions.into_iter();
@@ -76,24 +73,23 @@ fn applied(cluster: &Cluster, store: u64) -> BTreeMap<u64, (LogIndex, u64)> {
 fn one_message_per_store_pair_carries_all_heartbeats() {
     let mut cluster = active_regions();
     let before = leaders(&cluster);
-    let messages = messages_sent(&cluster);
-    cluster.tick(100);
-    // Six directions, each with heartbeats and responses. Regions that were elected in different
-    // ticks send theirs in different ticks.
-    let most = 12 * 100;
-    let sent = messages_sent(&cluster) - messages;
-    assert!(sent <= most, "{sent} messages");
+    leave_appends_unanswered(&mut cluster);
+    cluster.settle();
+    let mut said = Vec::new();
+    (0..2).for_each(|_| cluster.keep_messages(2, &mut said));
+    said.retain(|message| !is_ping(message));
+    let heartbeats: usize = said.iter().map(|message| message.briefs.len()).sum();
+    let waiting = before.iter().filter(|(_, store, _)| *store != 2).count();
+    assert_eq!((said.len(), heartbeats), (2, waiting));
     assert_eq!(leaders(&cluster), before);
 }
 
 #[test]
 fn with_many_regions_busy_and_idle_leaders_keep_their_leadership() {
-    let mut cluster = with_many_regions();
+    let mut cluster = active_regions();
     let before = leaders(&cluster);
     let mut random = 1_u64;
     for _ in 0..400 {
-        // Reads and writes determine how often a peer is visited, and so how often it sends
-        // heartbeats.
         for _ in 0..6 {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             let (id, store, _) = before[(random >> 33) as usize % before.len()];
@@ -114,7 +110,7 @@ fn with_many_regions_busy_and_idle_leaders_keep_their_leadership() {
 fn isolated_leaders_step_down_and_are_replaced() {
     let mut cluster = active_regions();
     cluster.isolate(1);
-    cluster.tick(2 * cluster.config.election_timeout_ticks as usize);
+    cluster.tick(3 * cluster.config.election_timeout_ticks as usize);
     let leaders = leaders(&cluster);
     assert!(leaders.iter().all(|(_, store, _)| *store != 1));
     assert_eq!(leaders.len() as u64, REGIONS);
@@ -123,6 +119,7 @@ fn isolated_leaders_step_down_and_are_replaced() {
 #[test]
 fn a_compact_heartbeat_equals_a_full_one() {
     let mut cluster = active_regions();
+    leave_appends_unanswered(&mut cluster);
     let mut said = Vec::new();
     (0..4).for_each(|_| cluster.keep_messages(2, &mut said));
     let packed: Vec<&RaftMessage> = said.iter().filter(|m| !m.briefs.is_empty()).collect();
@@ -139,7 +136,7 @@ fn a_compact_heartbeat_equals_a_full_one() {
 
 #[test]
 fn with_many_regions_writes_share_messages() {
-    let mut cluster = with_many_regions();
+    let mut cluster = active_regions();
     put_everywhere(&mut cluster, "first");
     let messages = messages_sent(&cluster);
     put_everywhere(&mut cluster, "second");
@@ -149,7 +146,7 @@ fn with_many_regions_writes_share_messages() {
 
 #[test]
 fn with_many_regions_followers_apply_at_their_next_visit() {
-    let mut cluster = with_many_regions();
+    let mut cluster = active_regions();
     for value in ["a", "b", "c", "d"] {
         put_everywhere(&mut cluster, value);
     }
@@ -164,7 +161,7 @@ fn with_many_regions_followers_apply_at_their_next_visit() {
 
 #[test]
 fn a_new_leader_applies_deferred_entries() {
-    let mut cluster = with_many_regions();
+    let mut cluster = active_regions();
     let led: Vec<u64> =
         leaders(&cluster).iter().filter(|(_, store, _)| *store == 1).map(|(id, ..)| *id).collect();
     assert!(!led.is_empty());

@@ -11,7 +11,7 @@ const ELECTION_TICKS: usize = 20;
 /// A lease of 300 ms with the allowed clock drift.
 const PROMISE_TICKS: usize = 8;
 
-/// Store 1 leads and has just renewed its lease. The followers have long sent each other nothing.
+/// Store 1 leads and has just renewed its lease.
 fn serving() -> Cluster {
     let mut cluster = Cluster::led_by_with(1, |config| {
         config.election_timeout_ticks = ELECTION_TICKS as u32;
@@ -19,7 +19,16 @@ fn serving() -> Cluster {
     });
     cluster.tick(ELECTION_TICKS);
     cluster.put(1, "k", "v");
+    until_pinged(&mut cluster);
     cluster
+}
+
+/// Ticks until store 1 has just sent its pings.
+fn until_pinged(cluster: &mut Cluster) {
+    let period = u64::from(cluster.config.heartbeat_ticks);
+    while !cluster.node(1).store.status().counters.ticks.is_multiple_of(period) {
+        cluster.tick(1);
+    }
 }
 
 fn close_connections(cluster: &mut Cluster) {
@@ -58,7 +67,8 @@ fn reconfigure_first(cluster: &mut Cluster, election_ticks: u32, lease_ms: u64) 
     cluster.tick(4);
     cluster.move_lead(1);
     cluster.put(1, "k", "v");
-    assert!(cluster.lease_read(1, "k").is_some());
+    until_pinged(cluster);
+    assert_eq!(cluster.lease_read(1, "k").is_some(), cluster.earlier_version.is_none());
 }
 
 #[test]
@@ -83,8 +93,7 @@ fn a_follower_that_heard_the_leader_later_keeps_its_promise_and_loses_no_time() 
         if is_behind {
             cluster.put(1, "k", "w");
         }
-        cluster.ask_read(1);
-        cluster.settle();
+        until_pinged(&mut cluster);
         assert_eq!(disconnect_first(&mut cluster), PROMISE_TICKS, "{early} {is_behind}");
     }
 }
@@ -111,22 +120,15 @@ fn a_restarted_follower_waits_for_the_election_timeout() {
 fn a_leader_that_announces_no_lease_gets_the_election_timeout() {
     let mut cluster = serving();
     cluster.earlier_version = Some(1);
-    cluster.put(1, "k", "v");
-    assert_eq!(disconnect_first(&mut cluster), ELECTION_TICKS + 1);
+    reconfigure_first(&mut cluster, 20, 300);
+    assert_eq!(disconnect_first(&mut cluster), ELECTION_TICKS);
 }
 
 #[test]
-fn followers_wait_for_the_longer_lease_of_their_leader() {
-    let mut cluster = serving();
-    reconfigure_first(&mut cluster, 20, 600);
-    assert_eq!(disconnect_first(&mut cluster), 15);
-}
-
-#[test]
-fn a_lease_does_not_outlast_the_shorter_election_timeout_of_the_followers() {
+fn the_shorter_lease_of_two_stores_counts() {
     let mut cluster = serving();
     reconfigure_first(&mut cluster, 100, 4000);
-    assert_eq!(disconnect_first(&mut cluster), ELECTION_TICKS + 1);
+    assert_eq!(disconnect_first(&mut cluster), PROMISE_TICKS);
 }
 
 #[test]
@@ -145,19 +147,19 @@ fn reconnections_and_short_stalls_cause_no_election() {
             cluster.node(1).down = false;
             cluster.tick(ELECTION_TICKS);
             assert_eq!(cluster.status(2).raft.term, term);
-            assert_eq!(cluster.status(2).hibernating, idle_ticks > 0);
+            assert_eq!(cluster.status(2).idle, idle_ticks > 0);
         }
     }
 }
 
 #[test]
-fn a_hibernated_leader_with_rare_heartbeats_answers_pings_and_stays() {
+fn an_idle_leader_with_rare_heartbeats_answers_pings_and_stays() {
     let mut cluster = serving();
     cluster.config.heartbeat_ticks = 19;
     reconfigure_first(&mut cluster, 40, 300);
     let term = cluster.status(2).raft.term;
     cluster.tick(200);
-    assert!(cluster.status(2).hibernating);
+    assert!(cluster.status(2).idle);
     assert_eq!(cluster.status(2).raft.term, term);
 }
 

@@ -62,7 +62,7 @@ fn a_full_follower_is_needed_while_another_one_is_down() {
 #[test]
 fn a_store_without_space_gives_its_leadership_up_and_gets_none() {
     let mut cluster = Cluster::led_by(1);
-    cluster.until("hibernation", |cluster| cluster.status(1).hibernating);
+    cluster.until("an idle region", |cluster| cluster.status(1).idle);
     set_disk(&mut cluster, 1, DiskUsage::Low);
     let leader = cluster.leader();
     assert_ne!(leader, 1);
@@ -70,32 +70,44 @@ fn a_store_without_space_gives_its_leadership_up_and_gets_none() {
     assert!(matches!(slot.take(), Some(Err(RegionError::Refused { .. }))));
 }
 
-fn until_hibernated(cluster: &mut Cluster) {
-    cluster.until("hibernation", |cluster| cluster.stores().all(|s| cluster.status(s).hibernating));
+fn until_idle(cluster: &mut Cluster) {
+    cluster.until("an idle region", |cluster| cluster.stores().all(|s| cluster.status(s).idle));
 }
 
 #[test]
-fn a_hibernated_region_takes_data_again_when_a_majority_has_space() {
+fn an_idle_region_takes_data_again_when_a_majority_has_space() {
     let mut cluster = Cluster::led_by(1);
     set_disk(&mut cluster, 2, DiskUsage::Full);
     set_disk(&mut cluster, 3, DiskUsage::Full);
-    until_hibernated(&mut cluster);
+    until_idle(&mut cluster);
     assert_eq!(cluster.reader(1).full_follower(REGION), Some(3.into()));
     set_disk(&mut cluster, 2, DiskUsage::Normal);
     assert_eq!(cluster.reader(1).full_follower(REGION), None);
 }
 
 #[test]
-fn a_hibernated_leader_without_space_leaves_when_the_others_have_some() {
+fn a_leader_without_space_leaves_when_the_others_can_lead_again() {
+    let mut cluster = Cluster::led_by(1);
+    (2..=3).for_each(|store| cluster.send(store, StoreMsg::ThreadBlocked(true)));
+    until_idle(&mut cluster);
+    set_disk(&mut cluster, 1, DiskUsage::Low);
+    assert_eq!(cluster.leader(), 1);
+    (2..=3).for_each(|store| cluster.send(store, StoreMsg::ThreadBlocked(false)));
+    cluster.tick(5);
+    assert_ne!(cluster.leader(), 1);
+}
+
+#[test]
+fn an_idle_leader_without_space_leaves_when_the_others_have_some() {
     let mut cluster = Cluster::led_by(1);
     (1..=3).rev().for_each(|store| set_disk(&mut cluster, store, DiskUsage::Low));
-    until_hibernated(&mut cluster);
+    until_idle(&mut cluster);
     (2..=3).for_each(|store| set_disk(&mut cluster, store, DiskUsage::Normal));
     assert_ne!(cluster.leader(), 1);
 }
 
 #[test]
-fn a_hibernated_leader_reports_a_follower_as_pending_while_it_is_full() {
+fn an_idle_leader_reports_a_follower_as_pending_while_it_is_full() {
     let mut cluster = Cluster::led_by(1);
     for (usage, pending) in [(DiskUsage::Full, 1), (DiskUsage::Normal, 0), (DiskUsage::Full, 1)] {
         set_disk(&mut cluster, 3, usage);
@@ -105,15 +117,15 @@ fn a_hibernated_leader_reports_a_follower_as_pending_while_it_is_full() {
 }
 
 #[test]
-fn a_region_hibernates_while_a_full_follower_lags() {
+fn a_region_becomes_idle_while_a_full_follower_lags() {
     let mut cluster = Cluster::led_by(1);
     set_disk(&mut cluster, 1, DiskUsage::Full);
     let leader = cluster.leader();
     cluster.put(leader, "k", "v");
-    until_hibernated(&mut cluster);
+    until_idle(&mut cluster);
     for _ in 0..cluster.config.sleeping_heartbeat_ticks {
         cluster.tick(1);
-        assert!(cluster.status(leader).hibernating);
+        assert!(cluster.status(leader).idle);
     }
     assert_eq!(cluster.stored(1, "k"), None);
     set_disk(&mut cluster, 1, DiskUsage::Normal);

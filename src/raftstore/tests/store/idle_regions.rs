@@ -3,25 +3,25 @@
 use proto::ids::PeerId;
 use raftstore::{RequestHeader, StoreMsg, StoreStatus};
 
-use super::cluster::{Cluster, Slot};
+use super::cluster::{Cluster, Slot, put};
 use super::failover::kill_first;
 use super::key_space::region;
 
 const REGIONS: u64 = 400;
 
-/// Three stores on which all regions hibernate.
-fn all_hibernated(count: u64) -> Cluster {
+/// Three stores on which all regions become idle.
+fn all_idle(count: u64) -> Cluster {
     let mut cluster = Cluster::of(3, &[], |config| config.tick_ms = 50);
     cluster.bootstrap_regions(count);
     cluster.settle();
     for _ in 0..40 {
         cluster.tick(10);
-        if (1..=3).all(|store| status(&cluster, store).hibernated == count as usize) {
+        if (1..=3).all(|store| status(&cluster, store).idle == count as usize) {
             return cluster;
         }
     }
-    let awake: Vec<_> = (1..=3).map(|store| status(&cluster, store).hibernated).collect();
-    panic!("only {awake:?} of {count} regions hibernate");
+    let awake: Vec<_> = (1..=3).map(|store| status(&cluster, store).idle).collect();
+    panic!("only {awake:?} of {count} regions become idle");
 }
 
 fn status(cluster: &Cluster, store: u64) -> StoreStatus {
@@ -34,46 +34,44 @@ fn leads(cluster: &Cluster, store: u64) -> usize {
 }
 
 #[test]
-fn many_hibernated_regions_cost_as_much_as_one() {
-    let mut cluster = all_hibernated(REGIONS);
+fn many_idle_regions_cost_as_much_as_one() {
+    let mut cluster = all_idle(REGIONS);
     let before: Vec<_> = (1..=3).map(|store| status(&cluster, store).counters).collect();
     cluster.tick(60);
     for store in 1..=3 {
         let now = status(&cluster, store).counters;
         let before = &before[store as usize - 1];
-        assert_eq!(now.messages_sent - before.messages_sent, 60, "pings to two stores");
+        assert_eq!(now.messages_sent - before.messages_sent, 120, "pings and responses");
         assert_eq!(now.log_writes - before.log_writes, 0);
-        assert_eq!(now.wakes, before.wakes);
-        assert_eq!(status(&cluster, store).hibernated as u64, REGIONS);
+        assert_eq!(now.peer_ticks, before.peer_ticks);
+        assert_eq!(status(&cluster, store).idle as u64, REGIONS);
     }
 }
 
 #[test]
-fn regions_of_a_lost_store_get_new_leaders_and_the_others_stay_hibernated() {
-    let mut cluster = all_hibernated(REGIONS);
+fn regions_of_a_lost_store_get_new_leaders_and_the_others_stay_idle() {
+    let mut cluster = all_idle(REGIONS);
     let lost = leads(&cluster, 1);
     assert!(lost > 20, "store 1 leads {lost}");
-    let wakes = status(&cluster, 2).counters.wakes;
     cluster.crash(1);
     cluster.tick(cluster.config.election_timeout_ticks as usize + 12);
     assert_eq!(leads(&cluster, 2) + leads(&cluster, 3), REGIONS as usize);
-    let woken = status(&cluster, 2).counters.wakes - wakes;
-    assert_eq!(woken as usize, lost, "those that store 1 led, and no other");
-    // They also hibernate while one store is down.
+    let active = REGIONS as usize - status(&cluster, 2).idle;
+    assert_eq!(active, lost, "those that store 1 led, and no other");
+    // They also become idle while one store is down.
     cluster.tick(200);
-    assert_eq!(status(&cluster, 2).hibernated as u64, REGIONS);
+    assert_eq!(status(&cluster, 2).idle as u64, REGIONS);
     let sent = status(&cluster, 2).counters.messages_sent;
     cluster.tick(20);
-    assert_eq!(status(&cluster, 2).counters.messages_sent - sent, 20);
-    // The writes that the store missed wake all regions; then they hibernate again.
+    assert_eq!(status(&cluster, 2).counters.messages_sent - sent, 30);
     cluster.restart(1);
     cluster.tick(200);
-    assert!((1..=3).all(|store| status(&cluster, store).hibernated as u64 == REGIONS));
+    assert!((1..=3).all(|store| status(&cluster, store).idle as u64 == REGIONS));
 }
 
 #[test]
 fn the_elections_of_a_killed_store_share_one_tick_and_a_few_log_writes() {
-    let mut cluster = all_hibernated(REGIONS);
+    let mut cluster = all_idle(REGIONS);
     let led = |cluster: &Cluster| leads(cluster, 2) + leads(cluster, 3);
     let before = led(&cluster);
     let log_writes = status(&cluster, 2).counters.log_writes;
@@ -88,8 +86,8 @@ fn the_elections_of_a_killed_store_share_one_tick_and_a_few_log_writes() {
 }
 
 #[test]
-fn regions_hibernate_again_after_an_isolated_store_returns() {
-    let mut cluster = all_hibernated(REGIONS);
+fn regions_become_idle_again_after_an_isolated_store_returns() {
+    let mut cluster = all_idle(REGIONS);
     cluster.isolate(3);
     cluster.tick(100);
     let id = (1..=REGIONS)
@@ -106,53 +104,31 @@ fn regions_hibernate_again_after_an_isolated_store_returns() {
     cluster.settle();
     assert_eq!(slot.take(), Some(Ok(())));
     cluster.tick(150);
-    let sleeping = |cluster: &Cluster| [1, 2].map(|store| status(cluster, store).hibernated as u64);
+    let sleeping = |cluster: &Cluster| [1, 2].map(|store| status(cluster, store).idle as u64);
     assert_eq!(sleeping(&cluster), [REGIONS; 2]);
-    let wakes = status(&cluster, 2).counters.wakes;
+    let ticks = status(&cluster, 2).counters.peer_ticks;
     cluster.blocked_links.clear();
     cluster.tick(200);
-    assert!((1..=3).all(|store| status(&cluster, store).hibernated as u64 == REGIONS));
+    assert!((1..=3).all(|store| status(&cluster, store).idle as u64 == REGIONS));
     let one = status(&cluster, 3).regions.into_iter().find(|r| r.region.id == id).unwrap();
     assert_eq!(one.raft.leader.map(|leader| leader.0), Some(to.get()));
-    // The peers of store 3 had lost their leaders and ask all others. This does not wake the others
-    // again and again.
-    assert!(status(&cluster, 2).counters.wakes - wakes <= 2 * REGIONS);
-}
-
-/// Messages that the first store sends during `ticks`.
-fn sent_in(cluster: &mut Cluster, ticks: usize) -> u64 {
-    let before = status(cluster, 1).counters.messages_sent;
-    cluster.tick(ticks);
-    status(cluster, 1).counters.messages_sent - before
+    // Each leader needs a few ticks to bind its peer on store 3 again.
+    assert!(status(&cluster, 2).counters.peer_ticks - ticks <= 2 * REGIONS);
 }
 
 #[test]
-fn with_many_regions_heartbeats_are_rare_and_cause_no_elections() {
-    let with_many_regions_min = |many_regions_min, rest: usize| {
-        let mut cluster = Cluster::led_by_with(1, |config| {
-            config.many_regions_min = many_regions_min;
-            config.hibernate_ticks = 0;
-        });
-        cluster.put(1, "k", "v");
-        cluster.tick(40 + rest);
-        cluster
-    };
-    let alone = sent_in(&mut with_many_regions_min(64, 0), 80);
-    let many = sent_in(&mut with_many_regions_min(1, 0), 80);
-    assert_eq!(alone, 80, "two followers, a heartbeat every 2 ticks");
-    assert_eq!(many, 80 + 14, "two stores, a ping every 2 ticks and all heartbeats every 12");
-    // The leader is cut off at every phase of the followers' visits.
-    for rest in 0..24 {
-        let mut cluster = with_many_regions_min(1, rest);
-        cluster.isolate(1);
-        let mut ticks = 0;
-        let leads = |cluster: &Cluster, store| leads(cluster, store) > 0;
-        while !leads(&cluster, 2) && !leads(&cluster, 3) {
-            cluster.tick(1);
-            ticks += 1;
-            assert!(ticks < 80, "no other store becomes leader");
-        }
-        assert!(ticks >= 12, "an election timeout has not passed after {ticks} ticks");
-        assert_eq!(cluster.lease_read(1, "k"), None, "two leaders would serve");
+fn many_leaders_that_wait_send_fewer_heartbeats() {
+    const COUNT: u64 = 2000;
+    let mut cluster = all_idle(COUNT);
+    cluster.node(2).stall_log = true;
+    for id in 1..=COUNT {
+        let header = RequestHeader::new(id.into(), region(id, COUNT).region_epoch.unwrap());
+        cluster.write_with(1, header, put(&format!("{id:06}/k"), "v"));
     }
+    cluster.tick(6);
+    let before = status(&cluster, 1).counters.peer_messages_sent;
+    cluster.tick(12);
+    let sent = status(&cluster, 1).counters.peer_messages_sent - before;
+    let waiting = leads(&cluster, 1) as u64;
+    assert!(waiting >= 512 && sent <= waiting * 2 * 3, "{waiting} leaders sent {sent} messages");
 }

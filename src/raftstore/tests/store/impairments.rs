@@ -6,15 +6,15 @@ use raftstore::command::WriteResult;
 use raftstore::{RegionError, StoreMsg};
 
 use super::cluster::{Cluster, put};
-use super::hibernate::hibernated;
+use super::ticks::idle_region;
 
 fn pass_timeouts(cluster: &mut Cluster, count: usize) {
     cluster.tick(count * cluster.config.election_timeout_ticks as usize);
 }
 
 #[test]
-fn a_hibernated_leader_leaves_blocked_threads_and_does_not_return() {
-    let mut cluster = hibernated();
+fn an_idle_leader_leaves_blocked_threads_and_does_not_return() {
+    let mut cluster = idle_region();
     cluster.send(1, StoreMsg::ThreadBlocked(true));
     cluster.tick(3);
     let leader = cluster.leader();
@@ -24,8 +24,8 @@ fn a_hibernated_leader_leaves_blocked_threads_and_does_not_return() {
 }
 
 #[test]
-fn a_hibernated_leader_whose_store_only_sends_is_replaced_without_a_request() {
-    let mut cluster = hibernated();
+fn an_idle_leader_whose_store_only_sends_is_replaced_without_a_request() {
+    let mut cluster = idle_region();
     cluster.blocked_links.extend([(2, 1), (3, 1)]);
     pass_timeouts(&mut cluster, 7);
     assert_eq!(cluster.nodes[0].store.impairment(), Impairment::Unreached);
@@ -35,7 +35,7 @@ fn a_hibernated_leader_whose_store_only_sends_is_replaced_without_a_request() {
 
 #[test]
 fn a_leader_without_a_scheduler_leaves_only_for_a_store_that_has_one() {
-    let mut cluster = hibernated();
+    let mut cluster = idle_region();
     let term = cluster.status(1).raft.term;
     (1..=3).for_each(|store| cluster.send(store, StoreMsg::SchedulerReachable(false)));
     pass_timeouts(&mut cluster, 20);
@@ -76,7 +76,7 @@ fn a_leader_whose_only_follower_never_finishes_a_sync_makes_way_for_a_majority()
 
 #[test]
 fn a_store_that_nobody_has_reached_since_its_start_is_unreached() {
-    let mut cluster = hibernated();
+    let mut cluster = idle_region();
     cluster.crash(3);
     cluster.blocked_links.extend([(1, 3), (2, 3)]);
     cluster.restart(3);

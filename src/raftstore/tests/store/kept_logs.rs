@@ -65,6 +65,7 @@ fn a_low_disk_ends_the_log_for_an_absent_peer() {
     cluster.isolate(3);
     overwrite(&mut cluster, 2 << 20);
     assert!(kept_entries(&cluster) >= 32);
+    cluster.until("an idle region", |cluster| cluster.status(1).idle);
     cluster.send(2, StoreMsg::DiskUsage(DiskUsage::Low));
     cluster.tick(60);
     assert!(kept_entries(&cluster) < 8);

@@ -21,7 +21,7 @@ fn a_deposed_leader_answers_its_pending_requests() {
     };
     cluster.put(leader, "k", "kept");
     cluster.blocked_links.clear();
-    cluster.tick(4);
+    cluster.tick(6);
     assert_eq!(proposed.take(), Some(Err(RegionError::StaleCommand)));
     assert!(matches!(read.take(), Some(Err(RegionError::NotLeader { .. }))));
     assert_eq!(cluster.stored(1, "k").as_deref(), Some("kept"));
@@ -31,7 +31,8 @@ fn a_deposed_leader_answers_its_pending_requests() {
 fn the_hint_names_the_leader_only_when_it_is_known() {
     let mut cluster = Cluster::led_by(1);
     cluster.isolate(1);
-    cluster.tick(30);
+    // One election timeout passes until the ticks of an idle leader begin.
+    cluster.tick(3 * cluster.config.election_timeout_ticks as usize);
     let slot = cluster.write(1, put("k", "v"));
     let Some(Err(RegionError::NotLeader { leader, .. })) = slot.take() else {
         panic!("an isolated leader steps down");

@@ -103,14 +103,14 @@ fn a_peer_that_answers_but_takes_no_entries_is_reported_as_down() {
 }
 
 #[test]
-fn a_missing_peer_of_a_hibernated_region_is_reported_as_down() {
+fn a_missing_peer_of_an_idle_region_is_reported_as_down() {
     // A restart that the leader's store notices, and one that it does not.
     for (away_ticks, wait_ticks) in [(30, 100), (0, 1300)] {
         let mut cluster = Cluster::with_members(3, &[1, 2]);
         let older = cluster.node(3).engine.clone_durable();
         cluster.add_peer(900, 3);
-        cluster.until("hibernation", |cluster| {
-            cluster.stores().all(|store| cluster.status(store).hibernating)
+        cluster.until("an idle region", |cluster| {
+            cluster.stores().all(|store| cluster.status(store).idle)
         });
         cluster.crash(3);
         cluster.tick(away_ticks);

@@ -1,6 +1,7 @@
 //! Stores that cannot keep up: a disk that hangs, followers that lack many entries, a slow applier.
 //! Everybody else must go on.
 
+use proto::raft_serverpb::RaftMessage;
 use raft::Role;
 use raftstore::command::WriteResult;
 use raftstore::{RegionError, StoreMsg};
@@ -217,8 +218,11 @@ pub(crate) fn entries_sent(cluster: &mut Cluster) -> Vec<usize> {
             message.to_peer.is_some_and(|peer| peer.store_id == 3)
                 && message.from_peer.is_some_and(|peer| peer.store_id == 1)
         });
-        let entries = to_three.filter_map(|message| message.message.as_ref());
-        sent.push(entries.map(|inner| inner.entries.len()).sum());
+        let entries = |message: &RaftMessage| {
+            let whole = message.message.iter().map(|inner| inner.entries.len());
+            whole.chain(message.briefs.iter().map(|brief| brief.commands.len())).sum::<usize>()
+        };
+        sent.push(to_three.map(entries).sum());
         if !cluster.deliver() {
             cluster.now = cluster.now + cluster.config.tick();
             (1..=3).for_each(|store| cluster.send(store, StoreMsg::Tick));

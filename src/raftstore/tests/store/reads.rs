@@ -9,7 +9,7 @@ fn read(permit: &raftstore::ReadPermit, cluster: &Cluster, store: u64, key: &str
 }
 
 #[test]
-fn a_write_confirms_a_lease_that_expires() {
+fn a_lease_expires_without_pings() {
     let mut cluster = Cluster::led_by(1);
     cluster.put(1, "k", "v");
     assert_eq!(cluster.lease_read(1, "k"), Some(Some("v".to_owned())));
@@ -19,43 +19,13 @@ fn a_write_confirms_a_lease_that_expires() {
 }
 
 #[test]
-fn a_late_confirmation_does_not_lengthen_the_lease() {
+fn a_lease_needs_no_disk() {
     let mut cluster = Cluster::led_by(1);
     cluster.node(2).stall_log = true;
     cluster.node(3).stall_log = true;
     let write = cluster.write(1, put("k", "v"));
-    cluster.settle();
-    let sent = cluster.now;
-    cluster.tick(2);
-    cluster.node(2).stall_log = false;
-    cluster.settle();
-    assert!(matches!(write.take(), Some(Ok(_))));
-    cluster.now = sent + cluster.lease();
-    assert_eq!(cluster.lease_read(1, "k"), None);
-}
-
-#[test]
-fn a_used_lease_is_renewed_and_an_idle_one_expires() {
-    let mut cluster = Cluster::led_by(1);
-    cluster.put(1, "k", "v");
-    for _ in 0..100 {
-        assert_eq!(cluster.lease_read(1, "k"), Some(Some("v".to_owned())));
-        cluster.tick(1);
-    }
-    cluster.tick(10);
-    cluster.tick(20);
-    assert_eq!(cluster.lease_read(1, "k"), None, "no read used it");
-}
-
-#[test]
-fn reads_that_are_less_than_a_lease_apart_always_find_one() {
-    let mut cluster = Cluster::led_by(1);
-    cluster.put(1, "k", "v");
-    let lease_ticks = (cluster.config.lease_ms / cluster.config.tick_ms) as usize;
-    for pause_ticks in (1..lease_ticks).flat_map(|ticks| [ticks, lease_ticks - 1]) {
-        assert!(cluster.lease_read(1, "k").is_some(), "before a pause of {pause_ticks} ticks");
-        cluster.tick(pause_ticks);
-    }
+    cluster.tick(60);
+    assert_eq!((write.take(), cluster.lease_read(1, "k")), (None, Some(None)));
 }
 
 #[test]

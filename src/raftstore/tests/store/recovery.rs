@@ -148,10 +148,10 @@ fn a_prepared_merge_ends() {
 }
 
 #[test]
-fn a_hibernated_leader_is_no_majority() {
+fn an_idle_leader_is_no_majority() {
     let mut cluster = Cluster::led_by_with(1, |config| config.hibernate_ticks = 40);
     cluster.put(1, "k", "v");
-    cluster.until("hibernation", |cluster| cluster.status(1).hibernating);
+    cluster.until("an idle region", |cluster| cluster.status(1).idle);
     assert_eq!(cluster.recover(&[2, 3]).ranges.len(), 1);
     cluster.put_anywhere("k", "w");
 }

@@ -154,7 +154,7 @@ fn a_busy_region_is_split_where_its_load_is_halved() {
 }
 
 #[test]
-fn a_region_reports_when_it_hibernates_and_says_what_is_measured() {
+fn a_region_reports_when_it_becomes_idle_and_says_what_is_measured() {
     let mut cluster = Cluster::led_by_with(1, |config| config.region_heartbeat_ticks = 100_000);
     assert!(cluster.node(1).seen.heartbeats[0].size_unknown, "a new leader");
     cluster.tick(25);
@@ -162,6 +162,6 @@ fn a_region_reports_when_it_hibernates_and_says_what_is_measured() {
     cluster.node(1).seen.heartbeats.clear();
     cluster.tick(100);
     let [report] = &cluster.node(1).seen.heartbeats[..] else { panic!("one report is expected") };
-    assert!(report.hibernated && !report.size_unknown);
+    assert!(report.idle && !report.size_unknown);
     assert_eq!((report.approximate_bytes, report.unmeasured_bytes), (2000, 2000));
 }

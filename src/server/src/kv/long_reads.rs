@@ -2,7 +2,7 @@
 //!
 //! | a read that | goes to | and there |
 //! |---|---|---|
-//! | needs the disk | a *disk thread* | may do little work, but starts at once |
+//! | needs the disk | a *disk thread* | may do little work, and keeps its thread |
 //! | has much work or large values, or is a bulk read | a *read thread* | runs in turns |
 //!
 //! The pools are separate, so that a get never waits for a thread behind long scans.

@@ -78,7 +78,7 @@ impl RegionHeartbeats {
         std::mem::take(&mut *self.flow.lock())
     }
 
-    /// Has all regions report again if the scheduler did not know this store. Hibernated regions
+    /// Has all regions report again if the scheduler did not know this store. Idle regions
     /// report rarely.
     pub(crate) fn repeat_if_unknown(&self, router: &Router) {
         if self.was_unknown.swap(false, Ordering::Relaxed) {
@@ -145,7 +145,7 @@ impl RegionHeartbeats {
             Err(status) => return status.to_string(),
         };
         self.repeat_latest(router).await;
-        // Hibernated regions report rarely, but a new leader of the scheduler needs all regions.
+        // Idle regions report rarely, but a new leader of the scheduler needs all regions.
         let _ = router.send(StoreMsg::ReportRegions);
         self.read_responses(responses, scheduler.members.cluster_id(), router, log).await
     }

@@ -14,7 +14,7 @@
 //! run twice at the same time.
 //!
 //! The safe point advances in steps of one GC life time, so a version lives for one to two life
-//! times, and a region is asked for its locks only once in that time, which wakes a hibernated
+//! times, and a region is asked for its locks only once in that time, which wakes an idle
 //! region. No round starts while no store has garbage.
 //!
 //! # What holds the safe point back

@@ -40,7 +40,7 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
         let reason = format!("a key has 1 to {KEY_BYTES_MAX} bytes, not {}", key.len());
         return Err(Failure::Usage(reason));
     }
-    // The regions are examined before the reads, which would wake a hibernated one.
+    // The regions are examined before the reads, which would wake an idle one.
     let regions = locate(&context.admin().await?, &key).await?;
     let budget = context.options.timeout.min(READ_TIMEOUT);
     let client = context.client().await?;

@@ -1,0 +1,126 @@
+//! Pings between stores, and the notices that they carry to peers ([`crate::support`]).
+
+use internal::internalpb::notice::Action;
+use internal::internalpb::{Notice, SupportRequest, SupportResponse};
+use proto::ids::{PeerId, RegionId, StoreId};
+use proto::raft_serverpb::RaftMessage;
+use raft::{LogIndex, Term};
+
+use super::Store;
+use crate::status::DropReason;
+use crate::store_liveness::promise;
+use crate::support::SupportId;
+use crate::support::wire::Ping;
+
+impl Store {
+    /// Plans the pings of this tick, and has leaders act on the stores whose standing has changed.
+    pub(super) fn tick_pings(&mut self) {
+        let tick = self.env.clock.count();
+        let changed = self.env.support.tick(tick, &self.env.liveness, &self.env.config);
+        self.review_leaders_with_peer_on(&changed);
+        let suspected = self.env.support.stores().filter(|store| self.suspects(*store));
+        for store in suspected.collect::<Vec<_>>() {
+            self.env.support.ping(store);
+        }
+        if tick.is_multiple_of(self.env.config.heartbeat_ticks.into()) {
+            self.announce_slow_write();
+        }
+    }
+
+    /// Tells the other stores that responses wait for a log write. Otherwise the peers of a store
+    /// whose syncs take longer than an election timeout would seem to be gone.
+    fn announce_slow_write(&mut self) {
+        let waited_ticks = self.log_writes.stalled_ticks(self.env.clock.count());
+        if waited_ticks >= u64::from(self.env.config.heartbeat_ticks) {
+            self.output.pings.extend(self.env.liveness.live().map(|to| (to, Ping::SlowWrite)));
+        }
+    }
+
+    /// The pings and responses for this `StoreReady`.
+    pub(super) fn take_pings(&mut self) -> Vec<RaftMessage> {
+        let mut pings = std::mem::take(&mut self.output.pings);
+        for (to, request) in self.env.support.take_requests(self.env.now, &self.env.config) {
+            pings.push((to, Ping::Request { request, urgent: self.suspects(to) }));
+        }
+        let from = self.env.config.store_id;
+        pings.into_iter().map(|(to, ping)| ping.into_message(from, to)).collect()
+    }
+
+    /// A message from `store` has arrived.
+    pub(super) fn on_store_contact(&mut self, store: StoreId) {
+        self.env.is_unreached = false;
+        let promise = promise(self.env.reports.of(store.get()).lease(), &self.env.config);
+        self.env.liveness.record_contact(store, self.env.clock.count(), self.env.now + promise);
+    }
+
+    pub(super) fn on_ping(&mut self, message: &RaftMessage) -> Result<(), DropReason> {
+        let from = self.sending_store(message)?;
+        let ping = Ping::read_from(message).ok_or(DropReason::Malformed)?;
+        self.on_store_contact(from);
+        match ping {
+            Ping::Request { request, urgent } => {
+                self.give_support(from, request);
+                // Two stores that suspect each other ping with every tick anyway.
+                if urgent && !self.suspects(from) {
+                    self.env.support.ping(from);
+                }
+            }
+            Ping::Response(response) => self.take_support(from, &response),
+            Ping::SlowWrite => {
+                self.env.reports.record_slow_write(from.get(), self.env.clock.count())
+            }
+            Ping::EmptyRequest => {
+                self.env.support.on_previous_release(from);
+                self.output.pings.push((from, Ping::EmptyResponse));
+            }
+            Ping::EmptyResponse => self.env.support.on_previous_release(from),
+        }
+        Ok(())
+    }
+
+    fn give_support(&mut self, to: StoreId, request: SupportRequest) {
+        let tick = self.env.clock.count();
+        let given =
+            self.given_support.on_request(to, request, tick, self.env.now, &self.env.config);
+        let Some((mut response, notices)) = given else { return };
+        for notice in notices {
+            self.on_notice(to, notice, &mut response);
+        }
+        self.output.pings.push((to, Ping::Response(response)));
+    }
+
+    /// Passes a notice to its follower, and adds the confirmation of a binding to `response`.
+    fn on_notice(&mut self, from: StoreId, notice: Notice, response: &mut SupportResponse) {
+        let region = RegionId::from(notice.region_id);
+        let to = PeerId::from(notice.peer_id);
+        if self.peers.get(region).is_none_or(|peer| peer.peer_id() != to) {
+            return;
+        }
+        let is_suspended = self.fence.suspends(region, to);
+        let term = Term(notice.term);
+        self.with_peer(region, |peer, context| match notice.action {
+            Some(Action::Release(_)) => peer.on_release(term, context),
+            _ if is_suspended => {}
+            Some(Action::Bind(id)) => {
+                let is_bound = id == response.support_id && peer.bind(from, term, SupportId(id));
+                response.confirmed.extend(is_bound.then_some(notice));
+            }
+            Some(Action::Commit(index)) => peer.on_commit_notice(LogIndex(index), term),
+            None => {}
+        });
+    }
+
+    fn take_support(&mut self, from: StoreId, response: &SupportResponse) {
+        let env = &mut self.env;
+        let tick = env.clock.count();
+        let Some(support) = env.support.on_response(from, response, tick, env.now, &env.config)
+        else {
+            return;
+        };
+        for confirmed in &response.confirmed {
+            self.with_peer(confirmed.region_id.into(), |peer, context| {
+                peer.on_bound(from, confirmed, &support, context);
+            });
+        }
+    }
+}

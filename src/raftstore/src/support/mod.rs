@@ -1,0 +1,36 @@
+//! Support: one promise between two stores, on which the leases of all their regions rest.
+//!
+//! # Vocabulary
+//! Stores that share a region *ping* each other every heartbeat interval. The receiver of a ping
+//! *gives* support, and the sender *holds* it. A *support id* names one unbroken period of support.
+//! A follower is *bound* to its leader under such an id (`peer/binding.rs`), and then neither votes
+//! nor campaigns. A leader has a *lease* while it and its bound, supported voters are a majority.
+//! Pings also carry *notices* from leaders to followers.
+//!
+//! | file | |
+//! |---|---|
+//! | `given` | answering pings, and withdrawing support |
+//! | `held` | sending pings and notices, and what their answers grant |
+//! | `lease` | when a leader's lease ends |
+//! | `wire` | pings as messages |
+//!
+//! # Invariants
+//! 1. Support ends at its holder before it ends at its giver. The holder counts a lease from the
+//!    sending of a ping. The giver counts from its arrival, and adds the drift of both clocks.
+//! 2. A support id that was withdrawn is never given again, not even after a restart.
+//! 3. Under one support id, notices are handled once and in order.
+//!
+//! Nothing here is persisted. `docs/internals/failover.md` proves that leases are safe.
+//!
+//! Tests: `tests.rs`, `tests/store/leases.rs`.
+
+mod given;
+mod held;
+mod lease;
+#[cfg(test)]
+mod tests;
+pub(crate) mod wire;
+
+pub(crate) use self::given::GivenSupport;
+pub(crate) use self::held::{HeldSupport, Standing};
+pub(crate) use self::lease::{Lease, Support, SupportId};
