@@ -36,8 +36,7 @@ class Load:
     p99_milliseconds: float
     raft_messages: float
     disk_bytes: int
-    # Peers that were not hibernated at the end.
-    ticked_peers: float
+    peer_ticks: float
 
 
 def ycsb_results(output: str, cpu_seconds: float) -> tuple[Sample, float]:
@@ -57,11 +56,6 @@ def metric_sum(pages: Sequence[str], name: str) -> float:
     if len(values) != len(pages):
         raise Failure(f"a store lacks the metric {name}")
     return sum(map(float, values))
-
-
-def messages_per_operation(load: Load, idle_messages_per_second: float) -> float:
-    caused = load.raft_messages - idle_messages_per_second * load.sample.seconds
-    return max(caused, 0) / load.sample.operations
 
 
 def surviving_percent(cold_reads: int, warm_reads: int, reads_after: int) -> float:

@@ -10,36 +10,27 @@ from dataclasses import dataclass
 from typing import Any
 
 from clusters import REPLICAS
-from growth_figures import Figures, Load, Row, messages_per_operation
-from growth_trial import GETS, MESSAGES, PUTS, Records, Trial, http_get, new_trial
+from growth_figures import Figures, Load, Row
+from growth_trial import GETS, PUTS, Records, Trial, http_get, new_trial
 from processes import Failure, say
 
 VALUE_BYTES = 256
 SPLIT_KEYS_MAX = 256
 SETTLE_SECONDS_MAX = 180
-IDLE_SECONDS = 2
 FNV_OFFSET = 0xCBF29CE484222325
 FNV_PRIME = 0x100000001B3
 RESIDENT = "process_resident_memory_bytes"
 
 # The targets at the highest number of regions.
 COST_RATIO_MAX = {"get": 2, "put": 3}
-# The stores count a batch of messages as one, and concurrent puts share batches. So only serial puts have a target.
-MESSAGE_TARGETS = {"get": ("≤", 0), "serial put": ("≤", 5)}
+MESSAGES_MAX = {"get": 0, "put": 5, "serial put": 5}
 REPLICA_KIB_MAX = 10
 
 
 @dataclass(frozen=True)
-class Idle:
-    """The stores after the splits, without data or load."""
-
-    resident_bytes: float = 0
-    messages_per_second: float = 0
-
-
-@dataclass(frozen=True)
 class Measurement:
-    idle: Idle
+    # The memory of the stores after the splits, without data or load.
+    idle_bytes: float
     # The keys are "get" and "put", and at the highest number of regions also "serial put".
     loads: dict[str, Load]
 
@@ -77,7 +68,7 @@ def wait_until(is_done: Callable[[], bool], what: str) -> None:
 
 
 def wait_until_idle(trial: Trial) -> None:
-    wait_until(lambda: trial.ticked_peers() == 0, "all regions to become idle")
+    wait_until(trial.is_idle, "all regions to become idle")
 
 
 def split_region(trial: Trial, keys: Sequence[bytes]) -> None:
@@ -107,15 +98,6 @@ def split_evenly(trial: Trial, regions: int) -> None:
     wait_until(lambda: len(listed_regions(trial)) == regions, f"{regions} regions")
 
 
-def measure_idle(trial: Trial) -> Idle:
-    wait_until_idle(trial)
-    began = time.monotonic()
-    messages_before = trial.metric(MESSAGES)
-    time.sleep(IDLE_SECONDS)
-    rate = (trial.metric(MESSAGES) - messages_before) / (time.monotonic() - began)
-    return Idle(trial.metric(RESIDENT), rate)
-
-
 def in_words(regions: int) -> str:
     return "1 region" if regions == 1 else f"{regions:,} regions"
 
@@ -123,10 +105,10 @@ def in_words(regions: int) -> str:
 def measure_cluster(options: argparse.Namespace, system: str, regions: int) -> Measurement:
     say(f"  {in_words(regions)}")
     with new_trial(options, system, Records(options.records, VALUE_BYTES)) as trial:
-        idle = Idle()
         if system != "etcd":
             split_evenly(trial, regions)
-            idle = measure_idle(trial)
+            wait_until_idle(trial)
+        idle_bytes = trial.metric(RESIDENT)
         trial.insert_records()
         wait_until_idle(trial)
         gets = trial.run({**GETS, "warmupreads": options.records})
@@ -135,7 +117,7 @@ def measure_cluster(options: argparse.Namespace, system: str, regions: int) -> M
         if regions > 1 and regions == max(options.regions):
             wait_until_idle(trial)
             loads["serial put"] = trial.run({**PUTS, "threadcount": 1})
-        return Measurement(idle, loads)
+        return Measurement(idle_bytes, loads)
 
 
 def region_figures(measured: dict[int, Measurement]) -> Figures:
@@ -159,13 +141,12 @@ def target_figures(one: Measurement, many: Measurement, regions: int) -> Figures
     for kind, ratio_max in COST_RATIO_MAX.items():
         ratio = many.loads[kind].sample.cpu_microseconds / one.loads[kind].sample.cpu_microseconds
         figures[Row(f"{kind}, {size}: processor time / 1 region's", 2, ("≤", ratio_max))] = ratio
-    figures[Row(f"idle, {size}: Raft messages a second")] = many.idle.messages_per_second
     for kind, load in many.loads.items():
-        messages = messages_per_operation(load, many.idle.messages_per_second)
-        figures[Row(f"{kind}, {size}: Raft messages for each", 2, MESSAGE_TARGETS.get(kind))] = messages
-    ticked_percent = 100 * many.loads["get"].ticked_peers / (REPLICAS * regions)
-    figures[Row(f"get, {size}: % of peers that get ticks", 0, ("≤", 0))] = ticked_percent
-    replica_bytes = (many.idle.resident_bytes - one.idle.resident_bytes) / (REPLICAS * (regions - 1))
+        messages = load.raft_messages / load.sample.operations
+        figures[Row(f"{kind}, {size}: Raft messages for each", 2, ("≤", MESSAGES_MAX[kind]))] = messages
+        ticks = load.peer_ticks / load.sample.operations
+        figures[Row(f"{kind}, {size}: ticks for each", 2, ("≤", 0) if kind == "get" else None)] = ticks
+    replica_bytes = (many.idle_bytes - one.idle_bytes) / (REPLICAS * (regions - 1))
     figures[Row(f"idle, {size}: KiB of memory for a replica", 0, ("≤", REPLICA_KIB_MAX))] = replica_bytes / 1024
     return figures
 

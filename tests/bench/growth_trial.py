@@ -20,7 +20,8 @@ Properties = Mapping[str, object]
 
 GETS: Properties = {"readproportion": 1, "updateproportion": 0}
 PUTS: Properties = {"readproportion": 0, "updateproportion": 1, "blindupdates": "true"}
-MESSAGES = "flotilla_raft_messages_sent_total"
+MESSAGES = "flotilla_peer_messages_sent_total"
+TICKS = "flotilla_peer_ticks_total"
 # This size or count is never reached.
 UNLIMITED = 1 << 40
 # Regions split neither by size, nor by load, nor by their number of keys.
@@ -56,12 +57,17 @@ class Trial:
         command = [str(self.options.flotilla), f"--endpoints={self.cluster.endpoints}", "--timeout=5m"]
         run_client([*command, *arguments], self.cluster.pids)
 
-    def metric(self, name: str) -> float:
-        """The sum over all stores. etcd has no stores, so its sum is 0."""
-        return metric_sum([http_get(address, "/metrics") for address in self.cluster.stores.values()], name)
+    def metrics(self, *names: str) -> list[float]:
+        """The sums over all stores. etcd has no stores, so its sums are 0."""
+        pages = [http_get(address, "/metrics") for address in self.cluster.stores.values()]
+        return [metric_sum(pages, name) for name in names]
 
-    def ticked_peers(self) -> float:
-        return self.metric("flotilla_regions") - self.metric("flotilla_regions_asleep")
+    def metric(self, name: str) -> float:
+        return self.metrics(name)[0]
+
+    def is_idle(self) -> bool:
+        peers, idle = self.metrics("flotilla_regions", "flotilla_regions_asleep")
+        return peers == idle
 
     def disk_bytes(self) -> int:
         counters = "".join(Path(f"/proc/{pid}/io").read_text() for pid in self.cluster.pids)
@@ -83,16 +89,17 @@ class Trial:
         run_client(self.ycsb_command({"dotransactions": "false", "seconds": 0}), self.cluster.pids)
 
     def run(self, properties: Properties) -> Load:
-        messages = []
+        counts = []
         disk_bytes = []
 
         def read_counters() -> None:
             disk_bytes.append(self.disk_bytes())
-            messages.append(self.metric(MESSAGES))
+            counts.append(self.metrics(MESSAGES, TICKS))
 
         output, cpu = measure(self.ycsb_command(properties), self.cluster, YCSB_START, YCSB_END, read_counters)
         sample, p99 = ycsb_results(output, cpu)
-        return Load(sample, p99, messages[1] - messages[0], disk_bytes[1] - disk_bytes[0], self.ticked_peers())
+        messages, ticks = (after - before for before, after in zip(*counts))
+        return Load(sample, p99, messages, disk_bytes[1] - disk_bytes[0], ticks)
 
 
 @contextmanager

@@ -9,13 +9,12 @@ from growth_figures import (
     Load,
     Row,
     cell,
-    messages_per_operation,
     metric_sum,
     part_table,
     surviving_percent,
     ycsb_results,
 )
-from growth_regions import Idle, Measurement, boundaries, memcomparable, record_key, region_figures
+from growth_regions import Measurement, boundaries, memcomparable, record_key, region_figures
 from page_cache import mapped_ranges
 from processes import Failure
 from workloads import Sample
@@ -26,8 +25,8 @@ SUMMARY = (
 END = "finished in 12.5 s with 3 conflicts\n"
 
 
-def load(cpu_seconds, messages=0, ticked_peers=0):
-    return Load(Sample(1000, 2, cpu_seconds), 1, messages, 0, ticked_peers)
+def load(cpu_seconds, messages=0, ticks=0):
+    return Load(Sample(1000, 2, cpu_seconds), 1, messages, 0, ticks)
 
 
 class Parsing(unittest.TestCase):
@@ -62,10 +61,6 @@ class Boundaries(unittest.TestCase):
 
 
 class Figures(unittest.TestCase):
-    def test_messages_of_an_idle_cluster_do_not_count(self):
-        self.assertEqual(messages_per_operation(load(1, messages=4200), 100), 4)
-        self.assertEqual(messages_per_operation(load(1, messages=190), 100), 0)
-
     def test_only_blocks_that_were_cached_can_be_lost(self):
         self.assertEqual([surviving_percent(110, 10, after) for after in (5, 35, 120)], [100, 75, 0])
         for cold, warm in [(0, 0), (100, 90)]:
@@ -73,22 +68,23 @@ class Figures(unittest.TestCase):
                 surviving_percent(cold, warm, warm)
 
     def test_targets_compare_the_most_regions_with_one(self):
-        one = Measurement(Idle(1 << 20, 0), {"get": load(0.02), "put": load(0.1)})
-        many = Measurement(Idle((1 << 20) + (360 << 10), 50), {"get": load(0.05, 100, 11), "put": load(0.3, 2100)})
+        one = Measurement(1 << 20, {"get": load(0.02), "put": load(0.1)})
+        many = Measurement((1 << 20) + (360 << 10), {"get": load(0.05, 0, 110), "put": load(0.3, 2100)})
         many.loads["serial put"] = load(1, 6100)
         results = {"raw": [region_figures({1: one, 5: one, 11: many})], "etcd": [region_figures({1: one})]}
         lines = part_table("", results).splitlines()
         self.assertIn("| get, 1 region: µs of processor time | 20 | 20 |  |", lines)
         self.assertEqual(
-            lines[-8:],
+            lines[-9:],
             [
                 "| get, 11 regions: processor time / 1 region's | 2.50, **missed** |  | ≤ 2 |",
                 "| put, 11 regions: processor time / 1 region's | 3.00, met |  | ≤ 3 |",
-                "| idle, 11 regions: Raft messages a second | 50 |  |  |",
                 "| get, 11 regions: Raft messages for each | 0.00, met |  | ≤ 0 |",
-                "| put, 11 regions: Raft messages for each | 2.00 |  |  |",
-                "| serial put, 11 regions: Raft messages for each | 6.00, **missed** |  | ≤ 5 |",
-                "| get, 11 regions: % of peers that get ticks | 33, **missed** |  | ≤ 0 |",
+                "| get, 11 regions: ticks for each | 0.11, **missed** |  | ≤ 0 |",
+                "| put, 11 regions: Raft messages for each | 2.10, met |  | ≤ 5 |",
+                "| put, 11 regions: ticks for each | 0.00 |  |  |",
+                "| serial put, 11 regions: Raft messages for each | 6.10, **missed** |  | ≤ 5 |",
+                "| serial put, 11 regions: ticks for each | 0.00 |  |  |",
                 "| idle, 11 regions: KiB of memory for a replica | 12, **missed** |  | ≤ 10 |",
             ],
         )
