@@ -426,6 +426,9 @@ fn a_store_without_room_for_its_share_of_the_regions_is_found() {
     user.ok("config set max_replicas=1 low_space_percent=50");
     // The free space is now above the reserve and within the headroom.
     disk.fill(1050 << 20);
+    // Until both stores have reported that, the scheduler would move the new regions.
+    let is_filled = |store: &&Value| (1..=1050 << 20).contains(&number(&store["available_bytes"]));
+    user.json_when("store ls", |all| list(all).iter().filter(is_filled).count() == 2);
     let keys: Vec<_> = (0..12).map(|number| format!("--at k{number}")).collect();
     user.ok("balance pause");
     user.ok(&format!("region split {}", keys.join(" ")));
