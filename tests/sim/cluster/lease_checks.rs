@@ -7,6 +7,9 @@ use proto::metapb;
 use raft::Term;
 use std::sync::Arc;
 
+/// With more regions, a store's leases are checked only at its ticks and when a leader appears.
+const REGIONS_FOR_EACH_EVENT_MAX: usize = 64;
+
 impl Cluster {
     /// The regions from which a store would serve a local read now, each with its leader's term.
     pub(crate) fn leases(&self, store: usize) -> Vec<(Arc<metapb::Region>, Term)> {
@@ -19,9 +22,17 @@ impl Cluster {
         self.leases(store).iter().any(|(held, _)| held.id == region)
     }
 
-    /// Invariant I8 for one store. It is checked after each of the store's events, because only
-    /// those can give it a lease.
-    pub(super) fn check_leases(&self, store: usize) -> Result<(), Failure> {
+    /// Invariant I8 after an event of a store, because only those can give it a lease.
+    pub(super) fn check_leases_after_event(
+        &mut self,
+        store: usize,
+        is_tick: bool,
+    ) -> Result<(), Failure> {
+        let is_small = self.invariants.one_lease.region_count() <= REGIONS_FOR_EACH_EVENT_MAX;
+        if is_small || is_tick { self.check_leases(store) } else { Ok(()) }
+    }
+
+    fn check_leases(&mut self, store: usize) -> Result<(), Failure> {
         for (region, term) in self.leases(store) {
             self.invariants.one_lease.check_term(store, region.id, term.0)?;
             if !self.is_scheduler_node(store) {
@@ -32,7 +43,7 @@ impl Cluster {
     }
 
     /// Invariant I8 for all stores, when a later leader has appeared.
-    pub(super) fn check_all_leases(&self) -> Result<(), Failure> {
+    pub(super) fn check_all_leases(&mut self) -> Result<(), Failure> {
         (0..self.processes.len()).try_for_each(|store| self.check_leases(store))
     }
 

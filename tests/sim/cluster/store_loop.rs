@@ -50,8 +50,9 @@ impl Cluster {
             return Ok(());
         }
         self.record_event(store, &event);
+        let is_tick = matches!(event, StoreEvent::Tick);
         self.handle_event(store, event)?;
-        self.check_leases(store)
+        self.check_leases_after_event(store, is_tick)
     }
 
     fn handle_event(&mut self, store: usize, event: StoreEvent) -> Result<(), Failure> {

@@ -15,7 +15,11 @@ pub struct OneLease {
     /// The highest term in which each region has had a leader.
     terms: BTreeMap<u64, u64>,
     /// The latest version of each region that a leader has served.
-    served: BTreeMap<u64, Rc<Region>>,
+    versions: BTreeMap<u64, u64>,
+    /// All those versions, in the order in which they were first served.
+    served: Vec<Rc<Region>>,
+    /// With how many of them a lease has been compared, by its region and version.
+    compared: BTreeMap<(u64, u64), usize>,
 }
 
 fn version(region: &Region) -> u64 {
@@ -31,12 +35,17 @@ impl OneLease {
 
     /// Notes that a leader serves `region`. Returns whether that version is later than all before.
     pub fn serves(&mut self, region: &Rc<Region>) -> bool {
-        let is_later =
-            self.served.get(&region.id).is_none_or(|last| version(last) < version(region));
+        let is_later = self.versions.get(&region.id).is_none_or(|last| *last < version(region));
         if is_later {
-            self.served.insert(region.id, region.clone());
+            self.versions.insert(region.id, version(region));
+            self.served.push(region.clone());
         }
         is_later
+    }
+
+    /// The number of regions that have had a leader.
+    pub fn region_count(&self) -> usize {
+        self.terms.len()
     }
 
     /// Checks the term in which `store` holds a lease of a region.
@@ -48,11 +57,12 @@ impl OneLease {
     }
 
     /// Checks the keys of a region of which `store` holds a lease.
-    pub fn check_keys(&self, store: usize, held: &Region) -> Result<(), Failure> {
+    pub fn check_keys(&mut self, store: usize, held: &Region) -> Result<(), Failure> {
         let has_taken_over = |other: &&Rc<Region>| {
             other.id != held.id && version(other) > version(held) && overlap(other, held)
         };
-        match self.served.values().find(has_taken_over) {
+        let compared = self.compared.insert((held.id, version(held)), self.served.len());
+        match self.served[compared.unwrap_or(0)..].iter().find(has_taken_over) {
             None => Ok(()),
             Some(later) => {
                 Err(failure(store, held.id, &format!("region {} serves its keys", later.id)))
