@@ -103,6 +103,10 @@ impl Outbox {
 
     /// Adds the messages of `later` behind those that are here.
     pub(crate) fn append(&mut self, later: Outbox) {
+        if self.is_empty() {
+            *self = later;
+            return;
+        }
         let before = self.messages.len();
         self.open = later.open;
         self.open.iter_mut().for_each(|open| open.at += before);

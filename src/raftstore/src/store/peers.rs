@@ -130,6 +130,13 @@ impl Agenda {
         take_sorted(&mut self.dirty)
     }
 
+    /// Takes back the list that [`Agenda::take`] has returned, so that a round allocates none.
+    pub(super) fn reuse(&mut self, mut list: Vec<RegionId>) {
+        list.clear();
+        list.append(&mut self.dirty);
+        self.dirty = list;
+    }
+
     /// Takes the next leader that wants to read old entries.
     pub(super) fn next_awaiting_reads(&mut self) -> Option<RegionId> {
         self.awaiting_reads.pop_front()

@@ -65,11 +65,13 @@ impl Store {
         let mut out = self.begin_ready();
         let mut requests = PeerRequests::default();
         // Prefetching the memory of the next peers has no measurable effect.
-        for region in self.agenda.take() {
+        let dirty = self.agenda.take();
+        for &region in &dirty {
             self.collect(region, &mut out, &mut requests, |peer, context, out| {
                 peer.collect_ready(context, out);
             });
         }
+        self.agenda.reuse(dirty);
         self.send_old_entries(&mut out, &mut requests);
         self.check_unapplied();
         for (source, target) in requests.merge_sources {
