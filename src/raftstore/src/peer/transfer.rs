@@ -13,7 +13,7 @@ use raft::NodeId;
 use super::leadership::{Leadership, Transfer};
 use super::{Context, Peer};
 use crate::error::RegionError;
-use crate::membership::has_majority;
+use crate::membership::{has_majority, is_voter};
 use crate::msg::RequestHeader;
 use crate::reply::Reply;
 
@@ -104,8 +104,18 @@ impl Peer {
         } else if self.leadership.lease.is_void {
             let period = NEW_TERM_TIMEOUTS * u64::from(context.config.election_timeout_ticks);
             if context.tick.is_multiple_of(period) {
-                self.transfer_to_best(|_| true, context);
+                self.begin_new_term(context);
             }
+        }
+    }
+
+    /// The only voter has nobody to transfer its leadership to, but wins an election at once.
+    fn begin_new_term(&mut self, context: &Context<'_>) {
+        if self.region.others().any(is_voter) {
+            self.transfer_to_best(|_| true, context);
+        } else if self.requests.is_idle() && !self.has_unapplied_commits() {
+            self.resign(context);
+            self.campaign(context);
         }
     }
 
