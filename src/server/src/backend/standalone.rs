@@ -4,25 +4,24 @@
 //! need the replicated session table.
 //!
 //! # Life of a write
-//! The network thread applies the mutations to the engine under a lock (an append reads before it
-//! writes) and queues the reply. The sync thread syncs the engine once for everything queued, then
-//! sends the replies: acknowledged writes are durable, and many writers share a sync. A value may
-//! be read before it is durable; its writer has no response yet.
+//! The network thread only queues it, because a swap or an append may have to read from the disk.
+//! The writer thread applies everything queued, syncs the engine once, and then sends the replies:
+//! acknowledged writes are durable, and many writers share a sync. A value may be read before it is
+//! durable; its writer has no response yet.
 //!
 //! After the first failed write or sync every request fails with [`RegionError::StoreStopped`].
 //!
 //! Tests: `kv/tests/mod.rs`.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use engine::Engine;
-use parking_lot::Mutex;
 use proto::ids::RegionId;
 use proto::metapb;
 use raftstore::apply::mutate_unreplicated;
-use raftstore::command::{Request, WriteResult};
+use raftstore::command::{Mutation, Request, WriteResult};
 use raftstore::raw_changes::ChangeNotes;
 use raftstore::worker::{WorkQueue, WorkSender};
 use raftstore::{ReadMiss, ReadPermit, RegionError, Reply, RequestHeader};
@@ -34,38 +33,30 @@ pub(crate) struct StandaloneBackend {
     engine: Arc<dyn Engine>,
     /// The only region; it covers all keys.
     whole_region: metapb::Region,
-    /// Its lock is held during a write. `None` once the backend is being dropped.
-    writer: Mutex<Option<WorkSender<Unsynced>>>,
-    syncer: Option<JoinHandle<()>>,
-    /// The reason of the first failed write or sync. The sync thread shares it.
-    failure: Arc<Mutex<Option<String>>>,
+    /// The writer thread and its queue. `None` once the backend is being dropped.
+    writer: Option<(WorkSender<Write>, JoinHandle<()>)>,
+    failure: Arc<Failure>,
 }
 
-/// A write that is applied but not yet durable.
-struct Unsynced {
+struct Write {
+    mutations: Vec<Mutation>,
     reply: Reply<WriteResult>,
-    result: WriteResult,
 }
 
 impl StandaloneBackend {
     pub(crate) fn new(engine: Arc<dyn Engine>) -> std::io::Result<StandaloneBackend> {
         let (sender, receiver) = WorkQueue::unbounded();
-        let failure = Arc::new(Mutex::new(None));
-        let syncer = {
+        let failure = Arc::new(Failure::default());
+        let thread = {
             let engine = engine.clone();
             let failure = failure.clone();
             std::thread::Builder::new()
-                .name("sync".to_owned())
-                .spawn(move || sync_loop(&*engine, &receiver, &failure))?
+                .name("writer".to_owned())
+                .spawn(move || write_loop(&*engine, &receiver, &failure))?
         };
-        let writer = Mutex::new(Some(sender));
+        let writer = Some((sender, thread));
         let whole_region = metapb::Region::default();
-        Ok(StandaloneBackend { engine, whole_region, writer, syncer: Some(syncer), failure })
-    }
-
-    fn stopped_error(&self) -> Option<RegionError> {
-        let reason = self.failure.lock().clone()?;
-        Some(RegionError::StoreStopped { reason })
+        Ok(StandaloneBackend { engine, whole_region, writer, failure })
     }
 }
 
@@ -76,9 +67,7 @@ impl Backend for StandaloneBackend {
     }
 
     fn read_now(&self, _header: &RequestHeader, read: ReadFn<'_>) -> Result<(), ReadMiss> {
-        if let Some(error) = self.stopped_error() {
-            return Err(ReadMiss::Refused(error));
-        }
+        self.failure.check().map_err(ReadMiss::Refused)?;
         read(&RegionReader::new(&*self.engine, &self.whole_region));
         Ok(())
     }
@@ -97,21 +86,9 @@ impl Backend for StandaloneBackend {
             let reason = "sessions need a replicated store".to_owned();
             return reply.send(Ok(WriteResult::Refused { reason }));
         };
-        let writer = self.writer.lock();
-        if let Some(error) = self.stopped_error() {
-            return reply.fail(error);
-        }
-        match mutate_unreplicated(&*self.engine, mutations) {
-            Ok(result) => {
-                if let Some(unsynced) = &*writer {
-                    // Fails only during shutdown; the dropped reply then reports an error.
-                    let _ = unsynced.send(Unsynced { reply, result });
-                }
-            }
-            Err(error) => {
-                self.failure.lock().get_or_insert_with(|| error.to_string());
-                reply.fail(RegionError::StoreStopped { reason: error.to_string() });
-            }
+        if let Some((queue, _)) = &self.writer {
+            // Fails only if the thread has panicked; the dropped reply then reports an error.
+            let _ = queue.send(Write { mutations, reply });
         }
     }
 
@@ -120,7 +97,7 @@ impl Backend for StandaloneBackend {
     }
 
     fn is_still_leader(&self, _lead: Leadership) -> bool {
-        self.stopped_error().is_none()
+        self.failure.check().is_ok()
     }
 
     fn led_region(&self, _region: RegionId) -> Option<Arc<metapb::Region>> {
@@ -128,45 +105,54 @@ impl Backend for StandaloneBackend {
     }
 
     fn engine_failed(&self, error: &engine::Error) {
-        self.failure.lock().get_or_insert_with(|| error.to_string());
+        self.failure.record(error);
     }
 }
 
 impl Drop for StandaloneBackend {
     fn drop(&mut self) {
-        *self.writer.lock() = None;
-        if let Some(syncer) = self.syncer.take() {
+        if let Some((queue, thread)) = self.writer.take() {
+            drop(queue);
             // A panic of the thread was logged when it happened.
-            let _ = syncer.join();
+            let _ = thread.join();
         }
     }
 }
 
-/// Syncs the engine, or returns the reason of an earlier failure.
-fn sync_unless_failed(engine: &dyn Engine, failure: &Mutex<Option<String>>) -> Result<(), String> {
-    match &*failure.lock() {
-        Some(reason) => Err(reason.clone()),
-        None => engine.sync().map_err(|error| error.to_string()),
+/// The reason of the first failed read, write or sync.
+#[derive(Default)]
+struct Failure(OnceLock<String>);
+
+impl Failure {
+    fn check(&self) -> Result<(), RegionError> {
+        match self.0.get() {
+            Some(reason) => Err(RegionError::StoreStopped { reason: reason.clone() }),
+            None => Ok(()),
+        }
+    }
+
+    fn record(&self, error: &impl ToString) -> RegionError {
+        RegionError::StoreStopped { reason: self.0.get_or_init(|| error.to_string()).clone() }
+    }
+
+    /// Runs `act`, unless something has failed before.
+    fn guard<T, E: ToString>(&self, act: impl FnOnce() -> Result<T, E>) -> Result<T, RegionError> {
+        self.check()?;
+        act().map_err(|error| self.record(&error))
     }
 }
 
-/// Syncs once for all writes that are queued, and then answers them.
-fn sync_loop(engine: &dyn Engine, queue: &WorkQueue<Unsynced>, failure: &Mutex<Option<String>>) {
+/// Applies all writes that are queued, syncs once, and then answers them.
+fn write_loop(engine: &dyn Engine, queue: &WorkQueue<Write>, failure: &Failure) {
     while let Some(first) = queue.recv() {
-        let mut due = vec![first];
-        due.extend(queue.try_iter());
-        match sync_unless_failed(engine, failure) {
-            Ok(()) => {
-                for Unsynced { reply, result } in due {
-                    reply.send(Ok(result));
-                }
-            }
-            Err(reason) => {
-                failure.lock().get_or_insert_with(|| reason.clone());
-                for Unsynced { reply, result: _ } in due {
-                    reply.fail(RegionError::StoreStopped { reason: reason.clone() });
-                }
-            }
+        let due: Vec<Write> = [first].into_iter().chain(queue.try_iter()).collect();
+        let mut applied = Vec::with_capacity(due.len());
+        for Write { mutations, reply } in due {
+            applied.push((reply, failure.guard(|| mutate_unreplicated(engine, mutations))));
+        }
+        let synced = failure.guard(|| engine.sync());
+        for (reply, outcome) in applied {
+            reply.send(synced.clone().and(outcome));
         }
     }
 }

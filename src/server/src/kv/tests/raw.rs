@@ -8,6 +8,25 @@ use crate::counters::Class;
 use crate::kv::service::METHODS;
 
 #[tokio::test]
+async fn a_swap_does_not_wait_for_the_disk_on_the_network_thread() {
+    let store = Store::new();
+    store.put("k", "1").await;
+    store.engine.miss_cache_every(1);
+    let request = RawCasRequest {
+        key: bytes("k"),
+        value: bytes("2"),
+        previous_value: bytes("1"),
+        ..Default::default()
+    };
+    let mut swap = store.service.raw_compare_and_swap(Request::new(request));
+    let poll = |cx: &mut std::task::Context<'_>| {
+        let polled = engine::reads::without_waiting(|| swap.as_mut().poll(cx));
+        polled.expect("this thread does not need the disk")
+    };
+    assert!(std::future::poll_fn(poll).await.unwrap().into_inner().succeed);
+}
+
+#[tokio::test]
 async fn put_get_and_delete() {
     let store = Store::new();
     assert_eq!(store.get("k").await, None);
