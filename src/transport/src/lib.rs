@@ -1,7 +1,7 @@
 //! Messages between stores: Raft messages in batches on two streams per target store, and each
 //! snapshot on a separate stream.
 //!
-//! - *Link*: sends Raft messages to one store; each of its streams has a bounded [`Mailbox`].
+//! - *Link*: sends Raft messages to one store; they wait in bounded [`Mailbox`]es.
 //! - *Snapshot stream*: sends one snapshot, in chunks with checksums.
 //! - [`Receiver`]: the gRPC service that receives both and passes them to a [`MessageHandler`].
 //! - [`Transport::spawn_store_loop`]: runs the store on the thread of the links.

@@ -1,7 +1,8 @@
 //! Sends Raft messages to one store, on two long-lived streams.
 //!
 //! Entries and their acknowledgements have a connection of their own ([`is_bulk`]), so that
-//! heartbeats and votes do not wait behind them, however little bandwidth there is.
+//! heartbeats and votes do not wait behind them, however little bandwidth there is. Pings between
+//! stores have a mailbox of their own, and go ahead of the heartbeats: all leases depend on them.
 //!
 //! # Life of a message
 //! The store loop passes all messages of one iteration at once. Each message is queued in a
@@ -14,18 +15,18 @@
 //! resolved again, and the next attempt waits with exponential backoff.
 //!
 //! Tests: `tests/loopback`.
-//!
-//! [`is_bulk`]: raftstore::store::is_bulk
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use admission::LINK_WINDOW_BYTES;
+use futures::stream::{BoxStream, PollNext, select_with_strategy};
 use futures::{Stream, StreamExt};
 use proto::flotillapb::RaftBatch;
 use proto::flotillapb::transport_client::TransportClient;
 use proto::ids::StoreId;
 use proto::raft_serverpb::RaftMessage;
+use raftstore::store::{is_bulk, is_ping};
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 
@@ -60,11 +61,57 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// lease, or the target replaces this store's leaders.
 const STABLE_AFTER: Duration = BACKOFF_MAX;
 
+/// Names the mailbox in which a message waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lane {
+    Pings,
+    Control,
+    Bulk,
+}
+
+impl Lane {
+    pub(crate) fn of(message: &RaftMessage) -> Lane {
+        if is_ping(message) {
+            Lane::Pings
+        } else if is_bulk(message) {
+            Lane::Bulk
+        } else {
+            Lane::Control
+        }
+    }
+}
+
 /// The messages that wait for the two connections to a store.
 pub(crate) struct Mailboxes {
-    pub(crate) control: Arc<Mailbox<RaftMessage>>,
-    pub(crate) bulk: Arc<Mailbox<RaftMessage>>,
+    pings: Arc<Mailbox<RaftMessage>>,
+    control: Arc<Mailbox<RaftMessage>>,
+    bulk: Arc<Mailbox<RaftMessage>>,
 }
+
+impl Mailboxes {
+    pub(crate) fn get(&self, lane: Lane) -> &Mailbox<RaftMessage> {
+        match lane {
+            Lane::Pings => &self.pings,
+            Lane::Control => &self.control,
+            Lane::Bulk => &self.bulk,
+        }
+    }
+
+    fn all(&self) -> [&Arc<Mailbox<RaftMessage>>; 3] {
+        [&self.pings, &self.control, &self.bulk]
+    }
+
+    pub(crate) fn close(&self) {
+        self.all().into_iter().for_each(|mailbox| mailbox.close());
+    }
+
+    fn is_closed(&self) -> bool {
+        self.all().into_iter().any(|mailbox| mailbox.is_closed())
+    }
+}
+
+/// What one connection takes from its mailboxes.
+type Queued = BoxStream<'static, Vec<RaftMessage>>;
 
 /// The connections to one target store.
 pub(crate) struct Link {
@@ -83,28 +130,30 @@ impl Link {
                 batch_bytes_max: BATCH_BYTES_MAX,
             }))
         };
-        let mailboxes = Arc::new(Mailboxes { control: mailbox(), bulk: mailbox() });
+        let mailboxes =
+            Arc::new(Mailboxes { pings: mailbox(), control: mailbox(), bulk: mailbox() });
         let link = Link { to, shared: shared.clone(), mailboxes: mailboxes.clone() };
         shared.runtime.spawn(link.run());
         mailboxes
     }
 
     async fn run(self) {
-        let Mailboxes { control, bulk } = &*self.mailboxes;
+        let Mailboxes { pings, control, bulk } = &*self.mailboxes;
         let mut backoff = BACKOFF_MIN;
         let mut warn_at = Some(Instant::now() + WARN_AFTER);
         loop {
             tokio::select! {
                 biased;
+                () = pings.wait() => {}
                 () = control.wait() => {}
                 () = bulk.wait() => {}
             }
-            if control.is_closed() {
+            if self.mailboxes.is_closed() {
                 return;
             }
             let mut connected_at = None;
             let Err(error) = self.send_until_closed(&mut connected_at).await else { return };
-            if control.is_closed() {
+            if self.mailboxes.is_closed() {
                 return;
             }
             if connected_at.is_some_and(|at| at.elapsed() >= STABLE_AFTER) {
@@ -130,34 +179,29 @@ impl Link {
         )?;
         *connected_at = Some(Instant::now());
         slog::info!(self.shared.log, "connected to store"; "to_store" => self.to.get());
+        let [pings, others, entries] = self.mailboxes.all().map(Mailbox::batches);
+        let pings_first = select_with_strategy(pings, others, |(): &mut ()| PollNext::Left);
         let streams = tokio::try_join!(
-            self.stream(control, &self.mailboxes.control),
-            self.stream(bulk, &self.mailboxes.bulk),
+            self.stream(control, pings_first.boxed()),
+            self.stream(bulk, entries.boxed()),
         );
         streams.map(drop)
     }
 
-    async fn stream(
-        &self,
-        channel: Channel,
-        mailbox: &Arc<Mailbox<RaftMessage>>,
-    ) -> Result<(), SendError> {
-        match TransportClient::new(channel).raft(self.batches(mailbox)).await {
-            Ok(_) if mailbox.is_closed() => Ok(()),
+    async fn stream(&self, channel: Channel, queued: Queued) -> Result<(), SendError> {
+        match TransportClient::new(channel).raft(self.batches(queued)).await {
+            Ok(_) if self.mailboxes.is_closed() => Ok(()),
             Ok(_) => Err(SendError::Ended),
             Err(status) => Err(SendError::Refused(Box::new(status))),
         }
     }
 
-    fn batches(
-        &self,
-        mailbox: &Arc<Mailbox<RaftMessage>>,
-    ) -> impl Stream<Item = RaftBatch> + Send + use<> {
+    fn batches(&self, queued: Queued) -> impl Stream<Item = RaftBatch> + Send + use<> {
         let identity = self.shared.identity;
         let to = self.to.get();
         let shared = self.shared.clone();
         let mut check = shared.incarnations.get().cloned();
-        mailbox.batches().map(move |messages| {
+        queued.map(move |messages| {
             shared.counters.messages_sent.add(messages.len() as u64);
             shared.counters.message_batches_sent.increment();
             RaftBatch {
@@ -172,7 +216,7 @@ impl Link {
 
     fn handle_failure(&self, error: &SendError, backoff: Duration) {
         self.shared.counters.connections_failed.increment();
-        for mailbox in [&self.mailboxes.control, &self.mailboxes.bulk] {
+        for mailbox in self.mailboxes.all() {
             // Ends the other stream, which would go on taking messages.
             drop(mailbox.batches());
             self.shared.counters.messages_dropped.add(mailbox.clear() as u64);

@@ -9,12 +9,11 @@ use proto::ids::StoreId;
 use proto::raft_serverpb::{Brief, RaftMessage};
 use queue::Wakeup;
 use raftstore::msg::SnapshotSend;
-use raftstore::store::is_bulk;
 use raftstore::worker::{SnapshotDone, StoreLoop};
 use security::Security;
 use tokio::runtime::Handle;
 
-use crate::link::{Link, Mailboxes};
+use crate::link::{Lane, Link, Mailboxes};
 use crate::resolve::AddressCache;
 use crate::shared::Counters;
 use crate::shared::{IncarnationCheck, Shared};
@@ -112,8 +111,7 @@ impl Transport {
     /// Closes every link after its queued messages are sent; later messages are dropped.
     pub fn close(&self) {
         for mailboxes in self.links.read().values() {
-            mailboxes.control.close();
-            mailboxes.bulk.close();
+            mailboxes.close();
         }
     }
 
@@ -133,22 +131,21 @@ impl raftstore::worker::Transport for Transport {
     /// Queues messages for their target stores, without blocking. If a queue is full, messages are
     /// dropped and counted.
     fn send(&self, messages: Vec<RaftMessage>) {
-        let mut by_mailbox: Vec<((StoreId, bool), Vec<_>, Wakeup)> = Vec::new();
+        let mut by_mailbox: Vec<((StoreId, Lane), Vec<_>, Wakeup)> = Vec::new();
         for message in messages {
             let to = StoreId::from(message.to_peer.map_or(0, |peer| peer.store_id));
-            let key = (to, is_bulk(&message));
+            let key = (to, Lane::of(&message));
             let bytes = estimated_bytes(&message);
             match by_mailbox.iter_mut().find(|(other, ..)| *other == key) {
                 Some((_, queue, _)) => queue.push((message, bytes)),
                 None => by_mailbox.push((key, vec![(message, bytes)], Wakeup::default())),
             }
         }
-        for ((to, is_bulk), messages, wakeup) in &mut by_mailbox {
+        for ((to, lane), messages, wakeup) in &mut by_mailbox {
             let mut dropped = messages.len();
             if !to.is_none() && *to != self.shared.identity.store_id {
                 let link = self.link(*to);
-                let mailbox = if *is_bulk { &link.bulk } else { &link.control };
-                (dropped, *wakeup) = mailbox.push_all_without_waking(messages.drain(..));
+                (dropped, *wakeup) = link.get(*lane).push_all_without_waking(messages.drain(..));
             }
             self.shared.counters.messages_dropped.add(dropped as u64);
         }

@@ -3,6 +3,9 @@
 //! Clients' writes wait apart from the other inputs, because the loop may leave them for a later
 //! turn ([`super::group_commit`]). They wake it only once enough of them wait.
 //!
+//! The messages of peers wait apart too, and are taken last. Otherwise the store would take a
+//! backlog of them for a stalled disk, or for the silence of the stores whose pings are behind it.
+//!
 //! Dropping an input answers its reply, which may send another input. So none is dropped under the
 //! lock.
 
@@ -22,7 +25,8 @@ use crate::msg::{StoreMsg, WriteRequest};
 )]
 pub(super) enum Input {
     Msg(StoreMsg),
-    /// Raft messages that arrived together, and the size of their entries.
+    Pings(Vec<RaftMessage>),
+    /// Messages of peers that arrived together, and the size of their entries.
     Raft(Vec<RaftMessage>, usize),
     Stop,
 }
@@ -33,11 +37,19 @@ pub(super) struct Inbox(Mutex<State>);
 #[derive(Default)]
 struct State {
     inputs: VecDeque<Input>,
+    peer_messages: VecDeque<Input>,
     writes: VecDeque<WriteRequest>,
     waker: Option<Waker>,
     /// The number of waiting writes that wakes the loop.
     writes_awaited: usize,
     is_closed: bool,
+}
+
+impl State {
+    /// The number of inputs that are not writes.
+    fn other_inputs(&self) -> usize {
+        self.inputs.len() + self.peer_messages.len()
+    }
 }
 
 impl Inbox {
@@ -58,6 +70,7 @@ impl Inbox {
                     return true;
                 }
             }
+            input @ Input::Raft(..) => state.peer_messages.push_back(input),
             input => state.inputs.push_back(input),
         }
         let waker = state.waker.take();
@@ -66,9 +79,10 @@ impl Inbox {
         true
     }
 
-    /// Takes the oldest input that is not a write.
+    /// Takes the next input that is not a write.
     pub(super) fn pop(&self) -> Option<Input> {
-        self.0.lock().inputs.pop_front()
+        let mut state = self.0.lock();
+        state.inputs.pop_front().or_else(|| state.peer_messages.pop_front())
     }
 
     /// Moves the oldest writes to `taken`, at most `count_max`.
@@ -80,13 +94,13 @@ impl Inbox {
     /// The numbers of the waiting writes, and of the other inputs.
     pub(super) fn lengths(&self) -> (usize, usize) {
         let state = self.0.lock();
-        (state.writes.len(), state.inputs.len())
+        (state.writes.len(), state.other_inputs())
     }
 
     /// Waits for a number of writes, or for any other input.
     pub(super) fn poll(&self, cx: &Context<'_>, writes: usize) -> Poll<()> {
         let mut state = self.0.lock();
-        if !state.inputs.is_empty() || state.writes.len() >= writes {
+        if state.other_inputs() > 0 || state.writes.len() >= writes {
             return Poll::Ready(());
         }
         state.waker = Some(cx.waker().clone());

@@ -67,21 +67,23 @@ impl Router {
     /// Queues Raft messages that arrived together. If too many wait already, only the pings are
     /// queued: the leases of all regions depend on them.
     pub fn send_raft(&self, mut messages: Vec<RaftMessage>) -> Result<(), SendError> {
-        let bytes = messages.iter().map(entry_bytes).sum();
-        if self.has_room(bytes) {
-            return self.push_raft(messages, bytes);
-        }
-        let count = messages.len();
         // A store loop that hangs must not collect pings without end.
         let takes_pings =
             self.queued.messages.load(Ordering::Relaxed) < 2 * RAFT_MESSAGES_QUEUED_MAX;
-        messages.retain(|message| takes_pings && is_ping(message));
-        self.counters.raft_messages_dropped.add((count - messages.len()) as u64);
-        if !messages.is_empty() {
-            messages.shrink_to_fit();
-            self.push_raft(messages, 0)?;
+        let pings: Vec<_> = messages.extract_if(.., |one| takes_pings && is_ping(one)).collect();
+        if !pings.is_empty() {
+            self.queued.messages.fetch_add(pings.len(), Ordering::Relaxed);
+            self.push(Input::Pings(pings))?;
         }
-        Err(SendError::Full)
+        if messages.is_empty() {
+            return Ok(());
+        }
+        let bytes = messages.iter().map(entry_bytes).sum();
+        if !self.has_room(bytes) {
+            self.counters.raft_messages_dropped.add(messages.len() as u64);
+            return Err(SendError::Full);
+        }
+        self.push_raft(messages, bytes)
     }
 
     /// The work of the threads so far.

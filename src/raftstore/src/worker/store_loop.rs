@@ -7,6 +7,7 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use proto::metapb::Impairment;
+use proto::raft_serverpb::RaftMessage;
 
 use super::background::{InstallerTask, ScannerTask};
 use super::clock::Clock;
@@ -215,17 +216,22 @@ impl StoreLoop {
                     self.store.handle(msg, now);
                     taken += 1;
                 }
-                Input::Raft(messages, bytes) => {
-                    self.router.taken(messages.len(), bytes);
-                    taken += messages.len();
-                    for message in messages {
-                        self.store.handle(StoreMsg::Raft(message), now);
-                    }
-                }
+                Input::Pings(pings) => taken += self.take_messages(pings, 0, now),
+                Input::Raft(messages, bytes) => taken += self.take_messages(messages, bytes, now),
             }
         }
         self.counters.inputs.add(taken as u64);
         Some(())
+    }
+
+    /// Passes the store messages whose entries have `bytes`. Returns their number.
+    fn take_messages(&mut self, messages: Vec<RaftMessage>, bytes: usize, now: Instant) -> usize {
+        let count = messages.len();
+        self.router.taken(count, bytes);
+        for message in messages {
+            self.store.handle(StoreMsg::Raft(message), now);
+        }
+        count
     }
 
     /// Passes the store the waiting writes, unless they wait for more.

@@ -24,7 +24,7 @@ use crate::msg::{
 };
 use crate::reply::Reply;
 use crate::snapshot::{MemFiles, ReceiveLimits, SnapshotReceiver, SnapshotSource};
-use crate::store::format;
+use crate::store::{Ping, format};
 
 const CLUSTER: u64 = 7;
 const REGION: u64 = 2;
@@ -343,11 +343,25 @@ fn only_raft_messages_are_dropped_if_too_many_wait() {
     assert_eq!(router.send(message()), Err(SendError::Full));
     assert_eq!(router.send(StoreMsg::Tick), Ok(()));
     assert_eq!(router.counters().raft_messages_dropped.get(), 1);
+    assert!(matches!(router.inbox.pop(), Some(inbox::Input::Msg(StoreMsg::Tick))));
     let Some(inbox::Input::Raft(taken, bytes)) = router.inbox.pop() else { panic!("a message") };
     router.taken(taken.len(), bytes);
     assert_eq!(router.send(message()), Ok(()));
     router.inbox.close();
     assert_eq!(router.send(StoreMsg::Tick), Err(SendError::Stopped));
+}
+
+#[test]
+fn pings_and_results_pass_a_full_queue_of_messages() {
+    let router = Router::new(WorkerOptions::default().raft_bytes_queued_max, Arc::default());
+    router.send_raft(vec![RaftMessage::default(); RAFT_MESSAGES_QUEUED_MAX]).expect("room");
+    let ping = Ping::SlowWrite.into_message(2.into(), 1.into());
+    assert_eq!(router.send_raft(vec![RaftMessage::default(), ping.clone()]), Err(SendError::Full));
+    router.send(StoreMsg::Persisted { number: 1 }).expect("running");
+    assert!(matches!(router.inbox.pop(), Some(inbox::Input::Pings(pings)) if pings == [ping]));
+    assert!(matches!(router.inbox.pop(), Some(inbox::Input::Msg(StoreMsg::Persisted { .. }))));
+    assert!(matches!(router.inbox.pop(), Some(inbox::Input::Raft(..))));
+    assert!(router.inbox.pop().is_none());
 }
 
 #[test]

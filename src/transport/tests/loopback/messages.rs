@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use proto::eraftpb::{Entry, Message};
 use proto::ids::StoreId;
 use proto::raft_serverpb::{Brief, RaftMessage};
+use raftstore::store::Ping;
 use raftstore::worker::Transport as _;
 
 use crate::harness::{RECEIVER, SENDER, Sender, Server, count, eventually, identity, message};
@@ -21,6 +22,22 @@ async fn messages_arrive_in_order_and_in_batches() {
     let batches = count(&sender.counters, "message_batches_sent");
     assert!(batches <= 2, "what is queued leaves together, not in {batches} batches");
     assert_eq!((sender.dropped(), count(&server.counters, "messages_received")), (0, 1003));
+}
+
+#[tokio::test]
+async fn a_ping_passes_a_full_mailbox() {
+    let server = Server::start(identity(7, RECEIVER));
+    let sender = Sender::start(identity(7, SENDER));
+    sender.resolve_to(&server);
+    // The link runs on this thread, so it sends nothing before the first `await`.
+    sender.send(1..20_000);
+    let dropped = sender.dropped();
+    assert!(dropped > 0);
+    let ping = Ping::SlowWrite.into_message(SENDER.into(), RECEIVER.into());
+    sender.transport.send(vec![ping.clone()]);
+    assert_eq!(sender.dropped(), dropped);
+    eventually("messages arrive", || !server.inbox.regions().is_empty()).await;
+    assert_eq!(server.inbox.messages.lock()[0], ping);
 }
 
 #[tokio::test]
