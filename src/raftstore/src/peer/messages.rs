@@ -165,9 +165,7 @@ impl Peer {
         let is_transfer_vote = is_transfer_vote(&message);
         let outcome = self.raft.step(message);
         self.check_binding(is_transfer_vote && outcome.is_ok());
-        if from_leader {
-            self.renew_trust(context);
-        }
+        self.update_trust(from_leader, context);
         if is_heartbeat {
             self.check_lost_entries(&outcome, context);
         }

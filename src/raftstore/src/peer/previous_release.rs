@@ -2,14 +2,18 @@
 //!
 //! Their followers are never bound, so a leader here that needs them for a majority confirms each
 //! read by a round of heartbeats. Their leaders hold leases that rest on every message, which the
-//! promises of [`crate::store_liveness`] and Raft's election timeout cover. Their requests to
-//! hibernate are refused.
+//! promises of [`crate::store_liveness`] and Raft's election timeout cover.
 //!
 //! Plain heartbeats would be correct, but too many for thousands of regions. The previous release
 //! lets any message of a store stand for the heartbeats of its leaders, for two election timeouts.
 //! So between such stores a leader sends one heartbeat in an election timeout, and a follower gets
-//! no ticks for two. A peer without a leader says so with `MsgRegionWakeUp`, which ends that trust
-//! and wakes a hibernated leader.
+//! no ticks for two.
+//!
+//! An idle leader of that release asks its followers to *hibernate*, and then sends nothing. They
+//! agree, because a short stall would depose it while it is awake, and trust it for minutes. The
+//! trust ends early when its store fails, or another peer campaigns. A peer that hears no leader
+//! says so with `MsgRegionWakeUp`, which wakes a hibernated leader, and ends the trust of its own
+//! former followers.
 //!
 //! Tests: `tests/store/previous_release.rs`, and `tests/upgrade` with the real binary.
 
@@ -21,6 +25,10 @@ use raft::{LogIndex, NodeId, Role};
 use super::{Context, Peer};
 use crate::support::Standing;
 use crate::time::NEVER;
+
+/// A follower trusts a hibernated leader for at least this many periods of its reports. Then it
+/// wakes it, because it may have been removed without notice.
+const HIBERNATION_PERIODS: u64 = 5;
 
 /// The response to a hibernated leader's `question` whether it is still a member. The question
 /// carries its last index, and the leader must wake if `peer` is missing or lacks entries.
@@ -54,15 +62,23 @@ fn is_previous_release(peer: &metapb::Peer, context: &Context<'_>) -> bool {
 }
 
 impl Peer {
-    /// This follower has heard from its leader.
-    pub(super) fn renew_trust(&mut self, context: &Context<'_>) {
-        let is_previous = |store| context.support.standing(store) == Standing::PreviousRelease;
+    /// This peer has stepped a message. Only one from its leader renews the trust, and any other
+    /// ends it.
+    pub(super) fn update_trust(&mut self, is_from_leader: bool, context: &Context<'_>) {
         self.trusts_leader_until = 0;
-        if self.binding.is_none() && self.leader_store().is_some_and(is_previous) {
-            let timeout_ticks = u64::from(context.config.election_timeout_ticks);
-            self.trusts_leader_until = context.tick + 2 * timeout_ticks;
-            self.review_by(self.trusts_leader_until);
+        if is_from_leader && self.follows_previous_release(context) {
+            self.trust_leader(2 * u64::from(context.config.election_timeout_ticks), context);
         }
+    }
+
+    fn follows_previous_release(&self, context: &Context<'_>) -> bool {
+        let is_previous = |store| context.support.standing(store) == Standing::PreviousRelease;
+        self.binding.is_none() && self.leader_store().is_some_and(is_previous)
+    }
+
+    fn trust_leader(&mut self, ticks: u64, context: &Context<'_>) {
+        self.trusts_leader_until = context.tick + ticks;
+        self.review_by(self.trusts_leader_until);
     }
 
     /// Whether this follower needs no election timer, although it is not bound.
@@ -94,11 +110,11 @@ impl Peer {
         }
     }
 
-    /// Tells once that this peer knows no leader. It waits a little, because after a start the
+    /// Tells once that this peer hears no leader. It waits a little, because after a start the
     /// releases of the other stores are not known yet.
     pub(super) fn wake_previous_release(&mut self, context: &Context<'_>) {
         let is_due = self.raft.role() == Role::Follower
-            && self.raft.leader_id().is_none()
+            && !self.trusts_previous_release(context)
             && self.raft.election_elapsed_ticks() == 2 * context.config.heartbeat_ticks;
         if is_due {
             let kind = ExtraMessageType::MsgRegionWakeUp;
@@ -108,10 +124,24 @@ impl Peer {
         }
     }
 
-    /// A leader sends no heartbeats while it asks to hibernate. This makes it go on at once.
-    pub(crate) fn refuse_to_hibernate(&mut self, leader: &metapb::Peer) {
-        let refusal = self.extra_message(leader, ExtraMessageType::MsgRegionWakeUp, LogIndex(0));
-        self.outgoing.messages.push(refusal);
+    /// The peer `from` asks to hibernate at `index`. It does so only if all followers have
+    /// acknowledged what they can store, and goes on with heartbeats if one does not respond.
+    pub(crate) fn on_hibernate_request(
+        &mut self,
+        from: &metapb::Peer,
+        index: LogIndex,
+        context: &Context<'_>,
+    ) {
+        let is_from_leader = self.raft.leader_id() == Some(NodeId(from.id));
+        if !is_from_leader || !self.follows_previous_release(context) {
+            return;
+        }
+        let period = u64::from(context.config.sleeping_heartbeat_ticks);
+        // Regions that hibernate together do not wake together.
+        let spread_ticks = self.region.id().get() % period;
+        self.trust_leader(HIBERNATION_PERIODS * period + spread_ticks, context);
+        let response = self.extra_message(from, ExtraMessageType::MsgHibernateResponse, index);
+        self.outgoing.messages.push(response);
     }
 
     /// Another peer misses its leader.

@@ -316,7 +316,9 @@ impl Store {
                 self.with_peer(region, |peer, _| peer.on_wake_up(from));
             }
             ExtraMessageType::MsgHibernateRequest => {
-                self.with_peer(region, |peer, _| peer.refuse_to_hibernate(&from));
+                self.with_peer(region, |peer, context| {
+                    peer.on_hibernate_request(&from, index, context);
+                });
             }
             // This store has asked before its upgrade.
             ExtraMessageType::MsgHibernateResponse => {}

@@ -6,6 +6,8 @@ use raftstore::StoreMsg;
 use super::cluster::Cluster;
 use super::leases::envelope;
 
+const REPORT_TICKS: usize = 100;
+
 /// Store 1 leads. It and the two others take each other for the previous release.
 fn mixed() -> Cluster {
     let mut cluster = Cluster::new(|_| {});
@@ -58,14 +60,64 @@ fn a_restarted_leader_says_that_it_leads_no_more() {
     assert!(cluster.status(2).ticked);
 }
 
-#[test]
-fn a_request_to_hibernate_is_refused_at_once() {
-    let mut cluster = mixed();
-    let extra =
-        |kind: ExtraMessageType| Some(ExtraMessage { r#type: kind.into(), ..Default::default() });
+fn extra(kind: ExtraMessageType) -> Option<ExtraMessage> {
+    Some(ExtraMessage { r#type: kind.into(), index: 7, ..Default::default() })
+}
+
+/// Store `from` asks store 2 to hibernate. Returns the responses.
+fn ask_to_hibernate(cluster: &mut Cluster, from: usize) -> Vec<Option<ExtraMessage>> {
     let extra_msg = extra(ExtraMessageType::MsgHibernateRequest);
-    cluster.send(2, StoreMsg::Raft(RaftMessage { extra_msg, ..envelope(1, 2) }));
+    cluster.send(2, StoreMsg::Raft(RaftMessage { extra_msg, ..envelope(from, 2) }));
     cluster.turn_only(2);
-    let sent: Vec<_> = cluster.wire.iter().map(|(_, message)| message.extra_msg).collect();
-    assert_eq!(sent, [extra(ExtraMessageType::MsgRegionWakeUp)]);
+    cluster.wire.drain(..).map(|(_, message)| message.extra_msg).collect()
+}
+
+/// Store 2 has agreed to hibernate, and gets no more messages of the region.
+fn hibernated() -> Cluster {
+    let mut cluster = mixed();
+    cluster.config.sleeping_heartbeat_ticks = REPORT_TICKS as u32;
+    cluster.crash_and_restart(&[2]);
+    cluster.tick(30);
+    let responses = ask_to_hibernate(&mut cluster, 1);
+    assert_eq!(responses, [extra(ExtraMessageType::MsgHibernateResponse)]);
+    cluster.region_blocked = Some((2, super::members::ID));
+    cluster
+}
+
+#[test]
+fn a_hibernated_leader_is_trusted_for_long_and_then_woken() {
+    let mut cluster = hibernated();
+    let ticks_before = cluster.node(2).store.status().counters.peer_ticks;
+    cluster.tick(5 * REPORT_TICKS);
+    assert_eq!(cluster.node(2).store.status().counters.peer_ticks, ticks_before);
+    let mut to_leader = Vec::new();
+    (0..10).for_each(|_| cluster.keep_messages(1, &mut to_leader));
+    let kinds = to_leader.iter().filter_map(|message| Some(message.extra_msg?.r#type()));
+    assert_eq!(kinds.filter(|kind| *kind == ExtraMessageType::MsgRegionWakeUp).count(), 1);
+}
+
+#[test]
+fn only_the_leader_can_ask_to_hibernate() {
+    let mut cluster = mixed();
+    assert_eq!(ask_to_hibernate(&mut cluster, 3), []);
+}
+
+#[test]
+fn a_hibernated_leader_is_replaced_when_its_store_fails() {
+    let mut cluster = hibernated();
+    cluster.crash(1);
+    cluster.tick(cluster.config.election_timeout_ticks as usize);
+    assert_eq!(cluster.status(2).raft.leader, None);
+}
+
+#[test]
+fn another_campaign_ends_the_trust_in_a_hibernated_leader() {
+    let mut cluster = hibernated();
+    // The leader restarts, and its wake-up is lost.
+    cluster.crash(3);
+    cluster.crash_and_restart(&[1]);
+    cluster.tick(6);
+    cluster.region_blocked = None;
+    cluster.tick(4 * cluster.config.election_timeout_ticks as usize);
+    assert!(cluster.leader_of(super::members::ID).is_some());
 }
