@@ -50,6 +50,9 @@ pub(crate) const UNREACHABLE_REPORT_TICKS: u32 = 10;
 /// Maximum size of the old entries that a leader reads at once for a follower that lags.
 pub(crate) const OLD_ENTRIES_BYTES_MAX: u64 = 1 << 20;
 
+/// The size that such a read may have however short the log seems, because that is an estimate.
+pub(crate) const OLD_ENTRIES_BYTES_MIN: u64 = 64 << 10;
+
 /// Small multiples of the election timeout must fit into 32 bits as ticks.
 const ELECTION_TICKS_MAX: u32 = 1_000_000_000;
 /// Small multiples of the election timeout must fit into 64 bits as nanoseconds.
@@ -125,6 +128,9 @@ settings::declare! {
         /// Ticks without a leader after which a peer asks whether it is still a member, and between
         /// two such requests.
         stale_check_ticks: u32 = 120, min = 1;
+        /// Elections that this store has begun and that are under way. Their work must take far
+        /// less than an election timeout, even on a busy machine.
+        elections_max: usize = 256, min = 1;
 
         /// Bytes of entries in one append message.
         append_bytes_max: u64 = 1 << 20, min = 1;

@@ -7,6 +7,7 @@ use engine::{Cf, Engine, reads};
 use proto::ids::RegionId;
 use raft::{Entry, LogIndex, Term};
 
+use crate::config::OLD_ENTRIES_BYTES_MIN;
 use crate::keys::{self, Key};
 use crate::records;
 
@@ -29,6 +30,11 @@ pub struct LogReadResult {
 }
 
 impl LogRead {
+    /// The memory that the store sets aside for this read.
+    pub(crate) fn reserved_bytes(&self) -> u64 {
+        self.bytes_max.max(OLD_ENTRIES_BYTES_MIN)
+    }
+
     pub fn run(self, engine: &dyn Engine) -> LogReadResult {
         let entries = read_entries(engine, self.region, self.from..self.to, self.bytes_max);
         LogReadResult { read: self, entries }

@@ -35,6 +35,11 @@ pub fn store_config(seed: u64, sim: &SimConfig) -> Config {
     if seed % 7 == 6 {
         config.log_gc_total_bytes = 0;
     }
+    // The bounds in time of these two profiles assume that elections wait for no turn.
+    let has_time_bounds = matches!(sim.profile, Profile::Availability | Profile::Overload);
+    if seed % 5 == 4 && !has_time_bounds {
+        config.elections_max = 1;
+    }
     config.entry_cache_bytes_max = if seed.is_multiple_of(3) { 256 } else { 4 << 20 };
     if sim.profile == Profile::Overload {
         config.entry_cache_bytes_max = 256;

@@ -61,6 +61,12 @@ impl<S: Storage> RawNode<S> {
         self.raft.campaign(CampaignReason::Timeout)
     }
 
+    /// Whether the election timeout expires with the next tick, unless a slow write extends it. A
+    /// driver of many groups can withhold that tick, so that they do not all campaign at once.
+    pub fn is_campaign_due(&self) -> bool {
+        self.raft.is_campaign_due()
+    }
+
     /// With `false`, this node does not campaign, not even if its leader transfers leadership to
     /// it. This is for a node that could not persist entries as a leader. Initially `true`.
     pub fn allow_campaign(&mut self, allowed: bool) {

@@ -25,27 +25,38 @@ impl<S: Storage> Raft<S> {
             let expired = self.forwarded.tick(self.config.election_timeout_ticks);
             self.dropped_reads.extend(expired);
         }
-        let delay_ticks = match self.leader {
-            Some(_) => self.config.campaign_delay_ticks,
-            None => self.extend_election(),
-        };
-        let timeout_ticks = self.election_timeout_ticks + delay_ticks;
-        if self.election_elapsed_ticks >= timeout_ticks && self.is_promotable() {
+        if self.leader.is_none() {
+            self.extend_election();
+        }
+        if self.election_elapsed_ticks >= self.campaign_timeout_ticks() && self.is_promotable() {
             self.election_elapsed_ticks = 0;
             self.campaign(CampaignReason::Timeout);
         }
     }
 
+    pub(crate) fn is_campaign_due(&self) -> bool {
+        self.role != Role::Leader
+            && self.election_elapsed_ticks + 1 >= self.campaign_timeout_ticks()
+            && self.is_promotable()
+    }
+
+    /// The election timeout, with what a known leader or slow writes add to it.
+    fn campaign_timeout_ticks(&self) -> u32 {
+        let limit = self.config.election_timeout_ticks.saturating_mul(EXTENSION_TIMEOUTS_MAX);
+        let delay_ticks = match self.leader {
+            Some(_) => self.config.campaign_delay_ticks,
+            None => limit.min(self.election_extension_ticks.into()),
+        };
+        self.election_timeout_ticks + delay_ticks
+    }
+
     /// A candidate waits for the write of its vote, and then for those of the voters, which may
     /// queue behind another write. So a tick that this node waits for its own adds three to the
-    /// timeout. Otherwise, on slow disks, each election would be ended by the next. Returns the
-    /// ticks that were added so far.
-    fn extend_election(&mut self) -> u32 {
-        let limit = self.config.election_timeout_ticks.saturating_mul(EXTENSION_TIMEOUTS_MAX);
+    /// timeout. Otherwise, on slow disks, each election would be ended by the next.
+    fn extend_election(&mut self) {
         if self.writes.has_term_or_vote() {
             self.election_extension_ticks = self.election_extension_ticks.saturating_add(3);
         }
-        limit.min(self.election_extension_ticks.into())
     }
 
     fn tick_leader(&mut self) {

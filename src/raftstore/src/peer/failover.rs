@@ -18,10 +18,7 @@ impl Peer {
         self.binding = None;
         // A voter that campaigns already goes first.
         let rank = self.campaign_rank(context).max(u32::from(pre_vote.is_some()));
-        self.campaign_in_turn(rank, context);
-        if rank == 0 {
-            self.raft.campaign();
-        }
+        self.campaign_after(rank, context);
         if let Some(pre_vote) = pre_vote
             && self.step(pre_vote.clone(), context).is_ok()
         {
@@ -30,19 +27,23 @@ impl Peer {
         self.observe_leadership(context);
     }
 
-    /// The leader has released this peer. The first turn is left to the peer that may have made it
-    /// step down.
+    /// The leader has released this peer. The peer that may have made it step down campaigns
+    /// first.
     pub(super) fn await_successor(&mut self, context: &Context<'_>) {
-        self.campaign_in_turn(1 + self.campaign_rank(context), context);
+        self.campaign_after(1 + self.campaign_rank(context), context);
     }
 
     /// Lets Raft vote from now on, and campaign after `rank` other voters.
-    fn campaign_in_turn(&mut self, rank: u32, context: &Context<'_>) {
+    fn campaign_after(&mut self, rank: u32, context: &Context<'_>) {
         // Before the store's start this peer may have been bound to another leader. Only Raft's own
         // wait keeps that promise.
         let may_be_promised = context.tick < context.config.election_timeout_ticks.into();
         if !may_be_promised {
+            let goes_first = rank == 0 && self.raft.leader_id().is_some();
             self.raft.forget_leader(1 + rank * CAMPAIGN_STEP_TICKS);
+            if goes_first {
+                self.campaign_with_next_turn();
+            }
         }
     }
 
@@ -58,7 +59,7 @@ impl Peer {
         self.other_voters_left(context).filter(|peer| order(peer) < me).count() as u32
     }
 
-    /// Campaigns before its turn if `pre_vote` is from the only other voter left, and that one
+    /// Campaigns at once if `pre_vote` is from the only other voter left, and that one
     /// cannot win because its log is behind.
     pub(crate) fn campaign_if_ahead(&mut self, pre_vote: &Message, context: &Context<'_>) {
         let MessageBody::RequestPreVote(request) = &pre_vote.body else { return };

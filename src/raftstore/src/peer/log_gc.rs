@@ -65,6 +65,10 @@ pub(super) struct LogGc {
 }
 
 impl LogGc {
+    pub(super) fn log_bytes(&self) -> u64 {
+        self.log_bytes
+    }
+
     pub(super) fn on_appended(&mut self, bytes: u64) {
         self.log_bytes += bytes;
         self.grown_bytes = u32::try_from(u64::from(self.grown_bytes) + bytes).unwrap_or(u32::MAX);

@@ -20,7 +20,7 @@
 //! | `storage`, `entry_cache`, `old_entries`, `log_gc` | the Raft log and its compaction |
 //! | `leadership`, `transfer` | gaining, keeping, losing and passing on the leadership |
 //! | `lease`, `binding` | the lease, at the leader and at a follower |
-//! | `failover` | the election after the leader's store has failed |
+//! | `failover`, `election_turn` | the election after a store has failed; waiting for a turn |
 //! | `conf_change`, `split`, `merge` | changes of the region |
 //! | `incoming_snapshot`, `outgoing_snapshot` | snapshots |
 //! | `previous_release` | regions with peers on stores that give no support |
@@ -46,6 +46,7 @@ mod conf_change;
 mod consistency;
 mod context;
 mod deferred_apply;
+mod election_turn;
 mod entry_cache;
 mod failover;
 mod full_disks;

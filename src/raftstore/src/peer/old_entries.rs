@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use raft::{Entry, LogIndex};
 
 use super::{Context, Peer};
-use crate::config::OLD_ENTRIES_BYTES_MAX;
+use crate::config::{OLD_ENTRIES_BYTES_MAX, OLD_ENTRIES_BYTES_MIN};
 use crate::log_read::{LogRead, LogReadResult};
 use crate::ready::ReadyBuilder;
 
@@ -79,12 +79,14 @@ impl Peer {
             return self.raft.storage_mut().release_old_entries();
         };
         let config = context.config;
+        // After a short absence, thousands of regions each lack little, and are read side by side.
+        let bytes_max = self.log_gc.log_bytes().clamp(OLD_ENTRIES_BYTES_MIN, OLD_ENTRIES_BYTES_MAX);
         out.ready.log_reads.push(LogRead {
             region: self.region.id(),
             term,
             from: wanted.start,
             to: wanted.end.min(wanted.start + config.old_entries_max as u64),
-            bytes_max: OLD_ENTRIES_BYTES_MAX.min(config.append_bytes_max),
+            bytes_max: bytes_max.min(config.append_bytes_max),
         });
     }
 

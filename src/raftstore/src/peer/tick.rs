@@ -11,6 +11,8 @@
 //! | leader | a read, a transfer, a snapshot, a merge, a removal notice, a consistency check |
 //! | other | a binding; the outcome of its proposals; room for acknowledgements that it defers |
 //!
+//! A peer that only waits for its turn to campaign gets no ticks (`election_turn`).
+//!
 //! Periodic work that does not depend on waiting is in `upkeep`.
 //!
 //! Tests: `tests/store/ticks.rs`, `tests/store/idle_regions.rs`.
@@ -18,6 +20,7 @@
 use proto::metapb::{self, Impairment};
 use raft::{LogIndex, ProgressState, ProgressStatus};
 
+use super::election_turn::ElectionTurn;
 use super::{Context, Peer};
 use crate::membership::has_majority;
 use crate::support::Standing;
@@ -30,6 +33,7 @@ pub(super) struct Ticks {
     pub(super) awaited_index: LogIndex,
     /// The ticks that the peer has been given in a row; 0 while it gets none.
     pub(super) given: u32,
+    pub(super) turn: ElectionTurn,
 }
 
 impl Peer {
@@ -111,7 +115,9 @@ impl Peer {
 
     fn waits_as_follower(&self, context: &Context<'_>) -> bool {
         let needs_timer = self.binding.is_none() && !self.trusts_previous_release(context);
-        needs_timer || !self.requests.is_idle() || self.raft.has_deferred_acknowledgements()
+        needs_timer && !self.awaits_turn()
+            || !self.requests.is_idle()
+            || self.raft.has_deferred_acknowledgements()
     }
 
     /// Acts on the state of the followers and their stores. Returns whether this leader waits.
@@ -182,7 +188,7 @@ impl Peer {
         }
         self.ticks.given = self.ticks.given.saturating_add(1);
         if self.binding.is_none() {
-            self.tick_raft(context);
+            self.tick_raft_in_turn(context);
             self.observe_leadership(context);
         }
         if self.is_leader() {

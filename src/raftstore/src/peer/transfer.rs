@@ -239,6 +239,10 @@ impl Peer {
         self.find_peer(id).is_some_and(|peer| context.impairment_of(peer.store_id).can_lead())
     }
 
+    pub(crate) fn has_transfer(&self) -> bool {
+        self.leadership.has_transfer()
+    }
+
     /// Whether committed entries wait for this store's log writer or applier.
     pub(crate) fn has_unapplied_commits(&self) -> bool {
         self.apply.applied_index() < self.raft.commit_index()

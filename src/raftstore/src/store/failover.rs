@@ -1,8 +1,9 @@
 //! Replacing the leaders of a store that has failed ([`crate::store_liveness`]).
 //!
-//! All regions give up their leader in the same tick, so their elections share each log write and
-//! each batch of messages. Meanwhile requests wait here: the answer "not leader" could name only
-//! the failed store, and the client would have to poll.
+//! All regions give up their leader in the same tick, so the elections that have a turn
+//! (`election_turns`) share each log write and each batch of messages. Meanwhile requests wait
+//! here: the answer "not leader" could name only the failed store, and the client would have to
+//! poll.
 //!
 //! Tests: `tests/store/failover.rs`.
 

@@ -133,7 +133,7 @@ impl Store {
         }
     }
 
-    /// Begins the transfers that are due. Leaders without a successor stay.
+    /// Begins the transfers that are due and get a turn. Leaders without a successor stay.
     pub(super) fn leave_if_impaired(&mut self) {
         let Some(Departure { all, tolerated, recovered_timeouts }) = self.departure() else {
             return;
@@ -151,10 +151,14 @@ impl Store {
         }
         let leaving = self.peers.regions_where(|peer| {
             peer.has_successor(&to, !self.env.log_stalled, &context)
+                && !peer.has_transfer()
                 && (all || peer.has_unapplied_commits())
         });
+        self.end_turns();
         for region in leaving {
-            self.with_peer(region, |peer, context| peer.leave(&to, context));
+            if self.has_free_turn() {
+                self.begin_turn(region, |peer, context| peer.leave(&to, context));
+            }
         }
     }
 

@@ -24,6 +24,7 @@
 //! | `visits` | visits of peers, and their timers |
 //! | `pings` | support between stores, and notices for followers |
 //! | `failover` | another store fails: elections, requests that wait for a leader |
+//! | `election_turns` | the limit of elections under way |
 //! | `impairment` | leaders leave a store that cannot serve |
 //! | `overload` | limits of memory and disk space |
 //! | `session_expiry` | sessions that are no longer used |
@@ -50,6 +51,7 @@ mod admission;
 mod consistency;
 mod creation;
 mod destroy;
+mod election_turns;
 mod environment;
 mod failover;
 mod handle;
@@ -84,6 +86,7 @@ pub use crate::support::wire::{Ping, is_ping};
 
 use self::creation::PendingPeers;
 use self::destroy::DestroyQueue;
+use self::election_turns::ElectionTurns;
 use self::environment::Environment;
 use self::failover::Failover;
 use self::impairment::CommitWait;
@@ -112,12 +115,14 @@ pub struct Store {
     merges: Merges,
     session_rounds: SessionRounds,
     failover: Failover,
+    election_turns: ElectionTurns,
     /// Regions whose leader here has waited for a commit, until there is one.
     commit_waits: BTreeMap<RegionId, CommitWait>,
     fence: Fence,
     early_messages: EarlyMessages,
     log_writes: LogWrites,
-    log_reads_in_flight: usize,
+    /// The memory that is set aside for the reads of old entries under way.
+    log_read_bytes: u64,
     /// The old entries that were read since the last `StoreReady`.
     old_entries: Vec<LogReadResult>,
     /// The tick since which a result of the applier is due.
@@ -156,11 +161,12 @@ impl Store {
             merges: Merges::default(),
             session_rounds: SessionRounds::default(),
             failover: Failover::default(),
+            election_turns: ElectionTurns::new(),
             commit_waits: BTreeMap::new(),
             fence: Fence::default(),
             early_messages: EarlyMessages::default(),
             log_writes: LogWrites::default(),
-            log_reads_in_flight: 0,
+            log_read_bytes: 0,
             old_entries: Vec::new(),
             apply_awaited_since: None,
             output: PendingOutput::default(),

@@ -61,6 +61,8 @@ pub(super) struct Agenda {
     awaiting_write: Vec<RegionId>,
     /// Leaders that want to read old entries, in the order in which they asked. Each is here once.
     awaiting_reads: VecDeque<RegionId>,
+    /// Peers that want to campaign, in the order in which they asked.
+    awaiting_turn: VecDeque<RegionId>,
     /// The tick at which each peer is due, unless that is never.
     timers: BTreeSet<(u64, RegionId)>,
     idle_count: usize,
@@ -89,6 +91,9 @@ impl Agenda {
         }
         if slot.peer.requests_log_reads() {
             self.awaiting_reads.push_back(region);
+        }
+        if slot.peer.requests_turn() {
+            self.awaiting_turn.push_back(region);
         }
         if slot.peer.is_dirty() {
             self.dirty.push(region);
@@ -140,6 +145,15 @@ impl Agenda {
     /// Takes the next leader that wants to read old entries.
     pub(super) fn next_awaiting_reads(&mut self) -> Option<RegionId> {
         self.awaiting_reads.pop_front()
+    }
+
+    pub(super) fn is_turn_awaited(&self) -> bool {
+        !self.awaiting_turn.is_empty()
+    }
+
+    /// Takes the next peer that wants to campaign.
+    pub(super) fn next_awaiting_turn(&mut self) -> Option<RegionId> {
+        self.awaiting_turn.pop_front()
     }
 
     /// The peers that must be told that a log write is durable.

@@ -6,7 +6,7 @@ use proto::metapb;
 
 use super::{Drain, Store};
 use crate::apply::ApplyTask;
-use crate::log_read::LogReadResult;
+use crate::log_read::{LogRead, LogReadResult};
 use crate::msg::{LogWrite, SplitRequest, StoreReady};
 use crate::peer::{Context, Peer};
 use crate::ready::{Outbox, ReadyBuilder};
@@ -43,8 +43,9 @@ impl PendingOutput {
     }
 }
 
-/// The most reads of old entries under way. This limits their memory, and what one round sends.
-const LOG_READS_MAX: usize = 4;
+/// No read of old entries begins while those under way may take this much memory. It also limits
+/// what one round sends.
+const LOG_READS_BYTES_MAX: u64 = 4 << 20;
 
 /// What peers want from the store at the end of a round.
 #[derive(Default)]
@@ -61,6 +62,7 @@ impl Store {
         if self.poisoned.is_some() {
             return StoreReady { poisoned: self.poisoned.clone(), ..StoreReady::default() };
         }
+        self.give_turns();
         self.release_requests();
         let mut out = self.begin_ready();
         let mut requests = PeerRequests::default();
@@ -113,7 +115,7 @@ impl Store {
 
     pub(super) fn on_log_read(&mut self, result: LogReadResult) {
         let region = result.read.region;
-        self.log_reads_in_flight -= 1;
+        self.log_read_bytes -= result.read.reserved_bytes();
         if let Err(detail) = &result.entries
             && self.peers.get(region).is_some_and(|peer| peer.is_current(&result.read))
         {
@@ -129,12 +131,14 @@ impl Store {
                 peer.send_old_entries(result, context, out);
             });
         }
-        while self.log_reads_in_flight + out.ready.log_reads.len() < LOG_READS_MAX
+        while self.log_read_bytes < LOG_READS_BYTES_MAX
             && let Some(region) = self.agenda.next_awaiting_reads()
         {
+            let reads_before = out.ready.log_reads.len();
             self.collect(region, out, requests, Peer::begin_log_read);
+            let begun = out.ready.log_reads.get(reads_before);
+            self.log_read_bytes += begun.map_or(0, LogRead::reserved_bytes);
         }
-        self.log_reads_in_flight += out.ready.log_reads.len();
     }
 
     fn begin_ready(&mut self) -> ReadyBuilder {
@@ -178,7 +182,6 @@ impl Store {
         ready.messages = outbox.into_messages();
         let of_peers = ready.messages.iter().map(|message| message.briefs.len().max(1) as u64);
         self.counters.peer_messages_sent += of_peers.sum::<u64>();
-        // Pings go first, so that the other messages of this round cannot fill the queue before.
         ready.messages.splice(..0, self.take_pings());
         let report = self.env.report();
         ready.messages.iter_mut().for_each(|message| report.write_to(message));

@@ -49,6 +49,27 @@ fn many_idle_regions_cost_as_much_as_one() {
 }
 
 #[test]
+fn a_store_that_has_missed_little_in_many_regions_catches_up_in_many_at_once() {
+    let mut cluster = all_idle(REGIONS);
+    cluster.crash(3);
+    cluster.tick(30);
+    for status in cluster.regions(1).iter().filter(|status| status.raft.role == raft::Role::Leader)
+    {
+        let header =
+            RequestHeader::new(status.region.id.into(), status.region.region_epoch.unwrap());
+        cluster.write_with(1, header, put(&format!("{:06}x", status.region.id), "v"));
+    }
+    // Idle regions cache no entries.
+    cluster.tick(100);
+    cluster.node(1).stall_reads = true;
+    cluster.restart(3);
+    cluster.tick(10);
+    assert_eq!(cluster.node(1).seen.log_reads.len(), 64, "4 MiB in reads of 64 KiB");
+    cluster.node(1).stall_reads = false;
+    cluster.until_equal();
+}
+
+#[test]
 fn regions_of_a_lost_store_get_new_leaders_and_the_others_stay_idle() {
     let mut cluster = all_idle(REGIONS);
     let lost = leads(&cluster, 1);

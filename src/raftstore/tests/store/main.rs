@@ -8,6 +8,7 @@ mod column_families;
 mod compact_messages;
 mod consistency;
 mod creation;
+mod election_turns;
 mod failover;
 mod faults;
 mod full_disks;

@@ -1,0 +1,61 @@
+//! Elections take turns: a store has at most `elections_max` of its own under way.
+//!
+//! A failure, a restart or a shutdown calls for an election in thousands of regions at once. If all
+//! began together, their messages would wait for longer than an election timeout. Then new leaders
+//! would miss their quorum, busy stores would seem to have failed, and each wave of elections would
+//! cause the next. With turns, the end of one election begins another, so they proceed as fast as
+//! the stores can work.
+//!
+//! Campaigns wait for a turn (`peer/election_turn.rs`), and so do the transfers of an impaired
+//! store. A turn lasts until its election has ended, and at most for an election timeout.
+//!
+//! Tests: `tests/store/election_turns.rs`.
+
+use std::collections::BTreeMap;
+
+use proto::ids::RegionId;
+
+use super::Store;
+use crate::peer::{Context, Peer};
+
+/// The regions that have a turn, each with the tick at which it ends.
+pub(super) type ElectionTurns = BTreeMap<RegionId, u64>;
+
+impl Store {
+    /// Lets waiting peers campaign, in the order in which they have asked.
+    pub(super) fn give_turns(&mut self) {
+        if !self.agenda.is_turn_awaited() {
+            return;
+        }
+        self.end_turns();
+        while self.has_free_turn()
+            && let Some(region) = self.agenda.next_awaiting_turn()
+        {
+            self.begin_turn(region, Peer::take_turn);
+        }
+    }
+
+    pub(super) fn end_turns(&mut self) {
+        let tick = self.env.clock.count();
+        self.election_turns.retain(|region, end_tick| {
+            tick < *end_tick && self.peers.get(*region).is_some_and(Peer::is_in_election)
+        });
+    }
+
+    pub(super) fn has_free_turn(&self) -> bool {
+        self.election_turns.len() < self.env.config.elections_max
+    }
+
+    /// Lets a peer `act`. If an election is then under way, it has a turn.
+    pub(super) fn begin_turn(
+        &mut self,
+        region: RegionId,
+        act: impl FnOnce(&mut Peer, &Context<'_>),
+    ) {
+        self.with_peer(region, act);
+        if self.peers.get(region).is_some_and(Peer::is_in_election) {
+            let timeout_ticks = u64::from(self.env.config.election_timeout_ticks);
+            self.election_turns.entry(region).or_insert(self.env.clock.count() + timeout_ticks);
+        }
+    }
+}
