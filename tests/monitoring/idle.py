@@ -38,7 +38,7 @@ with Playground() as cluster, Browser() as page:
     split(cluster, args.regions)
     page.open(cluster.url)
     page.expect("#totals", "regions")
-    # Leaders are balanced first, then the regions hibernate.
+    # Leaders are balanced first, then the regions become idle.
     while (status := cluster.status())["operator_count"] or any(
         event["region"] and status["time_ms"] - event["time_ms"] < 6000 for event in status["events"]
     ):

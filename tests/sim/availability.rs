@@ -3,7 +3,7 @@
 //! One [`Outage`] at a time hits a store that leads, and does not end by itself. Two things are
 //! checked while it lasts:
 //! 1. Within the outage's bound every region has a leader that can serve. In half of the cases no
-//!    client makes a request until then, so that hibernated regions must get there unasked. From
+//!    client makes a request until then, so that idle regions must get there unasked. From
 //!    then on each region accepts one write after the other.
 //! 2. No leadership changes after that without an instruction of the scheduler.
 
@@ -19,7 +19,7 @@ use super::time::Nanos;
 
 /// Election timeouts that a sync takes, or a message with entries, in the outages that slow them.
 const SLOW_ELECTIONS: u64 = 3;
-/// Election timeouts without requests after which regions have hibernated.
+/// Election timeouts without requests after which regions are idle.
 const IDLE_ELECTIONS: u64 = 5;
 /// Writes to each region after the bound.
 const ROUNDS: usize = 6;

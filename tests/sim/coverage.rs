@@ -17,8 +17,8 @@ pub enum Change {
     /// A snapshot is being sent.
     Snapshot,
     LogGc,
-    /// A region hibernated or woke.
-    Hibernate,
+    /// A region became idle or active.
+    Idle,
     /// A scheduler node became leader.
     SchedulerFailover,
     Destroy,
@@ -39,7 +39,7 @@ impl Change {
         Change::Transfer,
         Change::Snapshot,
         Change::LogGc,
-        Change::Hibernate,
+        Change::Idle,
         Change::SchedulerFailover,
         Change::Destroy,
         Change::ConsistencyCheck,

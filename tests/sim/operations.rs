@@ -33,7 +33,7 @@ pub enum OperationKind {
     /// Transfer leadership.
     Transfer,
     CheckConsistency,
-    /// Pause all clients, so that regions hibernate.
+    /// Pause all clients, so that regions become idle.
     Idle,
     /// Let a spare store join.
     Join,

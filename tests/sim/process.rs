@@ -99,7 +99,7 @@ pub struct Process {
     /// Sum of the injected jumps of the wall clock.
     pub jump_ms: i64,
     /// Idle peers at the last check.
-    pub hibernation: usize,
+    pub idle_peers: usize,
     /// Scheduler node believed to lead.
     pub scheduler_leader: Option<usize>,
     /// Whether the scheduler has registered the store.
@@ -150,7 +150,7 @@ impl Process {
             draining: false,
             scheduler_node: SchedulerNode::default(),
             jump_ms: 0,
-            hibernation: 0,
+            idle_peers: 0,
             scheduler_leader: None,
             registered: false,
             asked_to_register: None,

@@ -63,7 +63,7 @@ impl Report {
             f,
             "  regions  {} splits with {} new regions; merges: {} prepared, {} committed, {} \
              rolled back; {} membership changes, \
-             {} peers destroyed, {} hibernated, {} consistency checks, {} replicas damaged, \
+             {} peers destroyed, {} became idle, {} consistency checks, {} replicas damaged, \
              {} stores lost",
             changes.splits,
             changes.parts,
@@ -72,7 +72,7 @@ impl Report {
             changes.rollbacks,
             changes.conf_changes,
             counts.destroyed,
-            counts.hibernations,
+            counts.became_idle,
             changes.hash_checks,
             counts.damaged,
             counts.stores_lost,

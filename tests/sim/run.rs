@@ -366,7 +366,7 @@ impl Run {
                 self.cluster.check_leaderless_peers()?;
                 self.cluster.check_lagging_peers()?;
                 self.cluster.check_scheduler()?;
-                self.cluster.track_hibernation();
+                self.cluster.track_idle_regions();
                 self.cluster.request_timestamps(3);
                 self.cluster.wake_after(self.cluster.config().tick.times(3), WAKE_CHECK);
             }

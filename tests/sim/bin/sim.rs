@@ -255,7 +255,7 @@ impl Totals {
             changes.rollbacks,
             changes.conf_changes,
             counts.destroyed,
-            counts.hibernations,
+            counts.became_idle,
             counts.scheduler_terms,
         ];
         self.changes.iter_mut().zip(seen).for_each(|(sum, one)| *sum += one);
@@ -324,10 +324,10 @@ fn run_many(from: u64, count: u64, twice: bool, threads: usize) -> bool {
         totals.crashes,
         totals.snapshots,
     );
-    let [splits, merges, rollbacks, conf_changes, destroyed, sleeps, terms] = totals.changes;
+    let [splits, merges, rollbacks, conf_changes, destroyed, became_idle, terms] = totals.changes;
     println!(
         "{splits} splits, {merges} merges, {rollbacks} merges rolled back, {conf_changes} \
-         membership changes, {destroyed} peers destroyed, {sleeps} sleeps, {terms} \
+         membership changes, {destroyed} peers destroyed, {became_idle} became idle, {terms} \
          scheduler terms"
     );
     let [committed, failed, unknown, ended, surveys] = totals.transactions;

@@ -131,7 +131,7 @@ pub struct Counts {
     pub damaged: u64,
     pub destroyed: u64,
     /// Peers that became idle.
-    pub hibernations: u64,
+    pub became_idle: u64,
     /// Batches of timestamps allocated.
     pub timestamps: u64,
 }

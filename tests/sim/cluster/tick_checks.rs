@@ -13,14 +13,14 @@ const WAKE_ELECTIONS_MAX: u64 = 8;
 
 impl Cluster {
     /// Counts regions that have become idle or active since the last call.
-    pub fn track_hibernation(&mut self) {
+    pub fn track_idle_regions(&mut self) {
         for store in 0..self.store_count {
             let Some(running) = &self.processes[store].running else { continue };
             let seen = running.store.idle_count();
-            let before = std::mem::replace(&mut self.processes[store].hibernation, seen);
+            let before = std::mem::replace(&mut self.processes[store].idle_peers, seen);
             if seen != before {
-                self.counts.hibernations += seen.saturating_sub(before) as u64;
-                self.record_change(Change::Hibernate);
+                self.counts.became_idle += seen.saturating_sub(before) as u64;
+                self.record_change(Change::Idle);
             }
         }
     }

@@ -52,8 +52,8 @@ pub enum Profile {
     Plain,
     /// Frequent splits, merges and membership changes on stores that apply slowly.
     SplitMerge,
-    /// Regions hibernate often, while stores are partitioned, stop or lag.
-    Hibernation,
+    /// Regions are often idle, while stores are partitioned, stop or lag.
+    IdleRegions,
     /// The scheduler has much to do while its leader and clocks change.
     SchedulerFailover,
     /// Many transactions on few keys, whose regions change.
@@ -72,7 +72,7 @@ impl Profile {
     pub const ALL: [Profile; 9] = [
         Profile::Plain,
         Profile::SplitMerge,
-        Profile::Hibernation,
+        Profile::IdleRegions,
         Profile::SchedulerFailover,
         Profile::Transactions,
         Profile::Overload,
@@ -155,7 +155,7 @@ pub struct SimConfig {
     pub operation_interval: Nanos,
     /// Size above which a region is split.
     pub region_max_bytes: u64,
-    /// Idle ticks after which a region hibernates; 0 disables hibernation.
+    /// Ticks without activity after which a region is idle; with 0 it never is.
     pub hibernate_ticks: u32,
     /// Ticks between a leader's region heartbeats to the scheduler.
     pub report_ticks: u32,
@@ -318,7 +318,7 @@ impl SimConfig {
 
     /// Draws a profile and applies it.
     fn join(&mut self, rng: &mut Rng) {
-        use Profile::{Hibernation, Plain, SchedulerFailover, SplitMerge};
+        use Profile::{IdleRegions, Plain, SchedulerFailover, SplitMerge};
         self.profile = *rng.pick(&[
             Plain,
             Plain,
@@ -328,7 +328,7 @@ impl SimConfig {
             Plain,
             SplitMerge,
             SplitMerge,
-            Hibernation,
+            IdleRegions,
             SchedulerFailover,
         ]);
         if self.profile == Plain {
@@ -349,7 +349,7 @@ impl SimConfig {
             | Profile::LostMajority
             | Profile::Availability => {}
             SplitMerge => self.apply_split_merge(rng, election),
-            Hibernation => self.apply_hibernation(rng, election),
+            IdleRegions => self.apply_idle_regions(rng, election),
             SchedulerFailover => self.apply_scheduler_failover(rng),
         }
     }
@@ -391,7 +391,7 @@ impl SimConfig {
         );
     }
 
-    fn apply_hibernation(&mut self, rng: &mut Rng, election: Nanos) {
+    fn apply_idle_regions(&mut self, rng: &mut Rng, election: Nanos) {
         use FaultKind as F;
         use OperationKind as O;
         self.hibernate_ticks = *rng.pick(&[2, 3, 5]);

@@ -83,7 +83,7 @@ impl TxnConfig {
             Profile::LostSchedulers => 3,
             Profile::Plain => *rng.pick(&[0, 0, 1, 2, 3]),
             Profile::SplitMerge
-            | Profile::Hibernation
+            | Profile::IdleRegions
             | Profile::SchedulerFailover
             | Profile::Overload
             | Profile::LostMajority

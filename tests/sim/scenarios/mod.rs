@@ -9,7 +9,7 @@
 
 mod boundaries;
 mod elections;
-mod hibernation;
+mod idle;
 mod leases;
 mod log;
 mod membership;
@@ -27,7 +27,7 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
         upgrade::ALL,
         elections::ALL,
         leases::ALL,
-        hibernation::ALL,
+        idle::ALL,
         membership::ALL,
         boundaries::ALL,
         transactions::ALL,

@@ -23,7 +23,7 @@ use crate::server::{Server, TaskSwitches, cpu_seconds, machine_cpu_seconds};
 use crate::values;
 use crate::workload::{BATCH_PAIRS, Keys, Op, count, value};
 
-/// Longest wait for regions to move or to hibernate.
+/// Longest wait for regions to move or to become idle.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Servers are quiet if they use fewer cores for this time.
 const QUIET_CORES: f64 = 0.3;
@@ -272,12 +272,12 @@ impl Run<'_> {
         Ok(with_failures(figures, &[load.stop().await?]))
     }
 
-    /// Memory, and processor time in 20 seconds, once the regions hibernate.
+    /// Memory, and processor time in 20 seconds, once the regions are idle.
     async fn idle(&self) -> Result<Measurement> {
-        const HIBERNATED_CORES: f64 = 0.1;
+        const IDLE_CORES: f64 = 0.1;
         let cores = async |seconds| self.cores_during(Duration::from_secs(seconds)).await[0];
         let started = Instant::now();
-        while started.elapsed() < SETTLE_TIMEOUT && cores(3).await > HIBERNATED_CORES {}
+        while started.elapsed() < SETTLE_TIMEOUT && cores(3).await > IDLE_CORES {}
         let resident = median(&self.server.store_memory_kib("VmRSS")).unwrap_or_default();
         if self.scenario.procedure == Procedure::IdleStoreDown {
             let [follower, ..] = self.server.by_leaders().await?;

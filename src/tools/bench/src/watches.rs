@@ -49,7 +49,7 @@ impl Run<'_> {
     /// The processor time that watches of different keys add to that of an idle cluster.
     pub(crate) async fn idle_watches(&self) -> Result<Measurement> {
         let cores = async || {
-            // The regions hibernate meanwhile.
+            // The regions become idle meanwhile.
             sleep(IDLE_TIME / 4).await;
             let [servers, clients, _] = self.cores_during(IDLE_TIME).await;
             servers + clients

@@ -29,7 +29,7 @@ use crate::core::time::Instant;
 const HOLD_MAX: Duration = Duration::from_secs(1);
 
 /// The intervals of the rounds of an idle watch: at first, and once it has been idle for the longer
-/// one. A round wakes the hibernated regions of the range for some seconds.
+/// one. A round keeps the regions of the range active for some seconds.
 const IDLE_INTERVALS: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(60)];
 
 /// The pause after a round grows by this much with the root of its number of commits. So a lone
@@ -204,7 +204,7 @@ impl Feed {
 }
 
 /// The time from `now_ms` until the next multiple of `interval`. All idle watches read at the same
-/// moments, so that their regions hibernate in between.
+/// moments, so that their regions are idle in between.
 pub(crate) fn until_multiple(now_ms: u64, interval: Duration) -> Duration {
     let interval_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX).max(1);
     // The scheduler's time lags a little behind its clock, and a round must not come twice.

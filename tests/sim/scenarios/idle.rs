@@ -1,4 +1,4 @@
-//! Scenarios of regions that send few heartbeats or none.
+//! Scenarios of regions that send nothing.
 
 use super::script::{ELECTION, LEFT, REGION, Result, Scenario, TICK};
 use crate::config::SimConfig;
@@ -7,19 +7,11 @@ use crate::run::Run;
 use proto::eraftpb::MessageType::MsgAppend;
 
 pub(super) const ALL: &[Scenario] = &[
-    Scenario {
-        name: "hibernated-leader-isolated",
-        configure: hibernating,
-        script: hibernated_leader_isolated,
-    },
-    Scenario {
-        name: "hibernated-leader-crashes",
-        configure: hibernating,
-        script: hibernated_leader_crashes,
-    },
+    Scenario { name: "idle-leader-isolated", configure: idle_soon, script: idle_leader_isolated },
+    Scenario { name: "idle-leader-crashes", configure: idle_soon, script: idle_leader_crashes },
     Scenario {
         name: "idle-with-lost-appends",
-        configure: hibernating,
+        configure: idle_soon,
         script: idle_with_lost_appends,
     },
     Scenario {
@@ -29,28 +21,28 @@ pub(super) const ALL: &[Scenario] = &[
     },
 ];
 
-fn hibernating(config: &mut SimConfig) {
+fn idle_soon(config: &mut SimConfig) {
     config.hibernate_ticks = 5;
     config.heartbeat_interval_ticks = 2;
 }
 
-fn await_hibernation(run: &mut Run) -> Result {
-    run.until("the region hibernates", |cluster| {
+fn await_idle_region(run: &mut Run) -> Result {
+    run.until("the region is idle", |cluster| {
         (0..3).all(|store| cluster.status(store, REGION).is_some_and(|status| status.idle))
     })
 }
 
-/// A new leader is elected while the old one hibernates.
-fn hibernated_leader_isolated(run: &mut Run) -> Result {
-    await_hibernation(run)?;
+/// A new leader is elected while the old one is idle.
+fn idle_leader_isolated(run: &mut Run) -> Result {
+    await_idle_region(run)?;
     run.cluster.partition(&[0], &[1, 2]);
     run.await_new_leader()?;
     run.run_for(TICK)
 }
 
-/// The leader's store stays down, and no client wakes the followers.
-fn hibernated_leader_crashes(run: &mut Run) -> Result {
-    await_hibernation(run)?;
+/// The leader's store stays down, and no client asks the followers.
+fn idle_leader_crashes(run: &mut Run) -> Result {
+    await_idle_region(run)?;
     run.cluster.stop_store(0);
     run.run_for(ELECTION.times(10))
 }
