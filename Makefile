@@ -314,8 +314,8 @@ many-seeds: ## so many seeds of the simulator that each fault must meet each ope
 	$(MAKE) --no-print-directory test-sim SEEDS=1000
 
 .PHONY: test-upgrade
-test-upgrade: build ## from the binary of the previous release to this one and back, under a checked load: CASES="-k nodes"
-	$(TEST_ENV) tests/upgrade/run $(CASES)
+test-upgrade: build ## from the binary of the previous release to this one and back, under a checked load: CASES="-k nodes" REGIONS=3000
+	$(TEST_ENV) REGIONS=$(REGIONS) tests/upgrade/run $(CASES)
 
 .PHONY: test-planted
 test-planted: deps ## the simulator and the tests must find every bug in tests/planted; BUG=Name tries one

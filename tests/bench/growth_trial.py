@@ -53,9 +53,14 @@ class Trial:
     cluster: clusters.Cluster
     work: Path
 
-    def flotilla(self, *arguments: str) -> None:
-        command = [str(self.options.flotilla), f"--endpoints={self.cluster.endpoints}", "--timeout=5m"]
-        run_client([*command, *arguments], self.cluster.pids)
+    def flotilla(self, *arguments: str) -> str:
+        command = ["env", f"XDG_STATE_HOME={self.work}", str(self.options.flotilla)]
+        command += [f"--endpoints={self.cluster.endpoints}", "--timeout=5m"]
+        return run_client([*command, *arguments], self.cluster.pids)
+
+    def without_watched_processes(self) -> Trial:
+        """The same trial, whose commands go on when a store ends."""
+        return replace(self, cluster=replace(self.cluster, pids=[]))
 
     def metrics(self, *names: str) -> list[float]:
         """The sums over all stores. etcd has no stores, so its sums are 0."""

@@ -5,6 +5,7 @@ from bisect import bisect_right
 from collections import Counter
 from pathlib import Path
 
+from growth_elections import Leader, elections_per_lost_leader
 from growth_figures import (
     Load,
     Row,
@@ -45,6 +46,15 @@ class Parsing(unittest.TestCase):
     def test_only_mappings_of_data_files_are_evicted(self):
         maps = "0-1000 r-xp 0 fe:00 7   /bin/etcd\n1000-40003000 r--s 0 fe:00 8   /my data/db\n"
         self.assertEqual(list(mapped_ranges(maps, [Path("/my data/db")])), [(0x1000, 1 << 30), (0x40001000, 0x2000)])
+
+
+class Elections(unittest.TestCase):
+    def test_elections_beside_the_failed_store_count_too(self):
+        before = {"7": Leader("1", 6), "8": Leader("1", 9), "9": Leader("2", 6)}
+        after = {"7": Leader("2", 7), "8": Leader("3", 11), "9": Leader("3", 7)}
+        self.assertEqual(elections_per_lost_leader(before, after, ["1"]), 2)
+        with self.assertRaisesRegex(Failure, "led no region"):
+            elections_per_lost_leader(before, after, ["3"])
 
 
 class Boundaries(unittest.TestCase):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import os
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -15,10 +16,20 @@ from load import Load
 from previous import binary_of, release_before, version_of
 
 FINISH_AFTER_SECONDS = 2
+SPLIT_KEYS_MAX = 250
 
 
 def digests(directory: Path) -> dict[Path, str]:
     return {file: hashlib.sha256(file.read_bytes()).hexdigest() for file in directory.rglob("*") if file.is_file()}
+
+
+def add_idle_regions(cluster: Cluster, count: int) -> None:
+    """Splits off regions below the keys of the load, and keeps them from being merged."""
+    if count:
+        cluster.run("config", "set", "merge_schedule_limit=0")
+    keys = [f"--at=idle/{number:07}" for number in range(count)]
+    for start in range(0, count, SPLIT_KEYS_MAX):
+        cluster.run("region", "split", *keys[start : start + SPLIT_KEYS_MAX])
 
 
 class Upgrades(TestCase):
@@ -73,6 +84,7 @@ class Upgrades(TestCase):
             cluster = Cluster(stack, self.new)
             add_servers(cluster)
             cluster.start(self.old)
+            add_idle_regions(cluster, int(os.environ.get("REGIONS") or 0))
             load = Load(cluster, self.old)
             load.check_progress()
             stores_first = cluster.with_role("node", "store", "scheduler", "etcd")
