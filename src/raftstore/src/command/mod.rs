@@ -191,6 +191,15 @@ pub enum WriteResult {
 }
 
 impl WriteResult {
+    /// The size of a value that the request did not contain: a failed compare-and-swap returns the
+    /// stored one, however small its request is.
+    pub fn returned_bytes(&self) -> usize {
+        match self {
+            WriteResult::Swapped { swapped: false, previous: Some(value) } => value.len(),
+            _ => 0,
+        }
+    }
+
     /// Converts the result of a [`Request::transactional`].
     pub fn into_transactional(self) -> Result<(), RegionError> {
         match self {

@@ -4,14 +4,14 @@
 //! need the replicated session table.
 //!
 //! # Life of a write
-//! The network thread only queues it, because a swap or an append may have to read from the disk.
+//! The network thread only queues it, because a swap may have to read from the disk.
 //! The writer thread applies everything queued, syncs the engine once, and then sends the replies:
 //! acknowledged writes are durable, and many writers share a sync. A value may be read before it is
 //! durable; its writer has no response yet.
 //!
 //! After the first failed write or sync every request fails with [`RegionError::StoreStopped`].
 //!
-//! Tests: `kv/tests/mod.rs`.
+//! Tests: below, and `kv/tests/mod.rs`.
 
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
@@ -28,6 +28,9 @@ use raftstore::{ReadMiss, ReadPermit, RegionError, Reply, RequestHeader};
 use txn::concurrency::Leadership;
 
 use super::{Backend, ReadFn, RegionReader};
+
+/// The size of the results that may wait for one sync. The memory budget counts them only later.
+const RETURNED_BYTES_MAX: usize = 4 << 20;
 
 pub(crate) struct StandaloneBackend {
     engine: Arc<dyn Engine>,
@@ -142,17 +145,66 @@ impl Failure {
     }
 }
 
-/// Applies all writes that are queued, syncs once, and then answers them.
+/// Applies the writes that are queued, syncs once, and then answers them.
 fn write_loop(engine: &dyn Engine, queue: &WorkQueue<Write>, failure: &Failure) {
     while let Some(first) = queue.recv() {
-        let due: Vec<Write> = [first].into_iter().chain(queue.try_iter()).collect();
-        let mut applied = Vec::with_capacity(due.len());
-        for Write { mutations, reply } in due {
-            applied.push((reply, failure.guard(|| mutate_unreplicated(engine, mutations))));
+        // A steady stream of writes must not put the sync off.
+        let queued = queue.try_iter().take(queue.depth());
+        let mut applied = Vec::new();
+        let mut returned_bytes = 0;
+        for Write { mutations, reply } in [first].into_iter().chain(queued) {
+            let outcome = failure.guard(|| mutate_unreplicated(engine, mutations));
+            returned_bytes += outcome.as_ref().map_or(0, WriteResult::returned_bytes);
+            applied.push((reply, outcome));
+            if returned_bytes >= RETURNED_BYTES_MAX {
+                break;
+            }
         }
         let synced = failure.guard(|| engine.sync());
         for (reply, outcome) in applied {
             reply.send(synced.clone().and(outcome));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use engine::mem::MemEngine;
+    use raftstore::keys::RawCf;
+    use raftstore::raw_value::UnixMs;
+
+    use super::*;
+
+    fn swap(value: &Bytes) -> Vec<Mutation> {
+        vec![Mutation::CompareAndSwap {
+            cf: RawCf::Default,
+            key: Bytes::from_static(b"k"),
+            expected: None,
+            value: value.clone(),
+            expires_at: None,
+            now: UnixMs(1),
+        }]
+    }
+
+    #[test]
+    fn few_large_results_wait_for_a_sync() {
+        let engine = MemEngine::new();
+        let value = Bytes::from(vec![7; RETURNED_BYTES_MAX / 2]);
+        mutate_unreplicated(&engine, swap(&value)).unwrap();
+        let (sender, queue) = WorkQueue::unbounded();
+        let queue = Arc::new(queue);
+        let (report, reports) = mpsc::channel();
+        for _ in 0..6 {
+            let queue = queue.clone();
+            let report = report.clone();
+            let reply = Reply::new(move |_| report.send(queue.depth()).unwrap());
+            assert!(sender.send(Write { mutations: swap(&value), reply }).is_ok());
+        }
+        drop(sender);
+        write_loop(&engine, &queue, &Failure::default());
+        let queued_at_each_reply: Vec<usize> = reports.try_iter().collect();
+        assert_eq!(queued_at_each_reply, [4, 4, 2, 2, 0, 0]);
     }
 }

@@ -348,17 +348,13 @@ impl KvHandlers {
         sink.send(response);
     }
 
-    /// Sends the result of an applied write, and reserves memory for a large one: a failed
-    /// compare-and-swap returns the stored value, however small its request is.
+    /// Sends the result of an applied write, and reserves memory for a large one.
     fn send_write_result<H: WriteHandler>(
         &self,
         result: WriteResult,
         sink: impl ResponseSink<H::Response>,
     ) {
-        let bytes = match &result {
-            WriteResult::Swapped { swapped: false, previous: Some(value) } => value.len(),
-            _ => 0,
-        };
+        let bytes = result.returned_bytes();
         if bytes < COUNTED_RESULT_BYTES_MIN {
             return sink.send(H::respond(result));
         }
