@@ -143,6 +143,21 @@ fn a_removed_follower_is_released() {
 }
 
 #[test]
+fn the_only_voter_regains_its_lease_after_a_failed_transfer() {
+    let mut cluster = Cluster::led_by(1);
+    cluster.begin_transfer(2);
+    cluster.isolate(2);
+    let timeout_ticks = cluster.config.election_timeout_ticks as usize;
+    cluster.tick(timeout_ticks + 1);
+    cluster.change_peers(&[gone(20, 2)]).unwrap();
+    cluster.change_peers(&[gone(30, 3)]).unwrap();
+    assert_eq!(cluster.lease_read(1, "k"), None);
+    cluster.tick(16 * timeout_ticks);
+    assert_eq!(cluster.lease_read(1, "k"), Some(None));
+    assert!(!cluster.status(1).ticked);
+}
+
+#[test]
 fn a_destroyed_leader_releases_its_followers() {
     let mut cluster = Cluster::led_by(1);
     let region_epoch = Some(metapb::RegionEpoch { conf_ver: 9, version: 1 });
