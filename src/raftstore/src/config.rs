@@ -128,8 +128,8 @@ settings::declare! {
         /// Ticks without a leader after which a peer asks whether it is still a member, and between
         /// two such requests.
         stale_check_ticks: u32 = 120, min = 1;
-        /// Elections that this store has begun and that are under way. Their work must take far
-        /// less than an election timeout, even on a busy machine.
+        /// Elections of one kind that this store has under way. Their work must take far less
+        /// than an election timeout, even on a busy machine.
         elections_max: usize = 256, min = 1;
 
         /// Bytes of entries in one append message.

@@ -11,12 +11,21 @@ use raft::Role;
 
 use super::{Context, Peer};
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ElectionKind {
+    /// The campaign of a follower.
+    FirstCampaign,
+    /// The campaign of a peer whose last one had no result.
+    RepeatedCampaign,
+    Transfer,
+}
+
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ElectionTurn {
     /// Whether Raft has not been given the last tick.
     is_tick_withheld: bool,
-    /// Whether the store has this peer in its queue.
-    is_queued: bool,
+    /// The kind of turn for which the store has last queued this peer.
+    requested: Option<ElectionKind>,
 }
 
 impl Peer {
@@ -39,14 +48,25 @@ impl Peer {
         self.ticks.turn.is_tick_withheld && self.binding.is_none() && self.raft.is_campaign_due()
     }
 
-    /// Whether this peer wants a turn. Returns true once for each request, which the store then
-    /// queues.
-    pub(crate) fn requests_turn(&mut self) -> bool {
-        self.awaits_turn() && !std::mem::replace(&mut self.ticks.turn.is_queued, true)
+    /// The kind of turn that this peer wants. Each request is returned once, and the store then
+    /// queues it.
+    pub(crate) fn take_turn_request(&mut self) -> Option<ElectionKind> {
+        if !self.awaits_turn() {
+            return None;
+        }
+        let kind = match self.raft.role() {
+            Role::Follower => ElectionKind::FirstCampaign,
+            _ => ElectionKind::RepeatedCampaign,
+        };
+        let earlier = self.ticks.turn.requested.replace(kind);
+        (earlier != Some(kind)).then_some(kind)
     }
 
-    /// Campaigns, if this peer still waits for that.
-    pub(crate) fn take_turn(&mut self, context: &Context<'_>) {
+    /// Campaigns, if this peer still waits for a turn of this kind.
+    pub(crate) fn take_turn(&mut self, kind: ElectionKind, context: &Context<'_>) {
+        if self.ticks.turn.requested != Some(kind) {
+            return;
+        }
         let is_waiting = self.awaits_turn();
         self.ticks.turn = ElectionTurn::default();
         if is_waiting {

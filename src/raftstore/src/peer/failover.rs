@@ -47,16 +47,19 @@ impl Peer {
         }
     }
 
-    /// The number of voters that campaign before this one. Impaired stores go last. The others have
-    /// another order in each region, so that they share the new leaders.
+    /// The number of voters that campaign before this one. Impaired stores go last.
     fn campaign_rank(&self, context: &Context<'_>) -> u32 {
-        let region = self.region.id().get();
         let order = |peer: &metapb::Peer| {
-            let mixed = peer.id.wrapping_add(region).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-            (context.impairment_of(peer.store_id), mixed)
+            (context.impairment_of(peer.store_id), self.succession_order(peer.id))
         };
         let me = order(&self.me());
         self.other_voters_left(context).filter(|peer| order(peer) < me).count() as u32
+    }
+
+    /// Orders peers that are equally fit to lead. Each region has another order, so that the other
+    /// stores share the leaderships of one that fails or stops.
+    pub(super) fn succession_order(&self, peer_id: u64) -> u64 {
+        peer_id.wrapping_add(self.region.id().get()).wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }
 
     /// Campaigns at once if `pre_vote` is from the only other voter left, and that one

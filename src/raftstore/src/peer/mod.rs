@@ -82,6 +82,7 @@ use raft::{LogIndex, RawNode};
 
 pub(crate) use self::consistency::SharedDamage;
 pub(crate) use self::context::Context;
+pub(crate) use self::election_turn::ElectionKind;
 pub(crate) use self::messages::is_first_message;
 pub use self::open::PeerOpenError;
 pub(crate) use self::previous_release::wake_up_if_behind;

@@ -225,7 +225,7 @@ impl Peer {
         // leadership back.
         let damaged = self.is_damaged().then(|| self.peer_id());
         let best = match self.leadership.last_transferee().or(damaged) {
-            None => fit.max_by_key(|p| (p.matched, p.id)),
+            None => fit.max_by_key(|p| (p.matched, self.succession_order(p.id.0))),
             Some(last) => fit.min_by_key(|p| (p.id.0 <= last.get(), p.id)),
         };
         let best = best.map(|p| p.id);

@@ -26,7 +26,7 @@ use proto::ids::StoreId;
 use proto::metapb::Impairment;
 
 use super::Store;
-use crate::peer::Peer;
+use crate::peer::{ElectionKind, Peer};
 
 /// The election timeouts of the table in the module's header.
 const APPLIER_TIMEOUTS: u64 = 2;
@@ -156,8 +156,10 @@ impl Store {
         });
         self.end_turns();
         for region in leaving {
-            if self.has_free_turn() {
-                self.begin_turn(region, |peer, context| peer.leave(&to, context));
+            if self.has_free_turn(ElectionKind::Transfer) {
+                self.begin_turn(region, ElectionKind::Transfer, |peer, context| {
+                    peer.leave(&to, context)
+                });
             }
         }
     }

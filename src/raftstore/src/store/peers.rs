@@ -11,7 +11,7 @@ use proto::metapb;
 use super::environment::Environment;
 use super::overload::UnappliedEntries;
 use super::session_expiry::RegionSessions;
-use crate::peer::Peer;
+use crate::peer::{ElectionKind, Peer};
 use crate::time::NEVER;
 
 /// A peer, and what the store knows of it without a visit.
@@ -62,7 +62,7 @@ pub(super) struct Agenda {
     /// Leaders that want to read old entries, in the order in which they asked. Each is here once.
     awaiting_reads: VecDeque<RegionId>,
     /// Peers that want to campaign, in the order in which they asked.
-    awaiting_turn: VecDeque<RegionId>,
+    awaiting_turn: BTreeMap<ElectionKind, VecDeque<RegionId>>,
     /// The tick at which each peer is due, unless that is never.
     timers: BTreeSet<(u64, RegionId)>,
     idle_count: usize,
@@ -92,8 +92,8 @@ impl Agenda {
         if slot.peer.requests_log_reads() {
             self.awaiting_reads.push_back(region);
         }
-        if slot.peer.requests_turn() {
-            self.awaiting_turn.push_back(region);
+        if let Some(kind) = slot.peer.take_turn_request() {
+            self.awaiting_turn.entry(kind).or_default().push_back(region);
         }
         if slot.peer.is_dirty() {
             self.dirty.push(region);
@@ -148,12 +148,12 @@ impl Agenda {
     }
 
     pub(super) fn is_turn_awaited(&self) -> bool {
-        !self.awaiting_turn.is_empty()
+        self.awaiting_turn.values().any(|queue| !queue.is_empty())
     }
 
     /// Takes the next peer that wants to campaign.
-    pub(super) fn next_awaiting_turn(&mut self) -> Option<RegionId> {
-        self.awaiting_turn.pop_front()
+    pub(super) fn next_awaiting_turn(&mut self, kind: ElectionKind) -> Option<RegionId> {
+        self.awaiting_turn.get_mut(&kind)?.pop_front()
     }
 
     /// The peers that must be told that a log write is durable.

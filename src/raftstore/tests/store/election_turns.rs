@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 
+use proto::flotillapb::{RecoveryFence, RegionPeer};
 use proto::raft_serverpb::RaftMessage;
 use raft::{Role, Term};
 use raftstore::store::is_ping;
-use raftstore::{RegionStatus, StoreMsg};
+use raftstore::{RegionStatus, Reply, StoreMsg};
 
 use super::cluster::Cluster;
 
@@ -44,6 +45,7 @@ fn terms(cluster: &Cluster, store: u64) -> Vec<Term> {
 struct Backlogs {
     of_store: [VecDeque<RaftMessage>; 3],
     handled: usize,
+    longest: usize,
 }
 
 impl Backlogs {
@@ -60,6 +62,7 @@ impl Backlogs {
 
     fn run_round(&mut self, cluster: &mut Cluster, store: u64) {
         let backlog = &mut self.of_store[store as usize - 1];
+        self.longest = self.longest.max(backlog.len());
         for message in backlog.drain(..MESSAGES_PER_ROUND.min(backlog.len())) {
             cluster.send(store, StoreMsg::Raft(message));
             self.handled += 1;
@@ -86,13 +89,13 @@ fn singly(mut message: RaftMessage) -> Vec<RaftMessage> {
     briefs.into_iter().map(|brief| RaftMessage { briefs: vec![brief], ..message.clone() }).collect()
 }
 
-/// Runs slow stores until all regions serve and rest. Returns the messages that they have handled.
-fn run_slowly(cluster: &mut Cluster) -> usize {
+/// Runs slow stores until all regions serve and rest.
+fn run_slowly(cluster: &mut Cluster) -> Backlogs {
     let mut backlogs = Backlogs::default();
     for _ in 0..60 {
         (0..10).for_each(|_| backlogs.tick(cluster));
         if count(cluster, serves) == REGIONS && count(cluster, |status| status.ticked) == 0 {
-            return backlogs.handled;
+            return backlogs;
         }
     }
     panic!("only {} regions serve", count(cluster, serves));
@@ -103,7 +106,7 @@ fn a_restart_of_slow_stores_takes_one_election_in_each_region() {
     let mut cluster = at_rest();
     let next_terms: Vec<Term> = terms(&cluster, 1).into_iter().map(Term::next).collect();
     cluster.crash_and_restart(&[1, 2, 3]);
-    let messages = run_slowly(&mut cluster);
+    let messages = run_slowly(&mut cluster).handled;
     assert_eq!(terms(&cluster, 1), next_terms);
     assert!(messages <= 30 * REGIONS, "{messages} messages");
 }
@@ -117,8 +120,9 @@ fn slow_stores_replace_each_leader_of_a_failed_one_once() {
     };
     let expected: Vec<Term> = cluster.regions(1).iter().map(expected).collect();
     cluster.crash(1);
-    run_slowly(&mut cluster);
+    let longest_backlog = run_slowly(&mut cluster).longest;
     assert_eq!(terms(&cluster, 2), expected);
+    assert!(longest_backlog <= 8 * TURNS, "{longest_backlog} messages have waited");
 }
 
 #[test]
@@ -147,6 +151,54 @@ fn peers_without_a_majority_keep_no_turn_from_others() {
     cluster.crash_and_restart(&[1]);
     cluster.tick(2 * cluster.config.election_timeout_ticks as usize);
     assert_eq!(count(&cluster, |status| status.raft.role == Role::PreCandidate), REGIONS);
+}
+
+/// The first two stores cannot reach each other. Their followers campaign without end, because the
+/// third store's are bound.
+fn with_futile_campaigns() -> Cluster {
+    let mut cluster = at_rest();
+    cluster.blocked_links.extend([(1, 2), (2, 1)]);
+    let timeout_ticks = cluster.config.election_timeout_ticks as usize;
+    cluster.tick(timeout_ticks * REGIONS / TURNS);
+    let campaigning = count(&cluster, |status| status.raft.role == Role::PreCandidate);
+    assert!(campaigning > REGIONS / 2, "{campaigning} peers campaign");
+    cluster
+}
+
+#[test]
+fn futile_campaigns_keep_no_turn_from_transfers() {
+    let mut cluster = with_futile_campaigns();
+    let leaders = cluster.regions(1).iter().filter(|peer| serves(peer)).count();
+    cluster.send(1, StoreMsg::Drain);
+    cluster.tick(leaders / TURNS + 1);
+    assert!(cluster.node(1).seen.drained);
+}
+
+#[test]
+fn futile_campaigns_keep_no_turn_from_released_followers() {
+    let mut cluster = with_futile_campaigns();
+    let led: Vec<_> = cluster.regions(3).into_iter().filter(serves).take(TURNS).collect();
+    let ids = led.iter().map(|status| status.region.id);
+    let suspended = ids.clone().map(|region_id| RegionPeer { region_id, peer_id: 0 }).collect();
+    let fence = RecoveryFence { plan_id: 1, suspended, ..Default::default() };
+    cluster.send(3, StoreMsg::Fence { fence, reply: Reply::ignored() });
+    cluster.tick(cluster.config.election_timeout_ticks as usize);
+    let roles: Vec<_> = ids.map(|id| cluster.region(1, id).unwrap().raft.role).collect();
+    assert_eq!(roles, [Role::PreCandidate; TURNS]);
+}
+
+#[test]
+fn the_other_stores_share_the_leaderships_of_a_stopping_one() {
+    let mut cluster = at_rest();
+    let leaders = |cluster: &Cluster| {
+        [1, 2, 3].map(|store| cluster.regions(store).iter().filter(|peer| serves(peer)).count())
+    };
+    let [given, second_before, third_before] = leaders(&cluster);
+    cluster.send(1, StoreMsg::Drain);
+    cluster.until("the transfers", |cluster| cluster.nodes[0].seen.drained);
+    let [_, second, third] = leaders(&cluster);
+    let taken = [second - second_before, third - third_before];
+    assert!(taken.iter().all(|taken| *taken >= given / 3), "{taken:?} of {given}");
 }
 
 #[test]

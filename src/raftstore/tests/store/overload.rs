@@ -44,8 +44,8 @@ fn a_transfer_that_fails_is_followed_by_one_to_another_store() {
     cluster.node(1).stall_log = true;
     let _waiting = cluster.write(1, put("k", "v"));
     cluster.tick(election_timeout(&cluster) - 2);
-    // The first choice is the highest id. It was alive until now, and hears nothing any more.
-    cluster.blocked_links.insert((1, 5));
+    // In this region the first choice is store 4. It was alive until now, and hears nothing more.
+    cluster.blocked_links.insert((1, 4));
     cluster.tick(4);
     assert_eq!(cluster.leader(), 1);
     cluster.tick(election_timeout(&cluster) + 2);
