@@ -52,7 +52,9 @@ def leaders(trial: Trial) -> dict[str, Leader]:
     return {region["id"]: Leader(region["leader_store"], int(region["term"])) for region in regions}
 
 
-def elections_per_lost_leader(before: Mapping[str, Leader], after: Mapping[str, Leader], failed: Sequence[str]) -> float:
+def elections_per_lost_leader(
+    before: Mapping[str, Leader], after: Mapping[str, Leader], failed: Sequence[str]
+) -> float:
     """Counts the elections of all regions, also of those whose leader was not on a failed store."""
     elections = sum(after[region].term - leader.term for region, leader in before.items())
     lost_leaders = sum(leader.store_id in failed for leader in before.values())
