@@ -63,20 +63,20 @@ const STABLE_AFTER: Duration = BACKOFF_MAX;
 
 /// Names the mailbox in which a message waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Lane {
+pub(crate) enum MailboxKind {
     Pings,
     Control,
     Bulk,
 }
 
-impl Lane {
-    pub(crate) fn of(message: &RaftMessage) -> Lane {
+impl MailboxKind {
+    pub(crate) fn of(message: &RaftMessage) -> MailboxKind {
         if is_ping(message) {
-            Lane::Pings
+            MailboxKind::Pings
         } else if is_bulk(message) {
-            Lane::Bulk
+            MailboxKind::Bulk
         } else {
-            Lane::Control
+            MailboxKind::Control
         }
     }
 }
@@ -89,11 +89,11 @@ pub(crate) struct Mailboxes {
 }
 
 impl Mailboxes {
-    pub(crate) fn get(&self, lane: Lane) -> &Mailbox<RaftMessage> {
-        match lane {
-            Lane::Pings => &self.pings,
-            Lane::Control => &self.control,
-            Lane::Bulk => &self.bulk,
+    pub(crate) fn get(&self, kind: MailboxKind) -> &Mailbox<RaftMessage> {
+        match kind {
+            MailboxKind::Pings => &self.pings,
+            MailboxKind::Control => &self.control,
+            MailboxKind::Bulk => &self.bulk,
         }
     }
 

@@ -13,7 +13,7 @@ use raftstore::worker::{SnapshotDone, StoreLoop};
 use security::Security;
 use tokio::runtime::Handle;
 
-use crate::link::{Lane, Link, Mailboxes};
+use crate::link::{Link, MailboxKind, Mailboxes};
 use crate::resolve::AddressCache;
 use crate::shared::Counters;
 use crate::shared::{IncarnationCheck, Shared};
@@ -131,21 +131,21 @@ impl raftstore::worker::Transport for Transport {
     /// Queues messages for their target stores, without blocking. If a queue is full, messages are
     /// dropped and counted.
     fn send(&self, messages: Vec<RaftMessage>) {
-        let mut by_mailbox: Vec<((StoreId, Lane), Vec<_>, Wakeup)> = Vec::new();
+        let mut by_mailbox: Vec<((StoreId, MailboxKind), Vec<_>, Wakeup)> = Vec::new();
         for message in messages {
             let to = StoreId::from(message.to_peer.map_or(0, |peer| peer.store_id));
-            let key = (to, Lane::of(&message));
+            let key = (to, MailboxKind::of(&message));
             let bytes = estimated_bytes(&message);
             match by_mailbox.iter_mut().find(|(other, ..)| *other == key) {
                 Some((_, queue, _)) => queue.push((message, bytes)),
                 None => by_mailbox.push((key, vec![(message, bytes)], Wakeup::default())),
             }
         }
-        for ((to, lane), messages, wakeup) in &mut by_mailbox {
+        for ((to, kind), messages, wakeup) in &mut by_mailbox {
             let mut dropped = messages.len();
             if !to.is_none() && *to != self.shared.identity.store_id {
                 let link = self.link(*to);
-                (dropped, *wakeup) = link.get(*lane).push_all_without_waking(messages.drain(..));
+                (dropped, *wakeup) = link.get(*kind).push_all_without_waking(messages.drain(..));
             }
             self.shared.counters.messages_dropped.add(dropped as u64);
         }
