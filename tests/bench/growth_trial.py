@@ -94,16 +94,18 @@ class Trial:
         run_client(self.ycsb_command({"dotransactions": "false", "seconds": 0}), self.cluster.pids)
 
     def run(self, properties: Properties) -> Load:
-        counts = []
         disk_bytes = []
 
-        def read_counters() -> None:
+        def read_disk_bytes() -> None:
             disk_bytes.append(self.disk_bytes())
-            counts.append(self.metrics(MESSAGES, TICKS))
 
-        output, cpu = measure(self.ycsb_command(properties), self.cluster, YCSB_START, YCSB_END, read_counters)
+        # A page of metrics costs processor time for each region, so none is read during the measurement.
+        # Messages and ticks therefore include those of the client's warm-up.
+        counts_before = self.metrics(MESSAGES, TICKS)
+        output, cpu = measure(self.ycsb_command(properties), self.cluster, YCSB_START, YCSB_END, read_disk_bytes)
+        counts_after = self.metrics(MESSAGES, TICKS)
         sample, p99 = ycsb_results(output, cpu)
-        messages, ticks = (after - before for before, after in zip(*counts))
+        messages, ticks = (after - before for before, after in zip(counts_before, counts_after))
         return Load(sample, p99, messages, disk_bytes[1] - disk_bytes[0], ticks)
 
 
