@@ -55,7 +55,7 @@ pub(super) async fn prepare(source: &Source) -> Result<Runs<'_>, Failure> {
     };
     if world.chance(800) {
         let cluster = Connection::fast(world);
-        let follow = runs.follow_and_stop(&cluster, std::future::pending::<()>());
+        let follow = runs.follow_observed(&cluster, std::future::pending::<()>());
         select(Box::pin(follow), Box::pin(runs.wait_for(|listed| !listed.is_empty()))).await;
         runs.promised.replace(cluster.take_reported_moments());
     }
@@ -106,16 +106,7 @@ impl Runs<'_> {
             if world.chance(500) { Connection::new(world) } else { Connection::fast(world) };
         let has_moments = !self.promised.borrow().is_empty();
         let began = world.clock.now();
-        self.covered.borrow_mut().on_start(began);
-        let mut command = Box::pin(self.follow_and_stop(&cluster, end));
-        let observed = std::future::poll_fn(|context| {
-            let progress = command.as_mut().poll(context);
-            for path in self.machine.disk.take_published() {
-                self.covered.borrow_mut().on_published(&path, world.clock.now());
-            }
-            progress
-        });
-        let outcome = self.machine.run(12_000, observed).await;
+        let outcome = self.machine.run(12_000, self.follow_observed(&cluster, end)).await;
         self.promised.borrow_mut().append(&mut cluster.take_reported_moments());
         if has_moments && self.options.keep.is_some() {
             self.source.count_pairs(Reader::Follower, began);
@@ -127,6 +118,25 @@ impl Runs<'_> {
             }
             outcome => Ok(outcome.and_then(Result::ok)),
         }
+    }
+
+    /// Runs a follower, and counts the time that its files cover.
+    async fn follow_observed(
+        &self,
+        cluster: &Connection,
+        end: impl Future,
+    ) -> backup::Result<Stopped> {
+        let clock = &self.source.world.clock;
+        self.covered.borrow_mut().on_start(clock.now());
+        let mut command = Box::pin(self.follow_and_stop(cluster, end));
+        let observed = std::future::poll_fn(|context| {
+            let progress = command.as_mut().poll(context);
+            for path in self.machine.disk.take_published() {
+                self.covered.borrow_mut().on_published(&path, clock.now());
+            }
+            progress
+        });
+        observed.await
     }
 
     async fn follow_and_stop(
