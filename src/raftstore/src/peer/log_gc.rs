@@ -144,20 +144,13 @@ fn settled_bytes(context: &Context<'_>) -> u64 {
 }
 
 impl Peer {
-    /// Takes the size that a long log from before a restart has on the disk.
-    pub(super) fn estimate_stored_log(
-        &mut self,
-        engine: &dyn Engine,
-        config: &Config,
-    ) -> Result<(), ReadError> {
+    /// Takes the size that the log from before a restart has on the disk.
+    pub(super) fn estimate_stored_log(&mut self, engine: &dyn Engine) -> Result<(), ReadError> {
         let first = self.raft.storage().truncated_index().next();
         let end = self.raft.last_index().next();
-        if end.distance_from(first) > config.log_gc_settled_limit {
-            let range = keys::log_range(self.region.id(), first, end);
-            let upper = range.upper.unwrap_or_default();
-            self.log_gc.log_bytes =
-                engine.approximate_size_bytes(Cf::Raft, &range.lower, &upper)?;
-        }
+        let range = keys::log_range(self.region.id(), first, end);
+        let upper = range.upper.unwrap_or_default();
+        self.log_gc.log_bytes = engine.approximate_size_bytes(Cf::Raft, &range.lower, &upper)?;
         Ok(())
     }
 

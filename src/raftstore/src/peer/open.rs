@@ -68,7 +68,7 @@ impl Peer {
         let apply = ApplyProgress::unregistered(&state);
         let mut peer = Peer::build(region, me, storage, apply, config)?;
         peer.load_lost_entries(engine.as_ref())?;
-        peer.estimate_stored_log(engine.as_ref(), config)?;
+        peer.estimate_stored_log(engine.as_ref())?;
         peer.restore_history(merging, snapshot_epoch, 0);
         peer.apply.tasks.push(register);
         Ok(peer)

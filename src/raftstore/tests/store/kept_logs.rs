@@ -60,6 +60,20 @@ fn absent_peers_get_half_of_the_total_and_nothing_once_they_need_a_snapshot() {
 }
 
 #[test]
+fn a_log_of_few_large_entries_is_compacted_after_a_restart() {
+    let mut cluster = Cluster::led_by(1);
+    cluster.isolate(3);
+    overwrite(&mut cluster, 1 << 20);
+    cluster.crash_and_restart(&[1, 2]);
+    cluster.tick(100);
+    assert!(kept_entries(&cluster) >= 16);
+    assert_eq!(snapshots_to_catch_up(&mut cluster), 0);
+
+    cluster.tick(1300);
+    assert!(kept_entries(&cluster) < 4);
+}
+
+#[test]
 fn a_low_disk_ends_the_log_for_an_absent_peer() {
     let mut cluster = Cluster::led_by(1);
     cluster.isolate(3);
