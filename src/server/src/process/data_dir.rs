@@ -14,12 +14,8 @@ pub(super) fn open_engine(
     log: &slog::Logger,
 ) -> Result<Arc<dyn Engine>, RunError> {
     super::disk_reserve::DiskReserve::new(config).release_if_needed(log);
-    // Memtables and compactions grow with the engine's memory, and must fit into the disk reserve.
     let disk = super::disk_reserve::FileSystem::of(&config.data_dir).unwrap_or_default();
-    let bytes_max = match usize::try_from(disk.capacity_bytes / 50) {
-        Ok(0) | Err(_) => usize::MAX,
-        Ok(bytes) => bytes.max(engine::rocks::MEMORY_BUDGET_BYTES_MIN),
-    };
+    let bytes_max = engine_bytes_max(disk.capacity_bytes / config.stores_on_disk);
     let options = engine::rocks::RocksConfig {
         memory_budget_bytes: config.memory().engine.min(bytes_max),
         open_files_max: admission::OpenFiles::current().engine_max,
@@ -32,6 +28,16 @@ pub(super) fn open_engine(
             "done_bytes" => done_bytes, "total_bytes" => total_bytes);
     };
     Ok(Arc::new(engine::rocks::RocksEngine::open_with_progress(&path, &options, on_replay)?))
+}
+
+/// Memtables and compactions grow with the engine's memory, and must fit into the disk reserve.
+/// So a store's share of the disk limits that memory, unless the share is unknown.
+#[cfg(feature = "rocksdb")]
+fn engine_bytes_max(disk_share_bytes: u64) -> usize {
+    match usize::try_from(disk_share_bytes / 50) {
+        Ok(0) | Err(_) => usize::MAX,
+        Ok(bytes) => bytes.max(engine::rocks::MEMORY_BUDGET_BYTES_MIN),
+    }
 }
 
 /// Without RocksDB, the data live in memory and end with the process.
