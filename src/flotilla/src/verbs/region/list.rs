@@ -96,7 +96,9 @@ pub(super) fn notes(view: &RegionView) -> Vec<String> {
     }
     for down in &view.down_peers {
         let store = down.peer.map_or(0, |peer| peer.store_id);
-        notes.push(format!("store {store} down for {} s", down.down_seconds));
+        // The report of an idle region may be a minute old.
+        let seconds = down.down_seconds.saturating_add(view.heard_ms_ago / 1000);
+        notes.push(format!("store {store} down for {seconds} s"));
     }
     for pending in &view.pending_peers {
         notes.push(format!("store {} is catching up", pending.store_id));
@@ -192,7 +194,8 @@ mod tests {
         assert_eq!(shown.json["pending"][0], "4");
         view.pending_peers.clear();
         view.down_peers = vec![PeerStats { peer: Some(peer(2, 4)), down_seconds: 9 }];
-        assert_eq!(notes(&view), ["store 4 down for 9 s"]);
+        view.heard_ms_ago = 14_000;
+        assert_eq!(notes(&view), ["store 4 down for 23 s"]);
         view.down_peers.clear();
         view.placement = "2 of 3 copies: no other store is up".to_owned();
         assert_eq!(notes(&view), ["2 of 3 copies: no other store is up"]);
