@@ -58,6 +58,7 @@ use self::upgrade::ServerVersions;
 
 pub use self::breaks::restrict_history;
 pub use self::cluster::bootstrap::sentinel;
+pub use self::cluster::hosts::{host_label, share_host};
 pub use self::cluster::region_info::{Flow, RegionInfo};
 pub use self::cluster::region_lookup::{AskedKeys, Library, RegionLookup};
 pub use self::cluster::store::StoreInfo;

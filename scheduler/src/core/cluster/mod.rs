@@ -2,13 +2,14 @@
 //! that change and read it.
 //!
 //! - [`store`] is one store and [`stores`] the registry. [`directory_check`] decides whether a
-//!   store may start from its data directory.
+//!   store may start from its data directory, and [`hosts`] which stores share a machine.
 //! - [`region_info`] is one region and [`regions`] the tree of all. [`region_lookup`] shows them to
 //!   clients.
 //! - [`bootstrap`] plans the first regions.
 
 pub(super) mod bootstrap;
 mod directory_check;
+pub(super) mod hosts;
 pub(super) mod region_info;
 pub(super) mod region_lookup;
 pub(super) mod regions;

@@ -119,13 +119,17 @@ impl Model {
     }
 
     fn add_store(&mut self, id: u64, labels: &[(&str, &str)]) {
+        self.add_store_at(id, &format!("store-{id}:1"), labels);
+    }
+
+    fn add_store_at(&mut self, id: u64, address: &str, labels: &[(&str, &str)]) {
         let label = |&(key, value): &(&str, &str)| metapb::StoreLabel {
             key: key.into(),
             value: value.into(),
         };
         let store = metapb::Store {
             id,
-            address: format!("store-{id}:1"),
+            address: address.to_owned(),
             labels: labels.iter().map(label).collect(),
             ..Default::default()
         };

@@ -170,6 +170,25 @@ fn no_two_peers_share_a_host_and_a_drain_says_so() {
 }
 
 #[test]
+fn labelled_stores_share_the_copies_of_an_unlabelled_store_on_their_machine() {
+    let mut model = Model::new(3);
+    model.create_regions(&thirty(&[1, 2, 3]), 20 << 20);
+    model.run_until_idle(300);
+    model.add_store_at(4, "store-1:2", &[("host", "first")]);
+    model.add_store_at(5, "store-1:3", &[("host", "first")]);
+    model.run_until_idle(600);
+
+    let first_machine = [1, 4, 5];
+    for region in model.regions.values() {
+        let here = region.meta.peers.iter().filter(|peer| first_machine.contains(&peer.store_id));
+        assert_eq!(here.count(), 1, "{:?}", region.meta);
+    }
+    for store in first_machine {
+        assert!((8..=12).contains(&model.store_view(store).region_count), "{:?}", model.counts());
+    }
+}
+
+#[test]
 fn a_single_store_grows_to_three_replicas_as_stores_join() {
     let mut model = Model::new(1);
     model.create_regions(&vec![vec![1]; 12], 20 << 20);

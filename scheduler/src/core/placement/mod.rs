@@ -28,6 +28,7 @@ use proto::metapb::{self, PeerRole};
 use proto::pdpb;
 
 use self::capacity::{Capacities, KeepFree};
+use super::cluster::hosts::{HOST_LABEL, share_host};
 use super::cluster::region_info::{RegionInfo, can_lead, is_down, region_stores};
 use super::cluster::regions::RegionTree;
 use super::cluster::store::{StoreCondition, StoreInfo, condition_name};
@@ -108,6 +109,9 @@ impl std::fmt::Display for TargetRejection {
             Self::Unknown => write!(out, "is not registered"),
             Self::Condition(condition) => write!(out, "is {}", condition_name(*condition)),
             Self::LowSpace(percent) => write!(out, "has only {percent} % of its space free"),
+            Self::SharedLabel(label, value) if value.is_empty() => {
+                write!(out, "shares its {label} with another peer")
+            }
             Self::SharedLabel(label, value) => {
                 write!(out, "shares {label} {value} with another peer")
             }
@@ -224,7 +228,8 @@ impl ClusterView<'_> {
     /// Whether two stores have the same value of the isolation label.
     fn share_label(&self, one: &StoreInfo, other: &StoreInfo) -> bool {
         let Some(name) = self.settings.isolation_label.first() else { return false };
-        !one.label(name).is_empty() && one.label(name) == other.label(name)
+        let is_known = name == HOST_LABEL || !one.label(name).is_empty();
+        is_known && !differ_in(name, one, other)
     }
 
     /// How many of `others` have the same value of the isolation label as `store`.
@@ -269,7 +274,7 @@ impl ClusterView<'_> {
         if !self.share_label(one, other) {
             score += weight(ISOLATION_LABEL_LEVEL);
         }
-        if let Some(index) = labels.iter().position(|name| one.label(name) != other.label(name)) {
+        if let Some(index) = labels.iter().position(|name| differ_in(name, one, other)) {
             let level = labels.len() - 1 - index;
             score += weight(level.min(LOCATION_LEVEL_MAX));
         }
@@ -343,6 +348,14 @@ impl ClusterView<'_> {
         after.remove(&from);
         after.insert(store);
         self.isolation_score(&after) >= self.isolation_score(&held)
+    }
+}
+
+/// Whether two stores are in different places, at the level of one label.
+fn differ_in(label: &str, one: &StoreInfo, other: &StoreInfo) -> bool {
+    match label {
+        HOST_LABEL => !share_host(&one.meta, &other.meta),
+        _ => one.label(label) != other.label(label),
     }
 }
 

@@ -1,24 +1,24 @@
-//! Stores that share a machine, by their label `host`. That may be intended, so it is no finding.
+//! Stores that share a machine, as the scheduler sees it. That may be intended, so it is no finding.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use admin::text;
 use proto::metapb::Region;
 use raftstore::recovery::has_majority;
+use scheduler::core::{host_label, share_host};
 
 use crate::facts::Cluster;
 use crate::finding::listed;
-
-const HOST_LABEL: &str = "host";
 
 /// A line for each host that has so many copies of a region that the others are no majority.
 pub(crate) fn shared_host_notes(cluster: &Cluster) -> Vec<String> {
     let status = &cluster.summary.status;
     let mut hosts: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
-    for row in &status.stores {
-        if let Some(label) = row.store.labels.iter().find(|label| label.key == HOST_LABEL) {
-            hosts.entry(&label.value).or_default().insert(row.store.id);
-        }
+    let all_stores = || status.stores.iter().map(|row| &row.store);
+    for store in all_stores() {
+        let Some(host) = host_label(store) else { continue };
+        let neighbours = all_stores().filter(|other| share_host(store, other));
+        hosts.entry(host).or_default().extend(neighbours.map(|other| other.id));
     }
     let note = |(host, stores): (&str, BTreeSet<u64>)| {
         let at_risk = status.regions.iter().filter(|row| depends_on(&row.region, &stores)).count();

@@ -449,6 +449,24 @@ fn a_shared_host_is_named_if_a_majority_depends_on_it() {
 }
 
 #[test]
+fn an_unlabelled_store_counts_for_the_host_at_its_address() {
+    let notes = |addresses: [&str; 3]| {
+        super::notes(&facts(|cluster| {
+            let status = &mut cluster.summary.status;
+            for (row, address) in status.stores.iter_mut().zip(addresses) {
+                row.store.address = address.to_owned();
+            }
+            let label = StoreLabel { key: "host".into(), value: "a".into() };
+            status.stores[2].store.labels.push(label);
+            let peer = |id| Peer { id, store_id: id, ..Peer::default() };
+            status.regions[0].region.peers = (1..=3).map(peer).collect();
+        }))
+    };
+    assert!(notes(["m:1", "n:1", "m:2"])[0].starts_with("stores 1, 3 share the host a,"));
+    assert!(notes(["m:1", "n:1", "o:1"]).is_empty());
+}
+
+#[test]
 fn a_store_that_is_short_of_memory_gets_a_note() {
     let notes = |stalled_percent, misses, capped| {
         let metrics = [
