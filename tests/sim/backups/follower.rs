@@ -179,13 +179,8 @@ impl Runs<'_> {
             let what = format!("the default is {:?}, but {last} is listed", contents.header);
             return Err(Failure::new(DURABLE, what));
         }
-        let follows_loss = self.source.follows_loss(&listed, &contents);
         let has_named_loss = self.machine.take_noticed().has_named_loss;
-        if !has_named_loss && follows_loss {
-            return Err(Failure::new(EXACT, format!("no loss is named before {last}")));
-        }
-        // A backup cannot know that a recovery has happened to lose nothing.
-        let follows_loss = has_named_loss && self.source.has_begun(Operation::loses_data);
+        let follows_loss = self.source.follows_loss(&listed, &contents, has_named_loss)?;
         self.check_spans(&listed).await?;
         let disk = self.machine.disk.clone();
         Ok(Some(Backup { disk, path: DIRECTORY.into(), contents, follows_loss }))

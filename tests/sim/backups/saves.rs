@@ -63,7 +63,9 @@ pub(super) async fn run(source: &Source) -> Result<Backup, Failure> {
         if let Some(contents) = read_newest(&machine, &path, promised.last().copied()).await? {
             source.add_result(Reader::Save, &contents);
             if matches!(outcome, Some(Ok(_))) && source.is_settled() {
-                let follows_loss = source.follows_loss(&machine.list(&path).await?, &contents);
+                let has_named_loss = machine.take_noticed().has_named_loss;
+                let listed = machine.list(&path).await?;
+                let follows_loss = source.follows_loss(&listed, &contents, has_named_loss)?;
                 return Ok(Backup { disk: machine.disk, path, contents, follows_loss });
             }
         }

@@ -16,6 +16,7 @@ use super::contents::Contents;
 use super::disk::Disk;
 use super::pairs::{Operation, Reader};
 use super::world::World;
+use crate::failure::Failure;
 
 pub(super) const EXACT: &str = "a reader gets a state that the cluster once had";
 pub(super) const DURABLE: &str = "a backup that was reported can be restored";
@@ -77,11 +78,24 @@ impl Source {
         if self.world.chance(200) { "a".into() } else { Bytes::new() }
     }
 
-    /// Whether a loss lies between a listed moment and the newest backup.
-    pub(super) fn follows_loss(&self, listed: &[Listed], newest: &Contents) -> bool {
+    /// Whether a restore must treat the newest backup as one from after a loss. Fails if a loss lies
+    /// between a listed moment and that backup, and reading it has named none.
+    pub(super) fn follows_loss(
+        &self,
+        listed: &[Listed],
+        newest: &Contents,
+        has_named_loss: bool,
+    ) -> Result<bool, Failure> {
+        let last = newest.header.timestamp;
         let losses = self.world.ledger.borrow().losses(&newest.header.prefix);
-        let mut earlier = losses.into_iter().filter(|loss| *loss < newest.header.timestamp);
-        earlier.any(|loss| listed.iter().any(|one| *one.span.moments.start() <= loss))
+        let mut earlier = losses.into_iter().filter(|loss| *loss < last);
+        let has_lost =
+            earlier.any(|loss| listed.iter().any(|one| *one.span.moments.start() <= loss));
+        if has_lost && !has_named_loss {
+            return Err(Failure::new(EXACT, format!("no loss is named before {last}")));
+        }
+        // A backup cannot know that a recovery has happened to lose nothing.
+        Ok(has_named_loss && self.has_begun(Operation::loses_data))
     }
 
     pub(super) async fn open_break(&self, one: &OpenBreak) {
