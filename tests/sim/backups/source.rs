@@ -78,8 +78,8 @@ impl Source {
         if self.world.chance(200) { "a".into() } else { Bytes::new() }
     }
 
-    /// Whether a restore must treat the newest backup as one from after a loss. Fails if a loss lies
-    /// between a listed moment and that backup, and reading it has named none.
+    /// Whether a restore must treat the newest backup as one from after a loss. Fails if a loss
+    /// lies between a listed moment and that backup, and reading it has named none.
     pub(super) fn follows_loss(
         &self,
         listed: &[Listed],

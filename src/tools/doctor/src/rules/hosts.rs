@@ -1,4 +1,4 @@
-//! Stores that share a machine, as the scheduler sees it. That may be intended, so it is no finding.
+//! Stores that share a machine, by the scheduler's rule. That may be intended, so it is no finding.
 
 use std::collections::{BTreeMap, BTreeSet};
 
