@@ -24,6 +24,13 @@ fn gateways_run_the_same_way_twice() {
     }
 }
 
+/// A gateway's revision rises by a record whose deletion is continued. Its watches must still wait.
+#[test]
+fn watches_wait_after_a_continued_record_has_raised_the_revision() {
+    let report = run_gateways(2799);
+    assert_eq!(report.failure, None, "{report}");
+}
+
 /// The scheduler's leader gets no lease for the rest of its term.
 #[test]
 fn timestamps_are_served_after_the_lease_has_ended() {

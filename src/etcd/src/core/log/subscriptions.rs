@@ -63,9 +63,12 @@ impl Subscriptions {
     /// Moves to the revision of a new view. Without a record, any key may have changed.
     pub(crate) fn advance(&mut self, revision: i64, record: Option<&Record>) {
         // The events of a large deletion count from its last record on.
-        if record.is_some_and(|own| own.is_continued) {
+        if record.is_some_and(|own| own.is_continued) && revision == self.revision {
             return;
         }
+        // The revision always follows the view's, or no subscription could wait. The events of a
+        // continued record do not say what has raised it.
+        let record = record.filter(|own| !own.is_continued);
         let before = std::mem::replace(&mut self.revision, revision);
         let change = record.map_or(Change::AnyKey, Change::of);
         let woken = self.waiting.iter().filter(|(_, subscriber)| change.concerns(subscriber));
