@@ -8,10 +8,11 @@
 //! Moments whose raw data are old are a gap too.
 
 use bytes::Bytes;
+use client::core::txn::physical_ms;
 use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::{HistoryBreak, HistoryResponse};
 use proto::limits::LOGICAL_BITS;
-use rangemap::RangeMap;
+use rangemap::{RangeMap, RangeSet};
 
 use super::commits::Read;
 use super::raw::Pass;
@@ -164,6 +165,13 @@ pub(super) fn last_restorable(period: Period, gaps: &[Gap]) -> Option<u64> {
         moment = gap.after;
     }
     period.contains(moment).then_some(moment)
+}
+
+/// The time of a period that is in none of its gaps.
+pub(super) fn restorable_ms(period: Period, gaps: &[Gap]) -> u64 {
+    let in_gaps: RangeSet<u64> = gaps.iter().map(|gap| gap.after..gap.up_to).collect();
+    let moments = period.after..period.up_to;
+    physical_ms(in_gaps.gaps(&moments).map(|between| between.end - between.start).sum())
 }
 
 fn end_of(one: &HistoryBreak) -> u64 {

@@ -261,7 +261,7 @@ impl<'a> Follower<'a> {
         self.directory.change_catalogue(|catalogue| {
             timekeeper.record_wall_time(catalogue);
             let now = self.host.clock.now();
-            timekeeper.record_period(catalogue, period, restorable.is_some(), now);
+            timekeeper.record_period(catalogue, period, &checked.outline.gaps, now);
         })?;
         self.timekeeper = timekeeper;
         let versions = chain.versions(period, &checked).into_iter().map(Ok);

@@ -7,9 +7,10 @@ use admin::Clock;
 use client::core::txn::physical_ms;
 use proto::flotillapb::HistoryResponse;
 
+use super::gaps;
 use crate::continuous::catalogue::{Catalogue, Outage};
 use crate::continuous::wall_times::{Reading, WallTimes};
-use crate::format::Period;
+use crate::format::{Gap, Period};
 
 /// Two wall clocks that differ by at most this agree.
 const AGREEMENT_MS: u64 = 2_000;
@@ -120,17 +121,19 @@ impl Timekeeper {
         &mut self,
         catalogue: &mut Catalogue,
         period: Period,
-        is_restorable: bool,
+        gaps: &[Gap],
         now: Duration,
     ) {
         let elapsed_ms = (now - self.written_at).as_millis() as u64;
         self.written_at = now;
         let length_ms = physical_ms(period.up_to - period.after) + 1;
-        let covered_ms = elapsed_ms.min(COVERED_MS_MAX);
-        if !is_restorable {
-            catalogue.add_outage(Outage { until: period.up_to, ms: length_ms });
-        } else if length_ms > covered_ms + JITTER_MS {
-            catalogue.add_outage(Outage { until: period.up_to, ms: length_ms - covered_ms });
+        let restorable_ms = gaps::restorable_ms(period, gaps);
+        let covered_ms = elapsed_ms.min(COVERED_MS_MAX).min(restorable_ms);
+        let outage_ms = length_ms - covered_ms;
+        // However short it is, the time behind the last restorable moment must not make that old.
+        let ends_in_gap = gaps.iter().any(|gap| gap.contains(period.up_to));
+        if ends_in_gap || outage_ms > JITTER_MS {
+            catalogue.add_outage(Outage { until: period.up_to, ms: outage_ms });
         }
     }
 }
@@ -143,6 +146,8 @@ mod tests {
     use proto::limits::LOGICAL_BITS;
 
     use super::*;
+    use crate::continuous::retention;
+    use crate::format::{GapCause, KeyRange};
 
     const NOON: u64 = 1_800_000_000_000;
     const HOUR: u64 = 3_600_000;
@@ -177,6 +182,32 @@ mod tests {
             timekeeper.observe(&own(ms), &history, &catalogue.wall_times);
             timekeeper.record_wall_time(catalogue);
         }
+    }
+
+    /// The first moment that is kept after one file of nine seconds with these gaps.
+    fn first_kept_ms(gaps: &[Range<u64>], keep_ms: u64) -> u64 {
+        let moment = |ms: u64| (NOON + ms) << LOGICAL_BITS;
+        let gap = |times: &Range<u64>| Gap {
+            cause: GapCause::UnfinishedRestore,
+            keys: KeyRange::default(),
+            after: moment(times.start),
+            up_to: moment(times.end),
+        };
+        let gaps: Vec<Gap> = gaps.iter().map(gap).collect();
+        let period = Period { chain: 1, after: moment(0), up_to: moment(9_000) };
+        let mut catalogue = Catalogue::default();
+        let mut timekeeper = Timekeeper::new(&Own { ms: 0, ahead_ms: 0 }, period.after);
+        timekeeper.record_period(&mut catalogue, period, &gaps, Duration::from_secs(9));
+        let spans = [period.after..=period.up_to];
+        physical_ms(retention::first_kept(&spans, &catalogue.outages, keep_ms)) - NOON
+    }
+
+    #[test]
+    fn a_gap_within_a_file_makes_no_moment_old() {
+        assert_eq!(first_kept_ms(&[], 100), 8_900);
+        assert_eq!(first_kept_ms(&[1_000..5_000, 3_000..9_000], 100), 899);
+        assert_eq!(first_kept_ms(&[8_500..8_700, 8_700..9_000], 100), 8_399);
+        assert_eq!(first_kept_ms(&[2_000..4_000, 5_000..8_000], 3_000), 999);
     }
 
     #[test]
