@@ -31,6 +31,19 @@ fn watches_wait_after_a_continued_record_has_raised_the_revision() {
     assert_eq!(report.failure, None, "{report}");
 }
 
+/// A slow gateway asks for a turn soon after a fast one has taken its own unseen.
+#[test]
+fn a_busy_writer_soon_sees_the_second_request_for_a_turn() {
+    let report = run_gateways(3646);
+    assert_eq!(report.failure, None, "{report}");
+}
+
+/// An import begins early in a file that covers more time than `--keep`.
+#[test]
+fn retention_keeps_the_last_restorable_moment() {
+    assert_eq!(backups::run(4295).err(), None);
+}
+
 /// The scheduler's leader gets no lease for the rest of its term.
 #[test]
 fn timestamps_are_served_after_the_lease_has_ended() {

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::Pair;
+use client::core::txn::physical_ms;
 use prost::Message;
 
 use crate::core::keys;
@@ -89,6 +90,13 @@ impl Slots {
         let mut waiting: Vec<usize> = (0..SLOTS).filter(|slot| self.is_waiting(*slot)).collect();
         waiting.sort_by_key(|slot| self.turns[*slot].id);
         waiting
+    }
+
+    /// The age of the newest request of another gateway than `writer`, at the timestamp `now`.
+    fn age_of_foreign_request(&self, writer: u64, now: u64) -> Option<Duration> {
+        let foreign = self.turns.iter().filter(|turn| turn.id != 0 && turn.writer != writer);
+        let newest = foreign.map(|turn| turn.id).max()?;
+        Some(Duration::from_millis(physical_ms(now.saturating_sub(newest))))
     }
 
     /// Each gateway keeps to its slot, so that a slow one does not lose the race for it.
@@ -171,6 +179,10 @@ impl Turns {
         has_rival: bool,
         now: Duration,
     ) -> Decision {
+        // A request counts also if its turn was over before this gateway has looked.
+        if let Some(age) = slots.age_of_foreign_request(writer, id) {
+            self.contested_until = self.contested_until.max(now + CONTEST_TIME.saturating_sub(age));
+        }
         let waiting = slots.waiting();
         let mut bits = slots.bits;
         for &slot in &waiting {
@@ -230,6 +242,8 @@ impl Turns {
 
 #[cfg(test)]
 mod tests {
+    use client::core::txn::LOGICAL_BITS;
+
     use super::*;
 
     const SLOW: u64 = 1;
@@ -249,6 +263,18 @@ mod tests {
             let now = Duration::from_millis(now_ms);
             let decision = turns.decide(&with_request(sequence), OTHER, 2, true, now);
             assert_eq!(matches!(decision, Decision::Write { .. }), may_write, "at {now:?}");
+        }
+    }
+
+    #[test]
+    fn a_recent_request_makes_the_writer_watch_the_slots_even_if_it_was_served() {
+        let served = Slots { bits: mask_of(0), ..with_request(1) };
+        for (writer, age_ms, watches) in
+            [(OTHER, 10, true), (OTHER, 2000, false), (SLOW, 10, false)]
+        {
+            let mut turns = Turns::default();
+            turns.decide(&served, writer, age_ms << LOGICAL_BITS, true, Duration::ZERO);
+            assert_eq!(turns.is_contested(CONTEST_TIME / 2), watches, "{writer} at {age_ms} ms");
         }
     }
 
