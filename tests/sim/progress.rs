@@ -111,10 +111,14 @@ impl Run {
             (0..self.cluster.config().stores).filter(|other| *other != store).collect();
         self.cluster.partition(&[store], &others);
         self.cluster.set_disk_hangs(store, false);
+        // The slowest batches of a run take two election timeouts. That is a second fault, for
+        // which a store must give up its leaderships.
+        self.cluster.apply_time_max = Some(Nanos(election.0 * 3 / 2));
         self.run_for(election.times(AWAY_ELECTIONS))?;
         let before = self.regions_led();
         self.cluster.clear_network();
         self.run_for(election.times(RETURN_ELECTIONS))?;
+        self.cluster.apply_time_max = None;
         let after = self.regions_led();
         if before == after {
             return Ok(());

@@ -41,6 +41,9 @@ impl Cluster {
         if !running.apply_scheduled {
             running.apply_scheduled = true;
             let mut delay = self.process_rng.around(self.config.apply_mean);
+            if let Some(time_max) = self.apply_time_max {
+                delay = delay.min(time_max);
+            }
             if self.processes[store].slow_apply {
                 let election = self.config.election_timeout();
                 delay += self.process_rng.span(Nanos(election.0 / 4), election.times(6));

@@ -185,6 +185,8 @@ pub struct Cluster {
     /// Since when a reachable store has lacked an entry of a leader without ticks, by region and
     /// store.
     pub(super) lagging_since: BTreeMap<(u64, usize), (raft::LogIndex, Nanos)>,
+    /// The longest time that a batch of an applier without a fault takes, while that is limited.
+    pub(super) apply_time_max: Option<Nanos>,
     /// When a region last changed.
     pub(super) changed_at: BTreeMap<u64, Nanos>,
     /// Last timeline line of each region.
@@ -241,6 +243,7 @@ impl Cluster {
             invariants: Invariants::default(),
             leader_since: BTreeMap::new(),
             lagging_since: BTreeMap::new(),
+            apply_time_max: None,
             changed_at: BTreeMap::new(),
             notices: VecDeque::new(),
             disk_rng: Rng::new(seed, Stream::Disk),
