@@ -30,7 +30,7 @@ pub(super) fn budget_note(store: &Server) -> Option<String> {
     let memory = text::size(store.metric("engine_budget_bytes")?);
     let remedy = match store.metric("engine_budget_capped") {
         Some(1) => {
-            "Enlarge its disk and restart it: they get at most a fiftieth of the disk's size"
+            "Enlarge its disk and restart it: they get at most a fiftieth of its share of the disk"
         }
         _ => "Raise `memory_budget_bytes` if the machine has memory to spare",
     };
