@@ -47,6 +47,13 @@ func (c *comparison) restartGateway(i int) {
 	c.gateways[i].awaitApplied(c.ctx, c.t)
 	c.gateways[i].kill()
 	c.gateways[i] = sharedCluster().startGateway(c.t, c.prefix)
+	// A new writer gives each lease its full time, as a new leader of etcd does. This etcd has
+	// had none, so both sides renew.
+	for _, lease := range must(c.etcd.LeaseLeases(c.ctx, &pb.LeaseLeasesRequest{})).Leases {
+		for _, s := range []*server{c.etcd, c.gateways[i]} {
+			must(s.keepAlive(c.ctx, &pb.LeaseKeepAliveRequest{ID: lease.ID}))
+		}
+	}
 }
 
 func (c *comparison) count(outcome string, happened bool) {
