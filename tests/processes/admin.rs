@@ -30,6 +30,21 @@ fn pause_balancing(playground: &Playground) {
 }
 
 #[test]
+fn one_command_splits_several_regions() {
+    let playground = Playground::new(&["--stores", "1"]);
+    pause_balancing(&playground);
+    playground.ok(&["region", "split", "m"]);
+    wait_for("the right region", || (region_of(&playground, "m")["start"] == "m").then_some(()));
+
+    let split = ["region", "split", "--at", "x", "--at", "b", "--at", "m", "--at", "c"];
+    playground.ok(&split);
+    for key in ["b", "c", "m", "x"] {
+        wait_for(key, || (region_of(&playground, key)["start"] == key).then_some(()));
+    }
+    playground.run_args(&split).ends(1).says("already");
+}
+
+#[test]
 fn regions_are_split_merged_and_led_manually() {
     let playground = Playground::new(&["--stores", "3"]);
     pause_balancing(&playground);

@@ -1,6 +1,7 @@
 //! `region split|merge|move|transfer-leader|scatter`: requests operators from the scheduler.
 
 use admin::Admin;
+use bytes::Bytes;
 use proto::flotillapb::add_operator_request as request;
 use proto::flotillapb::add_operator_request::Wish as OperatorRequest;
 
@@ -62,7 +63,7 @@ pub(crate) struct Split {
     /// KEY is a transactional key: split at its memcomparable encoding
     #[arg(long, conflicts_with_all = ["at", "region"])]
     txn: bool,
-    /// Split at this boundary; may be repeated for boundaries within one region
+    /// Split at this boundary; may be repeated, for boundaries in any regions
     #[arg(long, value_name = "BOUNDARY", conflicts_with = "region")]
     at: Vec<String>,
     /// Split this region into halves of equal size
@@ -75,9 +76,7 @@ pub(crate) struct Split {
 pub(super) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure> {
     let admin = context.admin().await?;
     let (wish, wait) = match verb {
-        Verb::Split(args) => {
-            (OperatorRequest::Split(split(context, &admin, &args).await?), args.wait)
-        }
+        Verb::Split(args) => return split(context, &admin, &args).await,
         Verb::Merge { region: region_id, neighbour: neighbour_region_id, wait } => {
             (OperatorRequest::Merge(request::Merge { region_id, neighbour_region_id }), wait)
         }
@@ -104,16 +103,53 @@ pub(super) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
     wait::wait_for_operators(context, operators, &wait).await
 }
 
-async fn split(context: &Context, admin: &Admin, args: &Split) -> Result<request::Split, Failure> {
+async fn split(context: &mut Context, admin: &Admin, args: &Split) -> Result<(), Failure> {
     let mut keys = context.keys(&Vec::from_iter(args.key.iter().chain(&args.at).cloned()))?;
     if (args.txn || context.options.txn) && args.at.is_empty() {
         keys = keys.iter().map(|key| proto::codec::encode(key)).collect();
     }
     keys.sort_unstable();
     keys.dedup();
-    let region_id = match keys.first() {
-        Some(first) => admin.region_by_key(first.clone()).await?.region.unwrap_or_default().id,
-        None => args.region.unwrap_or_default(),
+    let splits = match args.region {
+        Some(region_id) => vec![request::Split { region_id, keys: Vec::new() }],
+        None => splits_at(admin, &keys).await?,
     };
-    Ok(request::Split { region_id, keys })
+
+    // If one region refuses, the splits that have begun are still shown.
+    let mut operators = Vec::new();
+    let mut outcome = Ok(());
+    for split in splits {
+        match admin.add_operator(OperatorRequest::Split(split)).await {
+            Ok(mut started) => operators.append(&mut started),
+            Err(error) if operators.is_empty() => return Err(error.into()),
+            Err(error) => {
+                outcome = Err(error.into());
+                break;
+            }
+        }
+    }
+    wait::wait_for_operators(context, operators, &args.wait).await.and(outcome)
+}
+
+/// One request for each region that contains some of these ascending keys. Boundaries that exist
+/// are left out, so that a command which has partly failed can be repeated. If all exist, the
+/// request of the first remains, and the scheduler refuses it.
+async fn splits_at(admin: &Admin, mut keys: &[Bytes]) -> Result<Vec<request::Split>, Failure> {
+    let mut splits = Vec::new();
+    let mut first_existing = None;
+    while let Some(first) = keys.first() {
+        let region = admin.region_by_key(first.clone()).await?.region.unwrap_or_default();
+        let (mut within, later) =
+            keys.split_at(1 + keys[1..].partition_point(|key| region.contains(key)));
+        keys = later;
+        if region.start_key == first {
+            first_existing
+                .get_or_insert(request::Split { region_id: region.id, keys: vec![first.clone()] });
+            within = &within[1..];
+        }
+        if !within.is_empty() {
+            splits.push(request::Split { region_id: region.id, keys: within.to_vec() });
+        }
+    }
+    Ok(if splits.is_empty() { Vec::from_iter(first_existing) } else { splits })
 }
