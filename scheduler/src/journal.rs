@@ -2,14 +2,14 @@
 //!
 //! The members of a scheduler form a small cluster of their own, with one store each and one
 //! region, [`REGION`], which spans the whole key space and never splits or merges. A
-//! [`Change`] becomes one atomic raw write to that region ([`request`]); [`load`] reads the records
-//! back.
+//! [`Change`] becomes one atomic raw write to that region ([`request`]). A new leader reads the
+//! records back in [`Page`]s, so that it can serve timestamps before it has all regions.
 //!
 //! # Invariants
 //! 1. A write carries the term in which it was decided ([`header`]), so it cannot enter the log in
 //!    another term.
-//! 2. `load` must run with a read permit of that same term: then it sees every committed write, and
-//!    nothing else can be committed in the meantime.
+//! 2. A page must be read with a read permit of that same term: then it shows every committed
+//!    write, and no other leader can commit in the meantime.
 //!
 //! The server and the simulator both use this mapping. The tests of [`crate::leadership`] use it,
 //! too.
@@ -83,18 +83,69 @@ pub fn request(change: &Change) -> Request {
     Request::Mutate { mutations: batch.ops().iter().map(mutation).collect(), session: None }
 }
 
+/// Some of the records.
+#[derive(Debug, Default)]
+pub struct Page {
+    pub records: Vec<Record>,
+    /// The first region that is left for the next page, if there is one.
+    pub next_region: Option<RegionId>,
+}
+
 /// Reads all records.
 pub fn load(engine: &dyn Engine) -> Result<Vec<Record>, JournalError> {
+    Ok(load_first_page(engine, usize::MAX)?.records)
+}
+
+/// Reads the first `regions_max` regions, and all records that are no regions.
+pub fn load_first_page(engine: &dyn Engine, regions_max: usize) -> Result<Page, JournalError> {
     let snapshot = engine.snapshot();
-    let rows = KeyRange::new(row(Bytes::new()), Bytes::from(vec![DATA.tag() + 1]));
-    let mut records = read(&*snapshot, rows)?;
+    let first_region = RegionId::default();
+    let below_regions = KeyRange::new(row(Bytes::new()), region_row(first_region));
+    let above_regions = KeyRange::new(end_of_regions(), Bytes::from(vec![DATA.tag() + 1]));
+    let Page { records: regions, next_region } =
+        read_regions(&*snapshot, first_region, regions_max)?;
+    let mut records = read(&*snapshot, below_regions, usize::MAX)?;
+    records.extend(regions);
+    records.extend(read(&*snapshot, above_regions, usize::MAX)?);
     for key in EXTENSION_KEYS.map(Key::encode) {
         if let Some(value) = snapshot.get(Cf::Raw, &keys::raw(EXTENSION, &key))? {
             let stored = raw_value::decode_slice(&value).map_err(engine::Error::from)?;
             records.push(Record::decode(&key, stored.value)?);
         }
     }
-    Ok(records)
+    Ok(Page { records, next_region })
+}
+
+/// Reads up to `regions_max` regions, from the [`Page::next_region`] of the last page on.
+pub fn load_next_page(
+    engine: &dyn Engine,
+    from: RegionId,
+    regions_max: usize,
+) -> Result<Page, JournalError> {
+    read_regions(&*engine.snapshot(), from, regions_max)
+}
+
+fn read_regions(
+    snapshot: &dyn engine::Snapshot,
+    from: RegionId,
+    count: usize,
+) -> Result<Page, JournalError> {
+    let rows = KeyRange::new(region_row(from), end_of_regions());
+    let mut records = read(snapshot, rows, count.saturating_add(1))?;
+    let next_region = match records.split_off(records.len().min(count)).pop() {
+        Some(Record::Region(next)) => Some(next.id.into()),
+        _ => None,
+    };
+    Ok(Page { records, next_region })
+}
+
+fn region_row(region: RegionId) -> Bytes {
+    row(Key::Region(region).encode())
+}
+
+/// The least row above those of all regions.
+fn end_of_regions() -> Bytes {
+    [&region_row(RegionId::new(u64::MAX))[..], &[0]].concat().into()
 }
 
 /// The stores in this member's copy of the records, which may be outdated.
@@ -102,7 +153,7 @@ pub fn stores(engine: &dyn Engine) -> Result<Vec<metapb::Store>, JournalError> {
     let first = row(Key::Store(StoreId::new(0)).encode());
     let end = row(Key::Store(StoreId::new(u64::MAX)).encode());
     let mut stores = Vec::new();
-    for record in read(&*engine.snapshot(), KeyRange::new(first, end))? {
+    for record in read(&*engine.snapshot(), KeyRange::new(first, end), usize::MAX)? {
         if let Record::Store(store) = record {
             stores.push(store);
         }
@@ -110,11 +161,15 @@ pub fn stores(engine: &dyn Engine) -> Result<Vec<metapb::Store>, JournalError> {
     Ok(stores)
 }
 
-fn read(snapshot: &dyn engine::Snapshot, rows: KeyRange) -> Result<Vec<Record>, JournalError> {
+fn read(
+    snapshot: &dyn engine::Snapshot,
+    rows: KeyRange,
+    count: usize,
+) -> Result<Vec<Record>, JournalError> {
     let mut rows = snapshot.iter(Cf::Raw, rows);
     let mut records = Vec::new();
     let mut valid = rows.seek_to_first()?;
-    while valid {
+    while valid && records.len() < count {
         let stored = raw_value::decode_slice(rows.value()).map_err(engine::Error::from)?;
         records.push(Record::decode(&rows.key()[1..], stored.value)?);
         valid = rows.next()?;
@@ -194,6 +249,24 @@ mod tests {
         assert_eq!(cluster_id(&engine).unwrap(), Some(7));
         let (reopened, _) = Scheduler::open(Config::default(), records, 9, 2_000).unwrap();
         assert_eq!(reopened.cluster_id(), 7);
+    }
+
+    #[test]
+    fn the_first_page_has_all_records_but_the_later_regions() {
+        let engine = MemEngine::new();
+        let record = |id| Record::Region(metapb::Region { id, ..metapb::Region::default() });
+        let others = [Record::ClusterId(7), Record::ReportsTerm(9)];
+        let regions = [1, 2, 300, 400, u64::MAX].map(record);
+        let mut change = Change::default();
+        others.iter().chain(&regions).for_each(|record| change.put(record.clone()));
+        apply(&engine, request(&change));
+
+        let first = load_first_page(&engine, 2).unwrap();
+        assert_eq!(first.records, [&others[..1], &regions[..2], &others[1..]].concat());
+        let second = load_next_page(&engine, first.next_region.unwrap(), 2).unwrap();
+        assert_eq!(second.records, regions[2..4]);
+        let last = load_next_page(&engine, second.next_region.unwrap(), 1).unwrap();
+        assert_eq!((&last.records[..], last.next_region), (&regions[4..], None));
     }
 
     #[test]

@@ -109,6 +109,13 @@ impl FilteredClock {
         true
     }
 
+    /// Lets the wait for the stores begin at this reading, if there is a gap.
+    pub(crate) fn restart_wait(&mut self, reading: Reading) {
+        if let Some(gap) = &mut self.gap {
+            gap.since_ms = reading.monotonic_ms;
+        }
+    }
+
     /// Returns to the member's own time if its leadership has ended during a gap.
     pub(crate) fn end_term(&mut self) {
         if let Some(gap) = self.gap.take() {

@@ -7,6 +7,7 @@ use raftstore::command::WriteResult;
 
 use super::{Event, Reading};
 use crate::core::{Change, Config, FORMAT, Record, Scheduler};
+use crate::journal::Page;
 use crate::leadership::Leadership;
 
 /// The end of the previous leader's timestamps.
@@ -47,7 +48,10 @@ impl Leader {
         leader.leadership.observe_cluster_time(told_ms.unwrap_or(0));
         leader.leadership.observe(Some(TERM));
         let now_ms = leader.now_ms();
-        leader.leadership.loaded(TERM, records, now_ms).expect("valid records");
+        leader
+            .leadership
+            .loaded(TERM, Page { records, next_region: None }, now_ms)
+            .expect("valid records");
         let now_ms = leader.now_ms();
         assert!(leader.leadership.committed(TERM, &Ok(WriteResult::Applied), now_ms));
         leader

@@ -10,8 +10,11 @@
 //! made and applied one after the other, in one order. Methods that return no `Change` touch only
 //! state that is persisted already or that may be lost in a restart (heartbeats).
 //!
-//! **Recovery.** [`Scheduler::open`] applies every record of the journal, skips the rest of the id
+//! **Recovery.** [`Scheduler::open`] applies the records of the journal, skips the rest of the id
 //! and timestamp windows, and returns the change that opens new ones.
+//!
+//! **Short calls.** Timestamps wait for every call. So one that reads many regions is a
+//! [`walk::Walk`], and a tick looks at a bounded number of them.
 
 mod admin;
 mod breaks;
@@ -33,6 +36,7 @@ mod test_leader;
 mod time_jumps;
 mod tso;
 mod upgrade;
+pub(crate) mod walk;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -199,6 +203,18 @@ impl Scheduler {
         }
     }
 
+    /// Adds regions that were left out of the records for [`Self::open`]. The stores could not call
+    /// meanwhile, so everything that waits for them begins anew.
+    pub(crate) fn load_regions(&mut self, regions: Vec<Record>, unix_ms: u64) {
+        let now_ms = self.time.observe(unix_ms);
+        for record in regions {
+            self.apply_record(record, now_ms);
+        }
+        self.stores.count_as_heard(now_ms);
+        self.reports.restart_wait(now_ms);
+        self.schedule.restart_preparation(now_ms);
+    }
+
     fn apply_record(&mut self, record: Record, now_ms: u64) {
         match record {
             Record::Format(format) => self.format = format,
@@ -267,9 +283,10 @@ impl Scheduler {
         self.timestamps.take(count, now_ms)
     }
 
+    /// Extends the window of timestamps, unless much of it is left.
     pub fn extend_timestamps(&mut self, now_ms: u64) -> Result<Change, Error> {
         let mut change = Change::default();
-        self.timestamps.extend(now_ms, &mut change)?;
+        self.timestamps.maintain(now_ms, &mut change)?;
         Ok(change)
     }
 

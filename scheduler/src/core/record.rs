@@ -208,7 +208,7 @@ pub struct Change {
 }
 
 impl Change {
-    pub(super) fn put(&mut self, record: Record) {
+    pub(crate) fn put(&mut self, record: Record) {
         self.puts.push(record);
     }
 

@@ -6,6 +6,9 @@
 //! every change is decided on the result of all earlier ones. Lock order: `change_order`, then
 //! `leadership`.
 //!
+//! Reports of regions and the later steps of walks take turns. However many of them are under way,
+//! they occupy one thread, and add one step at most to the wait of a timestamp or a Raft message.
+//!
 //! A change runs to its end even if the client has disconnected. An answer is sent only after the
 //! leadership was confirmed in the term in which it was computed: by the commit itself, by the
 //! lease, or by asking a quorum.
@@ -14,9 +17,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use metrics::Metric;
-use parking_lot::{Mutex, MutexGuard};
-use proto::ids::StoreId;
+use parking_lot::Mutex;
+use proto::ids::{RegionId, StoreId};
 use raft::Term;
 use slog::{Logger, info, warn};
 use tokio::sync::{Notify, watch};
@@ -29,10 +31,10 @@ use super::members::{Members, registry};
 use super::metrics::Metrics;
 use super::replica::{LoadError, Replica, ReplicaStatus};
 use crate::clock::Reading;
+use crate::core::walk::Walk;
 use crate::core::{self, Change, Scheduler, Timestamp, TimestampError};
-use crate::journal;
+use crate::journal::{self, Page};
 use crate::leadership::{self, Decision, Leadership, Task};
-use crate::overview::{Overview, Selection};
 
 /// Interval of polling the role. A new leader is notified at once; polling finds the end of a
 /// leadership and changes at other members.
@@ -45,12 +47,7 @@ const INACTIVE_AFTER: Duration = Duration::from_secs(2);
 /// Attempts to get a timestamp, each after extending the window.
 const TIMESTAMP_TRIES: usize = 3;
 
-/// Whether a change may be made before the stores have reported their checkpoints.
-#[derive(Clone, Copy)]
-enum Admission {
-    Early,
-    AfterReports,
-}
+type Decided<R> = Result<Decision<R>, leadership::Refusal>;
 
 pub(super) struct Driver {
     pub(super) members: Arc<Members>,
@@ -62,6 +59,8 @@ pub(super) struct Driver {
     started: Instant,
     leadership: Mutex<Leadership>,
     change_order: tokio::sync::Mutex<()>,
+    /// Held for one report of a region, or one step of a walk.
+    region_work: tokio::sync::Mutex<()>,
     replica_status: Mutex<ReplicaStatus>,
     /// When each member was last active.
     last_active: Mutex<BTreeMap<StoreId, Instant>>,
@@ -94,6 +93,7 @@ impl Driver {
             started: Instant::now(),
             leadership: Mutex::new(leadership),
             change_order: tokio::sync::Mutex::new(()),
+            region_work: tokio::sync::Mutex::new(()),
             replica_status: Mutex::default(),
             last_active: Mutex::default(),
             role: watch::Sender::new(Role::NoLeader),
@@ -122,6 +122,9 @@ impl Driver {
                 self.publish_role();
             }
             self.register_members().await;
+            if self.load_missing_regions().await? {
+                continue;
+            }
             let serving = self.leadership.lock().serving();
             let is_alone = serving.is_some() && self.members.len() == 1;
             let interval = if is_alone { SOLE_ROLE_INTERVAL } else { ROLE_INTERVAL };
@@ -133,32 +136,64 @@ impl Driver {
         }
     }
 
-    /// Takes up a leadership: reads the records and commits new windows.
+    /// Takes up a leadership: reads the first page of records and commits new windows.
     async fn take_leadership(&self, task: Task) -> Result<(), Error> {
         let Task::Load { term } = task else {
             unreachable!("observing a role asks for nothing else")
         };
-        let records = match self.replica.load(term).await {
-            Ok(records) => records,
-            Err(LoadError::NotLeader(error)) => {
-                info!(self.log, "lost the leadership while loading"; "term" => term.0, "reason" => %error);
-                self.leadership.lock().not_loaded(term);
-                return Ok(());
-            }
-            Err(LoadError::Journal(error)) => return Err(error.into()),
-            Err(error @ LoadError::Broken(_)) => return Err(Error::Stopped(error.to_string())),
+        let Some(page) = self.load_page(term, None).await? else {
+            self.leadership.lock().not_loaded(term);
+            return Ok(());
         };
-        let count = records.len();
-        let task = self.with_time(|leadership, now_ms| leadership.loaded(term, records, now_ms))?;
+        let count = page.records.len();
+        let task = self.with_time(|leadership, now_ms| leadership.loaded(term, page, now_ms))?;
         let Some(task) = task else { return Ok(()) };
         if self.commit(task).await {
             self.metrics.leads_begun.increment();
             info!(self.log, "this member leads the scheduler"; "term" => term.0, "records" => count);
-            for warning in self.leadership.lock().ignored_flags() {
-                warn!(self.log, "{warning}");
-            }
+            self.warn_of_ignored_flags();
         }
         Ok(())
+    }
+
+    /// Loads the next page of regions, and returns whether it did. A page that is refused is tried
+    /// again after the next poll of the role.
+    async fn load_missing_regions(&self) -> Result<bool, Error> {
+        let Some(asked @ (term, from)) = self.leadership.lock().missing_regions() else {
+            return Ok(false);
+        };
+        let Some(page) = self.load_page(term, Some(from)).await? else { return Ok(false) };
+        let complete_count = self.with_time(|leadership, now_ms| {
+            leadership.regions_loaded(asked, page, now_ms);
+            leadership.core().map(Scheduler::region_count)
+        });
+        if let Some(count) = complete_count {
+            self.change_applied.notify_waiters();
+            info!(self.log, "all regions are loaded"; "term" => term.0, "regions" => count);
+            self.warn_of_ignored_flags();
+        }
+        Ok(true)
+    }
+
+    /// Says nothing while regions are missing.
+    fn warn_of_ignored_flags(&self) {
+        for warning in self.leadership.lock().ignored_flags() {
+            warn!(self.log, "{warning}");
+        }
+    }
+
+    /// Reads the first page of records, or the one `from` a region on. Returns `None` if this
+    /// member has lost the leadership.
+    async fn load_page(&self, term: Term, from: Option<RegionId>) -> Result<Option<Page>, Error> {
+        match self.replica.load(term, from).await {
+            Ok(page) => Ok(Some(page)),
+            Err(LoadError::NotLeader(error)) => {
+                info!(self.log, "lost the leadership while loading"; "term" => term.0, "reason" => %error);
+                Ok(None)
+            }
+            Err(LoadError::Journal(error)) => Err(error.into()),
+            Err(error @ LoadError::Broken(_)) => Err(Error::Stopped(error.to_string())),
+        }
     }
 
     /// Records members that take part for the first time. Failures are retried with the next poll.
@@ -304,102 +339,81 @@ impl Driver {
         result
     }
 
-    /// The overview and its term, if this member serves. Timestamps wait for one step at most.
-    async fn unconfirmed_overview(&self, selection: Selection) -> Option<(Term, Overview)> {
-        let begin = |leadership: &mut Leadership, now_ms| {
-            leadership.with_core(|core| core.begin_overview(selection, now_ms))
-        };
-        let (term, mut builder) = self.with_time(begin).ok()?;
-        loop {
-            let (step_term, has_more) = {
-                let mut leadership = self.leadership.lock();
-                let stepped = leadership.with_core(|core| builder.step(core));
-                MutexGuard::unlock_fair(leadership);
-                stepped.ok()?
-            };
-            if !has_more {
-                return (step_term == term).then(|| (term, builder.finish()));
-            }
-            tokio::task::yield_now().await;
-        }
-    }
-
-    /// Returns the overview, or `None` unless this member leads.
-    pub(super) async fn overview(&self, selection: Selection) -> Option<Overview> {
-        let (term, overview) = self.unconfirmed_overview(selection).await?;
-        self.confirm(term).await.ok().map(|()| overview)
-    }
-
-    /// The gauges of the cluster, if this member serves. Does not wait for a quorum.
-    pub(super) async fn gauges(&self) -> Option<Vec<Metric>> {
-        let no_band = Selection { count: Some(0), ..Selection::default() };
-        let Overview { regions, stores, gateways, operator_count, .. } =
-            self.unconfirmed_overview(no_band).await?.1;
-        let registered = self.leadership.lock().core()?.stores().count();
-        let backup_ages_ms =
-            self.with_time(|leadership, now_ms| Some(leadership.core()?.backup_ages_ms(now_ms)))?;
-        let breaks = self.leadership.lock().core()?.breaks().breaks.clone();
-        let silent = stores.iter().filter(|store| store.is_silent).count();
-        let silent_gateways = gateways.iter().filter(|gateway| gateway.is_silent).count();
-        let gauge = |name, help, value: usize| Metric::gauge(name, help, value as u64);
-        Some(vec![
-            gauge(
-                "regions",
-                "Regions with a peer on this store; at a scheduler, all regions.",
-                regions.count,
-            ),
-            gauge(
-                "regions_without_leader",
-                "Regions without a known leader or a live majority.",
-                regions.without_leader,
-            ),
-            gauge(
-                "regions_lacking_copies",
-                "Regions with fewer working voters than they should have.",
-                regions.lacking_copies,
-            ),
-            gauge("stores", "Stores ever registered.", registered),
-            gauge("stores_silent", "Stores whose heartbeat is overdue.", silent),
-            gauge("gateways_running", "Gateways that report.", gateways.len() - silent_gateways),
-            gauge(
-                "gateways_silent",
-                "Gateways that have stopped reporting within the last hour, and have not left.",
-                silent_gateways,
-            ),
-            gauge("operators", "Operators under way.", operator_count),
-            gauge("backups", "Continuous backups that nobody has ended.", backup_ages_ms.len()),
-            Metric::gauge(
-                "backup_age_seconds",
-                "Age of the last restorable moment of the continuous backup that lags most.",
-                backup_ages_ms.iter().max().map_or(0, |ms| ms / 1000),
-            ),
-            gauge(
-                "history_breaks_open",
-                "Unfinished restores, imports, recoveries and deletions of ranges.",
-                breaks.iter().filter(|one| one.is_open()).count(),
-            ),
-            gauge(
-                "heartbeat_streams",
-                "Stores with an open stream of region heartbeats.",
-                self.instructions.len(),
-            ),
-        ])
-    }
-
     /// Runs a step that persists nothing: reads, heartbeats, ids and timestamps within their
     /// windows.
     pub(super) async fn with_core<R>(
         &self,
         step: impl FnOnce(&mut Scheduler, u64) -> R,
     ) -> Result<R, Refusal> {
+        self.await_regions().await;
+        let (term, answer) = self.unconfirmed(step)?;
+        self.confirm(term).await?;
+        Ok(answer)
+    }
+
+    /// Like [`Self::with_core`], for work of which there is more with more regions.
+    pub(super) async fn with_core_in_turn<R>(
+        &self,
+        step: impl FnOnce(&mut Scheduler, u64) -> R,
+    ) -> Result<R, Refusal> {
+        self.await_regions().await;
+        let (term, answer) = self.unconfirmed_in_turn(step).await?;
+        self.confirm(term).await?;
+        Ok(answer)
+    }
+
+    /// Runs a step at once. Its answer holds only if the leadership is confirmed in its term.
+    pub(super) fn unconfirmed<R>(
+        &self,
+        step: impl FnOnce(&mut Scheduler, u64) -> R,
+    ) -> Result<(Term, R), Refusal> {
         if self.is_stopped() {
             return Err(self.refusal());
         }
-        let stepped =
-            self.with_time(|leadership, now_ms| leadership.with_core(|core| step(core, now_ms)));
-        let (term, answer) = stepped.map_err(|_| self.refusal())?;
+        self.with_time(|leadership, now_ms| leadership.with_core(|core| step(core, now_ms)))
+            .map_err(|_| self.refusal())
+    }
+
+    async fn unconfirmed_in_turn<R>(
+        &self,
+        step: impl FnOnce(&mut Scheduler, u64) -> R,
+    ) -> Result<(Term, R), Refusal> {
+        let _turn = self.region_work.lock().await;
+        self.unconfirmed(step)
+    }
+
+    /// Takes a walk, and returns its result once the leadership is confirmed.
+    pub(super) async fn walk<W: Walk>(
+        &self,
+        begin: impl FnOnce(&Scheduler, u64) -> Result<W, core::Error>,
+    ) -> Result<W::Output, Refusal> {
+        self.await_regions().await;
+        let (term, output) = self.unconfirmed_walk(begin).await?;
         self.confirm(term).await?;
-        Ok(answer)
+        Ok(output?)
+    }
+
+    /// The first step takes no turn, because most walks are look-ups that need no other.
+    pub(super) async fn unconfirmed_walk<W: Walk>(
+        &self,
+        begin: impl FnOnce(&Scheduler, u64) -> Result<W, core::Error>,
+    ) -> Result<(Term, Result<W::Output, core::Error>), Refusal> {
+        let (term, begun) = self.unconfirmed(|core, now_ms| {
+            begin(core, now_ms).map(|mut walk| (walk.step(core, now_ms), walk))
+        })?;
+        let (mut has_more, mut walk) = match begun {
+            Ok(begun) => begun,
+            Err(error) => return Ok((term, Err(error))),
+        };
+        while has_more == Ok(true) {
+            tokio::task::yield_now().await;
+            let stepped = self.unconfirmed_in_turn(|core, now_ms| walk.step(core, now_ms)).await?;
+            if stepped.0 != term {
+                return Err(self.refusal());
+            }
+            has_more = stepped.1;
+        }
+        Ok((term, has_more.map(|_| walk.finish())))
     }
 
     async fn confirm(&self, term: Term) -> Result<(), Refusal> {
@@ -415,7 +429,7 @@ impl Driver {
         decide: impl FnOnce(&mut Scheduler, u64) -> Result<(Change, R), core::Error> + Send + 'static,
     ) -> Result<R, Refusal> {
         self.await_stores().await;
-        self.spawn_change(Admission::AfterReports, decide).await
+        self.spawn_change(|leadership, now_ms| leadership.decide(|core| decide(core, now_ms))).await
     }
 
     /// Like [`Self::change`], without waiting for the stores: see [`Leadership::decide_early`].
@@ -423,15 +437,27 @@ impl Driver {
         self: &Arc<Self>,
         decide: impl FnOnce(&mut Scheduler, u64) -> Result<(Change, R), core::Error> + Send + 'static,
     ) -> Result<R, Refusal> {
-        self.spawn_change(Admission::Early, decide).await
+        self.await_regions().await;
+        self.spawn_change(|leadership, now_ms| leadership.decide_early(|core| decide(core, now_ms)))
+            .await
+    }
+
+    /// Waits while this member serves only timestamps.
+    async fn await_regions(&self) {
+        self.wait_while(|leadership| leadership.missing_regions().is_some()).await;
     }
 
     /// Waits while this member leads and the stores have not reported their checkpoints.
     pub(super) async fn await_stores(&self) {
+        self.await_regions().await;
+        self.wait_while(|leadership| leadership.core().is_some_and(Scheduler::awaits_stores)).await;
+    }
+
+    async fn wait_while(&self, holds: fn(&Leadership) -> bool) {
         loop {
             let changed = self.change_applied.notified();
-            let awaits = self.leadership.lock().core().is_some_and(Scheduler::awaits_stores);
-            if !awaits || self.is_stopped() {
+            let has_to_wait = holds(&self.leadership.lock());
+            if !has_to_wait || self.is_stopped() {
                 return;
             }
             let _ = tokio::time::timeout(ROLE_INTERVAL, changed).await;
@@ -440,11 +466,10 @@ impl Driver {
 
     async fn spawn_change<R: Send + 'static>(
         self: &Arc<Self>,
-        admission: Admission,
-        decide: impl FnOnce(&mut Scheduler, u64) -> Result<(Change, R), core::Error> + Send + 'static,
+        decide: impl FnOnce(&mut Leadership, u64) -> Decided<R> + Send + 'static,
     ) -> Result<R, Refusal> {
         let driver = Arc::clone(self);
-        let done = tokio::spawn(async move { driver.change_now(admission, decide).await });
+        let done = tokio::spawn(async move { driver.change_now(decide).await });
         done.await.unwrap_or_else(|failure| {
             let reason = format!("a change broke off: {failure}");
             self.stop(&reason);
@@ -454,17 +479,13 @@ impl Driver {
 
     async fn change_now<R>(
         &self,
-        admission: Admission,
-        decide: impl FnOnce(&mut Scheduler, u64) -> Result<(Change, R), core::Error>,
+        decide: impl FnOnce(&mut Leadership, u64) -> Decided<R>,
     ) -> Result<R, Refusal> {
         let _order = self.change_order.lock().await;
         if self.is_stopped() {
             return Err(self.refusal());
         }
-        let decision = self.with_time(|leadership, now_ms| match admission {
-            Admission::Early => leadership.decide_early(|core| decide(core, now_ms)),
-            Admission::AfterReports => leadership.decide(|core| decide(core, now_ms)),
-        });
+        let decision = self.with_time(decide);
         let Decision { term, task, answer } = decision.map_err(|refusal| match refusal {
             leadership::Refusal::Core(error) => Refusal::Core(error),
             leadership::Refusal::NotServing(_) | leadership::Refusal::AwaitsStores => {
@@ -482,15 +503,11 @@ impl Driver {
     /// Extends id and timestamp windows that run low, runs the checkers and balancers, and sends
     /// instructions to the stores.
     pub(super) async fn tick(self: &Arc<Self>) -> Result<(), Refusal> {
-        self.maintain().await?;
+        self.change_early(|core, now_ms| Ok((core.maintain(now_ms)?, ()))).await?;
         let instructions = self.change_early(|core, now_ms| Ok(core.tick(now_ms))).await?;
         self.metrics.instructions.add(instructions.len() as u64);
         self.instructions.send(instructions, self.known_cluster_id());
         Ok(())
-    }
-
-    async fn maintain(self: &Arc<Self>) -> Result<(), Refusal> {
-        self.change_early(|core, now_ms| Ok((core.maintain(now_ms)?, ()))).await
     }
 
     /// Allocates `count` timestamps and returns the largest, with the revision of the breaks.
@@ -501,19 +518,25 @@ impl Driver {
         let mut tries = 0;
         let mut turn = None;
         while tries < TIMESTAMP_TRIES {
-            let allocate = |core: &mut Scheduler, now_ms| {
-                core.timestamp(count, now_ms).map(|largest| (largest, core.breaks().revision))
-            };
-            match self.with_core(allocate).await? {
-                Ok(allocated) => {
+            let (allocated, revision) = self.with_time(|leadership, now_ms| {
+                let revision = leadership.breaks().map_or(0, |breaks| breaks.revision);
+                (leadership.timestamp(count, now_ms), revision)
+            });
+            let (term, allocated) =
+                allocated.ok().filter(|_| !self.is_stopped()).ok_or_else(|| self.refusal())?;
+            self.confirm(term).await?;
+            match allocated {
+                Ok(largest) => {
                     self.metrics.timestamp_requests.increment();
                     self.metrics.timestamps.add(count.into());
-                    return Ok(allocated);
+                    return Ok((largest, revision));
                 }
                 Err(TimestampError::Invalid(error)) => return Err(error.into()),
                 // Of several concurrent callers, the first extends the window and the others find
                 // it extended.
-                Err(TimestampError::WindowUsedUp) => self.maintain().await?,
+                Err(TimestampError::WindowUsedUp) => {
+                    self.spawn_change(Leadership::extend_timestamps).await?;
+                }
                 Err(TimestampError::AwaitsStores) => self.await_stores().await,
                 Err(TimestampError::AwaitsClock) => {
                     match turn {
@@ -542,6 +565,7 @@ impl Driver {
         find: impl Fn(&Scheduler) -> Option<R>,
         timeout: Duration,
     ) -> Result<Option<R>, Refusal> {
+        self.await_regions().await;
         let search = async {
             loop {
                 let changed = self.change_applied.notified();
@@ -564,9 +588,10 @@ pub(super) enum Role {
     NoLeader,
     /// Another member leads.
     Follower(StoreId),
-    /// This member leads and is loading the records.
+    /// This member leads and is loading the first records.
     Loading(Term),
-    /// This member leads and serves.
+    /// This member leads and serves. While it loads regions, all requests but those for timestamps
+    /// wait.
     Serving(Term),
     /// This member has stopped, for the given reason.
     Stopped(String),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use engine::Engine;
 use parking_lot::Mutex;
-use proto::ids::StoreId;
+use proto::ids::{RegionId, StoreId};
 use proto::{metapb, pdpb};
 use raft::{Role, Term};
 use raftstore::command::{Request, WriteResult};
@@ -29,8 +29,10 @@ use transport::{RateLimiter, Receiver, SnapshotReceiveOptions, Transport};
 
 use super::error::Error;
 use super::members::{Members, random, registry};
-use crate::core::Record;
-use crate::journal::{self, JournalError};
+use crate::journal::{self, JournalError, Page};
+
+/// The regions that a new leader loads at once. Timestamps wait while a page is applied.
+const REGIONS_PER_PAGE: usize = 1024;
 
 /// Raft role of this member in the scheduler's region.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -238,11 +240,16 @@ impl Replica {
         self.send(|reply| StoreMsg::Read(ReadRequest { header, reply })).await
     }
 
-    /// Reads all records with a read permit of `term`.
-    pub(super) async fn load(&self, term: Term) -> Result<Vec<Record>, LoadError> {
+    /// Reads the first page of records, or the one `from` a region on, with a permit of `term`.
+    pub(super) async fn load(&self, term: Term, from: Option<RegionId>) -> Result<Page, LoadError> {
         let permit = self.permit(term).await?;
         let engine = self.engine.clone();
-        let read = move || permit.read(|_| journal::load(engine.as_ref()));
+        let read = move || {
+            permit.read(|_| match from {
+                None => journal::load_first_page(engine.as_ref(), REGIONS_PER_PAGE),
+                Some(from) => journal::load_next_page(engine.as_ref(), from, REGIONS_PER_PAGE),
+            })
+        };
         let joined = tokio::task::spawn_blocking(read).await;
         let permitted = joined.map_err(|panic| LoadError::Broken(panic.to_string()))?;
         let loaded = permitted.map_err(LoadError::NotLeader)?;

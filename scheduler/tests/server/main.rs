@@ -9,6 +9,7 @@ mod failover;
 mod followers;
 mod group;
 mod majority;
+mod many_regions;
 mod members;
 mod pages;
 #[path = "../../../tests/support/ports.rs"]

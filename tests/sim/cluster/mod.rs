@@ -187,6 +187,9 @@ pub struct Cluster {
     pub(super) lagging_since: BTreeMap<(u64, usize), (raft::LogIndex, Nanos)>,
     /// The longest time that a batch of an applier without a fault takes, while that is limited.
     pub(super) apply_time_max: Option<Nanos>,
+    /// Whether a new leader of the schedulers serves only timestamps until its next tick, as it
+    /// does while it loads many regions.
+    loads_regions_late: bool,
     /// When a region last changed.
     pub(super) changed_at: BTreeMap<u64, Nanos>,
     /// Last timeline line of each region.
@@ -244,6 +247,7 @@ impl Cluster {
             leader_since: BTreeMap::new(),
             lagging_since: BTreeMap::new(),
             apply_time_max: None,
+            loads_regions_late: seed % 8 == 5,
             changed_at: BTreeMap::new(),
             notices: VecDeque::new(),
             disk_rng: Rng::new(seed, Stream::Disk),

@@ -23,6 +23,9 @@ use scheduler::core::Config;
 use scheduler::journal;
 use scheduler::leadership::Task;
 
+/// The regions in each page of records after the first.
+const REGIONS_PER_PAGE: usize = 4;
+
 impl Cluster {
     /// Process numbers of the scheduler nodes.
     pub(super) fn scheduler_nodes(&self) -> std::ops::Range<usize> {
@@ -100,6 +103,7 @@ impl Cluster {
             self.record_change(Change::SchedulerFailover);
             self.run_scheduler_task(node, task);
         }
+        self.load_missing_regions(node);
         for call in [SchedulerCall::Maintain, SchedulerCall::Tick] {
             let scheduler_node = &mut self.processes[node].scheduler_node;
             if scheduler_node.serving().is_some() {
@@ -131,7 +135,7 @@ impl Cluster {
         }
     }
 
-    /// Loads the records once the read is permitted.
+    /// Loads a page of the records once the read is permitted.
     pub(super) fn on_read_permit(
         &mut self,
         node: usize,
@@ -139,13 +143,30 @@ impl Cluster {
         permit: Result<ReadPermit, RegionError>,
     ) {
         let engine = self.processes[node].engine.clone();
-        let records = permit.and_then(|permit| permit.read(|_| journal::load(engine.as_ref())));
+        let missing = self.processes[node].scheduler_node.missing_regions();
+        let missing = missing.filter(|(own, _)| *own == term);
+        let first_regions = if self.loads_regions_late { 1 } else { usize::MAX };
+        let read = || match missing {
+            None => journal::load_first_page(engine.as_ref(), first_regions),
+            Some((_, from)) => journal::load_next_page(engine.as_ref(), from, REGIONS_PER_PAGE),
+        };
+        let page = permit.and_then(|permit| permit.read(|_| read()));
         let now_ms = self.read_scheduler_clock(node);
         let scheduler_node = &mut self.processes[node].scheduler_node;
-        let Ok(records) = records else { return scheduler_node.not_loaded(term) };
-        let records = records.expect("the scheduler's region holds its records");
-        if let Some(task) = scheduler_node.loaded(term, records, now_ms) {
+        let Ok(page) = page else { return scheduler_node.not_loaded(term) };
+        let page = page.expect("the scheduler's region holds its records");
+        if let Some(asked) = missing {
+            scheduler_node.regions_loaded(asked, page, now_ms);
+            self.load_missing_regions(node);
+            self.schedule(node, Nanos::micros(1), StoreEvent::RunScheduler);
+        } else if let Some(task) = scheduler_node.loaded(term, page, now_ms) {
             self.run_scheduler_task(node, task);
+        }
+    }
+
+    fn load_missing_regions(&mut self, node: usize) {
+        if let Some((term, _)) = self.processes[node].scheduler_node.missing_regions() {
+            self.run_scheduler_task(node, Task::Load { term });
         }
     }
 

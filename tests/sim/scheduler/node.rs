@@ -3,7 +3,8 @@
 
 use super::{AdminReply, Requester, SchedulerCall, SchedulerReply, SchedulerRequest};
 use crate::request::ClientReply;
-use proto::flotillapb::{CheckpointReport, GcRequest, HistoryRequest};
+use proto::flotillapb::{CheckpointReport, GcRequest, HistoryBreaks, HistoryRequest};
+use proto::ids::RegionId;
 use proto::metapb;
 use proto::pdpb;
 use raft::Term;
@@ -11,7 +12,8 @@ use raftstore::RegionError;
 use raftstore::command::WriteResult;
 use raftstore::msg::{NewRegion, SplitRequest};
 use scheduler::clock::{Delays, Reading};
-use scheduler::core::{Change, Config, Record, RegionInfo, Scheduler, TimestampError};
+use scheduler::core::{Change, Config, RegionInfo, Scheduler, TimestampError};
+use scheduler::journal::Page;
 use scheduler::leadership::{Decision, Leadership, Refusal, Task};
 use std::collections::VecDeque;
 
@@ -97,6 +99,11 @@ impl SchedulerNode {
         Some((self.serving()?, self.leadership.as_ref()?.core()?))
     }
 
+    /// The breaks in history, if the node serves timestamps.
+    pub fn breaks(&self) -> Option<&HistoryBreaks> {
+        self.leadership.as_ref()?.breaks()
+    }
+
     /// Applies a region heartbeat without persisting it, to test the checks that read the
     /// scheduler's state.
     #[cfg(test)]
@@ -106,10 +113,21 @@ impl SchedulerNode {
         told.expect("it serves").1.expect("a report that can be believed");
     }
 
-    /// Takes the records, read with a read permit of `term`.
-    pub fn loaded(&mut self, term: Term, records: Vec<Record>, now_ms: u64) -> Option<Task> {
-        let loaded = self.leadership.as_mut()?.loaded(term, records, now_ms);
+    /// Takes the first page of the records, read with a read permit of `term`.
+    pub fn loaded(&mut self, term: Term, page: Page, now_ms: u64) -> Option<Task> {
+        let loaded = self.leadership.as_mut()?.loaded(term, page, now_ms);
         loaded.expect("the records are a scheduler's own")
+    }
+
+    /// The term and the first region of the next page, while the node serves only timestamps.
+    pub fn missing_regions(&self) -> Option<(Term, RegionId)> {
+        self.leadership.as_ref()?.missing_regions()
+    }
+
+    pub fn regions_loaded(&mut self, asked: (Term, RegionId), page: Page, now_ms: u64) {
+        if let Some(leadership) = &mut self.leadership {
+            leadership.regions_loaded(asked, page, now_ms);
+        }
     }
 
     /// The read permit was refused.
@@ -145,6 +163,9 @@ impl SchedulerNode {
 
     /// Processes the next request.
     pub fn next_step(&mut self, now_ms: u64) -> Step {
+        if self.missing_regions().is_some() {
+            return self.next_timestamps(now_ms).unwrap_or(Step::Idle);
+        }
         let Some(leadership) = &mut self.leadership else { return Step::Idle };
         let Some(request) = self.queue.front().cloned() else { return Step::Idle };
         let is_repeated =
@@ -174,6 +195,25 @@ impl SchedulerNode {
                     }
                 }
             }
+        }
+    }
+
+    /// Serves the first request for timestamps. The others wait until all regions are loaded.
+    fn next_timestamps(&mut self, now_ms: u64) -> Option<Step> {
+        let leadership = self.leadership.as_mut()?;
+        let (index, count) = self.queue.iter().enumerate().find_map(|(index, request)| {
+            let SchedulerCall::Timestamps(count) = request.call else { return None };
+            Some((index, count))
+        })?;
+        match leadership.timestamp(count, now_ms).ok()? {
+            (term, Ok(last)) => {
+                let from = self.queue.remove(index)?.from;
+                Some(Step::Reply(term, to_client(from, ClientReply::Timestamps(last.get(), count))))
+            }
+            (_, Err(TimestampError::WindowUsedUp)) => {
+                leadership.extend_timestamps(now_ms).ok()?.task.map(Step::Run)
+            }
+            (_, Err(_)) => None,
         }
     }
 }

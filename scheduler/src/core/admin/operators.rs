@@ -271,7 +271,7 @@ impl Scheduler {
         let mut operators = Vec::new();
         for (plan, operator_id) in plans.into_iter().zip(new_ids) {
             self.schedule.operators.start(operator_id, plan, &self.regions, now_ms);
-            if let Some(queued) = self.schedule.operators.queue(operator_id) {
+            if let Some(queued) = self.schedule.operators.queue(operator_id, &self.regions) {
                 operators.push(queued.to_proto(now_ms));
             }
         }

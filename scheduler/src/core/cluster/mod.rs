@@ -268,6 +268,11 @@ impl Scheduler {
         self.regions.counts(store)
     }
 
+    /// The estimated bytes of the regions that a store leads, and of those that it has a peer of.
+    pub fn region_bytes(&self, store: StoreId) -> (u64, u64) {
+        self.regions.load(store).map_or((0, 0), |load| (load.leader_bytes, load.region_bytes))
+    }
+
     /// Allocates ids for the regions and peers that a split will create.
     pub fn ask_split(
         &mut self,

@@ -121,6 +121,11 @@ impl RegionInfo {
         self.meta.peers.iter().filter(|peer| peer.role() != PeerRole::Learner)
     }
 
+    /// The number of voters that are not reported as down.
+    pub(super) fn working_voters(&self) -> usize {
+        self.voters().filter(|peer| !is_down(self, peer.id)).count()
+    }
+
     pub(crate) fn learners(&self) -> impl Iterator<Item = &metapb::Peer> {
         self.meta.peers.iter().filter(|peer| peer.role() == PeerRole::Learner)
     }

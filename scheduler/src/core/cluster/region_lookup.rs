@@ -211,9 +211,25 @@ impl RegionLookup<'_> {
         limit: usize,
         covered: bool,
     ) -> Result<Vec<RegionInfo>, Error> {
+        self.batch_scan_from(ranges, &Bytes::new(), limit, covered)
+    }
+
+    /// Like [`Self::batch_scan`], for the parts of the ranges that begin at `from`.
+    pub(crate) fn batch_scan_from(
+        &self,
+        ranges: &[pdpb::KeyRange],
+        from: &Bytes,
+        limit: usize,
+        covered: bool,
+    ) -> Result<Vec<RegionInfo>, Error> {
         check_order(ranges)?;
         let mut all: Vec<RegionInfo> = Vec::new();
-        for range in ranges {
+        for whole in ranges {
+            if whole.start_key < *from && !before_end(from, &whole.end_key) {
+                continue;
+            }
+            let start_key = from.max(&whole.start_key).clone();
+            let range = &pdpb::KeyRange { start_key, end_key: whole.end_key.clone() };
             let remaining = limit - all.len();
             // One more region is read, because the first may be the last of the range before.
             let mut found =

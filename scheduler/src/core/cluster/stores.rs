@@ -52,6 +52,13 @@ impl Stores {
         }
     }
 
+    /// Lets the silence of all stores begin now.
+    pub(crate) fn count_as_heard(&mut self, now_ms: u64) {
+        for store in self.by_id.values_mut() {
+            store.last_heartbeat_ms = now_ms;
+        }
+    }
+
     /// Notes that a store has registered.
     pub(super) fn touch(&mut self, id: StoreId, now_ms: u64) {
         if let Some(store) = self.by_id.get_mut(&id) {

@@ -6,6 +6,7 @@ mod convergence;
 mod directories;
 mod garbage;
 mod instructions;
+mod many_regions;
 mod merging;
 mod operators;
 mod refusals;

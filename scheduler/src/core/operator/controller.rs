@@ -2,6 +2,9 @@
 //!
 //! They are kept in memory only. A new leader of the scheduler starts without any: whatever an
 //! abandoned operator left half done is visible in its region, and the checkers repair it.
+//!
+//! What the operators mean for each store is kept as running sums, so that no decision has to look
+//! at all of them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -24,6 +27,10 @@ pub(crate) struct OperatorController {
     started: BTreeMap<&'static str, u64>,
     /// Regions whose operator ended for lack of a heartbeat, until they send one.
     unanswered: BTreeSet<RegionId>,
+    /// The number of running operators of each kind.
+    counts: BTreeMap<OperatorKind, u64>,
+    /// For each store, the sum of what the running operators have `counted` for it.
+    influence: BTreeMap<StoreId, StoreInfluence>,
 }
 
 impl OperatorController {
@@ -41,7 +48,7 @@ impl OperatorController {
     }
 
     pub(crate) fn count(&self, kind: OperatorKind) -> u64 {
-        self.running().filter(|operator| operator.plan.kind == kind).count() as u64
+        self.counts.get(&kind).copied().unwrap_or(0)
     }
 
     pub(crate) fn count_by_origin(&self, origin: &str) -> u64 {
@@ -54,13 +61,12 @@ impl OperatorController {
 
     /// Operators that still add a peer to this store or remove one from it.
     pub(crate) fn count_on(&self, store: StoreId) -> u64 {
-        let active = self.running().filter(|operator| !operator.is_queued);
-        active.filter(|operator| operator.stores_moved().any(|moved| moved == store)).count() as u64
+        self.influence(store).moves.unsigned_abs()
     }
 
     /// The bytes that operators have yet to copy to a store.
     pub(crate) fn incoming_bytes(&self, store: StoreId) -> i128 {
-        self.running().map(|operator| i128::from(operator.incoming_bytes(store))).sum()
+        self.influence(store).incoming_bytes
     }
 
     pub(crate) fn is_unanswered(&self, region: RegionId) -> bool {
@@ -77,42 +83,43 @@ impl OperatorController {
     }
 
     /// Makes an operator wait for [`Self::release_queued`].
-    pub(crate) fn queue(&mut self, id: u64) -> Option<&Operator> {
-        let operator = self.running.get_mut(&id)?;
-        operator.is_queued = true;
-        Some(operator)
+    pub(crate) fn queue(&mut self, id: u64, tree: &RegionTree) -> Option<&Operator> {
+        self.running.get_mut(&id)?.is_queued = true;
+        self.recount(id, tree);
+        self.running.get(&id)
     }
 
     /// Lets queued operators begin whose stores have fewer than `store_limit` operators.
-    pub(crate) fn release_queued(&mut self, store_limit: u64) {
-        let mut counts: BTreeMap<StoreId, u64> = BTreeMap::new();
-        let active = self.running().filter(|operator| !operator.is_queued);
-        for store in active.flat_map(Operator::stores_moved) {
-            *counts.entry(store).or_default() += 1;
-        }
-        for operator in self.running.values_mut().filter(|operator| operator.is_queued) {
-            let has_slot = |store| counts.get(&store).is_none_or(|count| *count < store_limit);
-            if operator.stores_moved().all(has_slot) {
-                operator.is_queued = false;
-                operator.stores_moved().for_each(|store| *counts.entry(store).or_default() += 1);
+    pub(crate) fn release_queued(&mut self, store_limit: u64, tree: &RegionTree) {
+        let queued = self.running().filter(|operator| operator.is_queued);
+        for id in Vec::from_iter(queued.map(|operator| operator.id)) {
+            if self.running[&id].stores_moved().all(|store| self.count_on(store) < store_limit) {
+                self.running.entry(id).and_modify(|operator| operator.is_queued = false);
+                self.recount(id, tree);
             }
         }
     }
 
-    /// The effect of all unfinished steps on each store.
-    pub(crate) fn influence(&self, tree: &RegionTree) -> BTreeMap<StoreId, StoreInfluence> {
-        let mut sums: BTreeMap<StoreId, StoreInfluence> = BTreeMap::new();
-        for operator in self.running() {
-            let Some(info) = tree.by_id(operator.plan.region) else { continue };
-            operator.influence(info, |store, more| {
-                let sum = sums.entry(store).or_default();
-                sum.regions += more.regions;
-                sum.score += more.score;
-                sum.leaders += more.leaders;
-                sum.flow += more.flow;
-            });
+    /// The effect of all unfinished steps on a store.
+    pub(crate) fn influence(&self, store: StoreId) -> StoreInfluence {
+        self.influence.get(&store).copied().unwrap_or_default()
+    }
+
+    /// Brings the sums up to date with an operator and its region.
+    fn recount(&mut self, id: u64, tree: &RegionTree) {
+        let Some(operator) = self.running.get_mut(&id) else { return };
+        let current = tree.by_id(operator.plan.region).map(|info| operator.influence(info));
+        let earlier = std::mem::replace(&mut operator.counted, current.unwrap_or_default());
+        for &(store, more) in &operator.counted {
+            *self.influence.entry(store).or_default() += more;
         }
-        sums
+        self.subtract(earlier);
+    }
+
+    fn subtract(&mut self, counted: Vec<(StoreId, StoreInfluence)>) {
+        for (store, less) in counted {
+            *self.influence.entry(store).or_default() += -less;
+        }
     }
 
     /// Starts an operator; false if one of its regions has an operator of the same or higher
@@ -140,7 +147,9 @@ impl OperatorController {
         for region in regions {
             self.by_region.insert(region, id);
         }
+        *self.counts.entry(plan.kind).or_default() += 1;
         self.running.insert(id, Operator::new(id, plan, info, now_ms));
+        self.recount(id, tree);
         true
     }
 
@@ -149,6 +158,8 @@ impl OperatorController {
         for region in operator.regions() {
             self.by_region.remove(&region);
         }
+        *self.counts.entry(operator.plan.kind).or_default() -= 1;
+        self.subtract(std::mem::take(&mut operator.counted));
         operator.state = state;
         operator.reason = reason;
         if self.ended.len() == HISTORY_MAX {
@@ -169,7 +180,10 @@ impl OperatorController {
         // The target of a merge is checked as well, but its leader gets no instruction.
         let instruct = operator.plan.region == region;
         match operator.progress(tree, instruct, now_ms) {
-            Progress::Running(instruction) => instruction.map(|instruction| *instruction),
+            Progress::Running(instruction) => {
+                self.recount(id, tree);
+                instruction.map(|instruction| *instruction)
+            }
             Progress::Ended(state, reason) => {
                 self.end(id, state, reason, now_ms);
                 None

@@ -5,6 +5,7 @@ pub(super) mod controller;
 pub(super) mod step;
 
 use std::collections::BTreeSet;
+use std::ops::{AddAssign, Neg};
 
 use proto::flotillapb::{self, OperatorState};
 use proto::ids::{RegionId, StoreId};
@@ -78,6 +79,8 @@ pub(super) struct Operator {
     /// yet.
     pub(super) is_queued: bool,
     region_at_start: RegionInfo,
+    /// What the controller has added to its sums for this operator.
+    counted: Vec<(StoreId, StoreInfluence)>,
     /// Index of the current step.
     at: usize,
     started_ms: u64,
@@ -105,10 +108,37 @@ pub(super) enum Progress {
 /// The effect of an operator's unfinished steps on a store (PD: `StoreInfluence`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct StoreInfluence {
-    pub(super) regions: i64,
     pub(super) score: i64,
     pub(super) leaders: i64,
     pub(super) flow: i64,
+    /// The peers that are being added or removed. Those of queued operators do not count.
+    moves: i64,
+    /// The bytes that have yet to be copied to the store.
+    incoming_bytes: i128,
+}
+
+impl AddAssign for StoreInfluence {
+    fn add_assign(&mut self, more: Self) {
+        self.score += more.score;
+        self.leaders += more.leaders;
+        self.flow += more.flow;
+        self.moves += more.moves;
+        self.incoming_bytes += more.incoming_bytes;
+    }
+}
+
+impl Neg for StoreInfluence {
+    type Output = Self;
+
+    fn neg(self) -> Self {
+        Self {
+            score: -self.score,
+            leaders: -self.leaders,
+            flow: -self.flow,
+            moves: -self.moves,
+            incoming_bytes: -self.incoming_bytes,
+        }
+    }
 }
 
 impl Operator {
@@ -126,6 +156,7 @@ impl Operator {
             reason: String::new(),
             is_queued: false,
             region_at_start,
+            counted: Vec::new(),
             at: 0,
             started_ms: now_ms,
             step_started_ms: now_ms,
@@ -281,39 +312,44 @@ impl Operator {
         None
     }
 
-    /// Reports the effect of the remaining steps on each store.
-    pub(super) fn influence(
-        &self,
-        info: &RegionInfo,
-        mut add: impl FnMut(StoreId, StoreInfluence),
-    ) {
-        let score = info.score() as i64;
-        let flow = info.flow.bytes() as i64;
-        let unchanged = StoreInfluence::default();
-        let gains_peer = StoreInfluence { regions: 1, score, ..unchanged };
-        let loses_peer = StoreInfluence { regions: -1, score: -score, ..unchanged };
-        let gains_leader = StoreInfluence { leaders: 1, flow, ..unchanged };
-        let loses_leader = StoreInfluence { leaders: -1, flow: -flow, ..unchanged };
+    /// The effects of the remaining steps. A store may have several.
+    fn influence(&self, info: &RegionInfo) -> Vec<(StoreId, StoreInfluence)> {
+        let none = StoreInfluence::default();
+        let peer = StoreInfluence { score: info.score() as i64, ..none };
+        let leadership = StoreInfluence { leaders: 1, flow: info.flow.bytes() as i64, ..none };
+        let removal = StoreInfluence { moves: (!self.is_queued).into(), ..none };
+        let incoming_bytes = self.region_at_start.approximate_size.into();
+        let copy = StoreInfluence { incoming_bytes, ..removal };
 
+        let mut effects = Vec::new();
         let mut leader = info.leader_store();
         for step in &self.plan.steps[self.at..] {
             match step {
-                Step::AddLearner(new) if new.find(info).is_none() => add(new.store, gains_peer),
-                Step::RemovePeer(old) if old.find(info).is_some() => add(old.store, loses_peer),
+                Step::AddLearner(new) => {
+                    effects.push((new.store, copy));
+                    if new.find(info).is_none() {
+                        effects.push((new.store, peer));
+                    }
+                }
+                Step::RemovePeer(old) => {
+                    effects.push((old.store, removal));
+                    if old.find(info).is_some() {
+                        effects.push((old.store, -peer));
+                    }
+                }
                 Step::TransferLeader { to, leave } => {
                     let has_left = leave.is_some() && leader != *leave;
                     if leader == Some(*to) || has_left {
                         continue;
                     }
-                    if let Some(from) = leader {
-                        add(from, loses_leader);
-                    }
-                    add(*to, gains_leader);
+                    effects.extend(leader.map(|from| (from, -leadership)));
+                    effects.push((*to, leadership));
                     leader = Some(*to);
                 }
                 _ => {}
             }
         }
+        effects
     }
 
     /// Stores to which a remaining step adds a peer, or from which it removes one.
@@ -323,16 +359,6 @@ impl Operator {
             _ => None,
         };
         self.plan.steps[self.at..].iter().filter_map(moved)
-    }
-
-    /// The bytes that the remaining steps copy to a store.
-    pub(super) fn incoming_bytes(&self, store: StoreId) -> u64 {
-        let adds = |step: &Step| matches!(step, Step::AddLearner(new) if new.store == store);
-        if self.plan.steps[self.at..].iter().any(adds) {
-            self.region_at_start.approximate_size
-        } else {
-            0
-        }
     }
 
     pub(super) fn to_proto(&self, now_ms: u64) -> flotillapb::Operator {

@@ -1,7 +1,6 @@
-//! Builds the [`Overview`], in one pass over the regions that allocates only for each segment.
+//! Builds the [`Overview`], in one [`Walk`] over the regions that allocates only for each segment.
 //!
-//! The pass goes in short steps, between which the scheduler serves timestamps. It is no snapshot:
-//! a region that splits or merges at the position of the pass is missing from this one answer.
+//! A region that splits or merges at the position of the walk is missing from this one answer.
 
 pub(super) mod history;
 
@@ -13,17 +12,17 @@ use proto::metapb::Peer;
 use proto::{codec, escape, flotillapb};
 
 use self::history::{RegionEvent, events_between};
-use super::Scheduler;
 use super::cluster::bootstrap::sentinel;
 use super::cluster::region_info::{RegionInfo, is_down};
 use super::cluster::store::{StoreCondition, StoreInfo, StoreRates, condition_name};
 use super::operator::step::Step;
 use super::placement::has_majority;
+use super::walk::{REGIONS_PER_STEP, Walk};
+use super::{Error, Scheduler};
 use crate::overview::{
     Gateway, KeyLocation, Operator, Overview, RegionTotals, Segment, Selection, Store,
 };
 
-const REGIONS_PER_STEP: usize = 256;
 const SEGMENTS_MAX: usize = 64;
 const OPERATORS_MAX: usize = 50;
 const KEY_BYTES_MAX: usize = 96;
@@ -56,9 +55,8 @@ struct RegionHealth {
 impl Scheduler {
     /// Builds the whole overview at once, without the members of the scheduler.
     pub fn overview(&self, selection: Selection, time_ms: u64) -> Overview {
-        let mut builder = self.begin_overview(selection, time_ms);
-        while builder.step(self) {}
-        builder.finish()
+        let builder = self.begin_overview(selection, time_ms);
+        self.complete(builder, time_ms).expect("no step of an overview fails")
     }
 
     pub(crate) fn begin_overview(&self, selection: Selection, time_ms: u64) -> OverviewBuilder {
@@ -190,9 +188,10 @@ impl Scheduler {
     }
 }
 
-impl OverviewBuilder {
-    /// Adds the next regions. Returns whether more follow.
-    pub(crate) fn step(&mut self, core: &Scheduler) -> bool {
+impl Walk for OverviewBuilder {
+    type Output = Overview;
+
+    fn step(&mut self, core: &Scheduler, _: u64) -> Result<bool, Error> {
         let from = std::mem::take(&mut self.next_key);
         let mut regions = core.regions.entries_from(&from, REGIONS_PER_STEP).peekable();
         while let Some(info) = regions.next() {
@@ -202,13 +201,15 @@ impl OverviewBuilder {
                 self.next_key = info.meta.end_key.clone();
             }
         }
-        !self.next_key.is_empty()
+        Ok(!self.next_key.is_empty())
     }
 
-    pub(crate) fn finish(self) -> Overview {
+    fn finish(self) -> Overview {
         self.overview
     }
+}
 
+impl OverviewBuilder {
     fn add_region(&mut self, info: &RegionInfo, ends_step: bool) {
         let health = self.health_of(info);
         let position = self.overview.regions.count;
@@ -257,7 +258,7 @@ impl OverviewBuilder {
             return;
         }
         let band = &mut self.overview.band;
-        // Splits during the pass may make the last segment longer.
+        // Splits during the walk may make the last segment longer.
         let index = ((position - first) / self.per_segment).min(SEGMENTS_MAX - 1);
         if index == band.len() {
             band.push(Segment {

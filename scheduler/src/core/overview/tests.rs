@@ -170,12 +170,12 @@ fn regions_may_split_and_merge_between_the_steps_of_an_overview() {
             report(leader, 100 + at, [at, (at + 2) % 2048], [1, 2, 3], [2, 6]);
         }
         let mut builder = leader.core.begin_overview(Selection::default(), leader.now_ms);
-        assert!(builder.step(&leader.core));
+        assert!(builder.step(&leader.core, leader.now_ms).unwrap());
         assert_eq!(builder.overview.regions.count, REGIONS_PER_STEP);
         for at in (0..2048).step_by(width as usize) {
             report(leader, 100 + at, [at, (at + width) % 2048], [1, 2, 3], [3, 6]);
         }
-        while builder.step(&leader.core) {}
+        while builder.step(&leader.core, leader.now_ms).unwrap() {}
         let Overview { band, regions, .. } = builder.finish();
         assert_eq!([regions.count, band.iter().map(|part| part.regions.count).sum()], [count; 2]);
         assert!(band.len() <= SEGMENTS_MAX && band.last().unwrap().end.is_empty());

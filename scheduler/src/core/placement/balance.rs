@@ -6,9 +6,10 @@
 //! for cold ones, so that the number of leaders stays even and the balancers do not revert each
 //! other's moves.
 //!
-//! Each round considers a bounded number of regions of each store, starting where the last one
-//! ended.
+//! Each round considers a slice of the regions of each store, starting where the last one ended.
+//! The more stores there are, the shorter are the slices, so that a round takes a bounded time.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use proto::ids::{RegionId, StoreId};
@@ -23,8 +24,13 @@ use crate::core::operator::builder::{self, Goal};
 use crate::core::operator::step::Step;
 use crate::core::operator::{OperatorKind, OperatorPlan, StoreInfluence};
 
-/// Regions of one store that one round considers.
-const CANDIDATES: usize = 256;
+/// The least and the most regions of one store that one round considers.
+const SLICE_REGIONS_MIN: usize = 8;
+pub(super) const SLICE_REGIONS_MAX: usize = 256;
+/// The leaders that one round considers, on all stores together.
+const ROUND_LEADERS: usize = 2048;
+/// The combinations of a source, a region and a target that one round considers.
+const ROUND_MOVES: usize = 32_768;
 /// Difference between two stores, in average regions, below which no peer moves.
 const GAP_REGIONS: i64 = 3;
 /// A store's score may be off by this fraction (1/n).
@@ -40,6 +46,9 @@ pub(super) struct Round {
 
 /// The balanced quantity of each store.
 type Sums = BTreeMap<StoreId, i64>;
+
+/// For pairs of stores, a region whose leader could move from the first to the second.
+type Transfers<'a> = BTreeMap<(StoreId, StoreId), &'a RegionInfo>;
 
 /// The region scores of the balanced stores, including unfinished operators.
 struct Scores {
@@ -75,11 +84,10 @@ impl<'a> ClusterView<'a> {
 
     /// For each balanced store, a quantity of its load plus what running operators will add to it.
     fn sums(&self, current: fn(&StoreLoad) -> i64, pending: fn(&StoreInfluence) -> i64) -> Sums {
-        let influence = self.operators.influence(self.tree);
         let mut sums = Sums::new();
         for store in self.balanced_stores() {
             let now = self.tree.load(store).map_or(0, current);
-            sums.insert(store, now + influence.get(&store).map_or(0, pending));
+            sums.insert(store, now + pending(&self.operators.influence(store)));
         }
         sums
     }
@@ -88,47 +96,42 @@ impl<'a> ClusterView<'a> {
         self.sums(|load| load.led.len() as i64, |influence| influence.leaders)
     }
 
-    /// Up to [`CANDIDATES`] of the given regions that have no operator; `round_number` selects the
-    /// slice.
-    fn free_regions(&self, regions: &BTreeSet<RegionId>, round_number: u64) -> Vec<&'a RegionInfo> {
-        let skip = if regions.len() > CANDIDATES {
-            (round_number as usize).wrapping_mul(CANDIDATES) % regions.len()
-        } else {
-            0
-        };
+    /// Those regions of a [`slice()`] that have no operator.
+    fn free_regions(
+        &self,
+        regions: &BTreeSet<RegionId>,
+        round_number: u64,
+        length: usize,
+    ) -> Vec<&'a RegionInfo> {
         let tree = self.tree;
-        let in_turn = regions.iter().skip(skip).chain(regions.iter().take(skip));
-        in_turn
-            .take(CANDIDATES)
-            .copied()
+        slice(regions, round_number, length.clamp(SLICE_REGIONS_MIN, SLICE_REGIONS_MAX))
+            .into_iter()
             .filter(|region| self.operators.of_region(*region).is_none())
             .filter_map(|region| tree.by_id(region))
             .collect()
     }
 
-    fn led_by(&self, store: StoreId, round_number: u64) -> Vec<&'a RegionInfo> {
-        let Some(load) = self.tree.load(store) else { return Vec::new() };
-        self.free_regions(&load.led, round_number)
+    /// The number of stores that are no tombstones, but at least 1.
+    fn member_count(&self) -> usize {
+        self.stores.iter().filter(|store| !store.is_tombstone()).count().max(1)
     }
 
-    /// For each pair of stores, one region whose leader could move from the first to the second.
-    fn transfers(
-        &self,
-        sums: &Sums,
-        round_number: u64,
-    ) -> BTreeMap<(StoreId, StoreId), &'a RegionInfo> {
-        let mut found = BTreeMap::new();
-        for &from in sums.keys() {
-            for info in self.led_by(from, round_number) {
-                for to in self.leader_targets(info) {
-                    let is_new = to != from && !found.contains_key(&(from, to));
-                    if is_new && sums.contains_key(&to) && self.why_unreachable(info).is_none() {
-                        found.insert((from, to), info);
-                    }
+    fn led_by(&self, store: StoreId, round_number: u64) -> Vec<&'a RegionInfo> {
+        let Some(load) = self.tree.load(store) else { return Vec::new() };
+        let length = ROUND_LEADERS / self.member_count();
+        self.free_regions(&load.led, round_number, length)
+    }
+
+    /// Adds, for each other store, one region whose leader could move there from `from`.
+    fn add_transfers(&self, found: &mut Transfers<'a>, from: StoreId, sums: &Sums, round: u64) {
+        for info in self.led_by(from, round) {
+            for to in self.leader_targets(info) {
+                let is_new = to != from && !found.contains_key(&(from, to));
+                if is_new && sums.contains_key(&to) && self.why_unreachable(info).is_none() {
+                    found.insert((from, to), info);
                 }
             }
         }
-        found
     }
 
     /// Balances the number of leaders.
@@ -145,10 +148,22 @@ impl<'a> ClusterView<'a> {
         if highest - lowest < 2 {
             return None;
         }
-        let edges = self.transfers(counts, round_number);
-        let direct = edges.keys().filter(|(from, to)| counts[from] - counts[to] >= 2);
-        let path = match direct.max_by_key(|(from, to)| (counts[from] - counts[to], *from, *to)) {
-            Some(&edge) => vec![edge],
+        let mut sources: Vec<StoreId> = counts.keys().copied().collect();
+        sources.sort_by_key(|store| Reverse((counts[store], *store)));
+        let mut edges = Transfers::new();
+        let mut best_direct = None;
+        for from in sources {
+            // Once no transfer from this store could be better, none from the later ones could.
+            let best_possible = (counts[&from] - lowest, from);
+            if best_direct.is_some_and(|(gap, source, _)| (gap, source) > best_possible) {
+                break;
+            }
+            self.add_transfers(&mut edges, from, counts, round_number);
+            let direct = targets_of(&edges, from).map(|to| (counts[&from] - counts[&to], from, to));
+            best_direct = best_direct.max(direct.filter(|(gap, ..)| *gap >= 2).max());
+        }
+        let path = match best_direct {
+            Some((_, from, to)) => vec![(from, to)],
             // If no direct transfer helps, leaders move along a path of stores, all at once.
             None => shortest_path(&edges, busiest, idlest),
         };
@@ -178,10 +193,15 @@ impl<'a> ClusterView<'a> {
         spare.is_some_and(|spare| spare + i128::from(leaving.max(0)) < 0)
     }
 
-    /// Regions of a store that have no operator: pending peers first, leaders last.
-    pub(super) fn movable(&self, from: StoreId, round_number: u64) -> Vec<&'a RegionInfo> {
+    /// A slice of a store's regions that have no operator: pending peers first, leaders last.
+    pub(super) fn movable(
+        &self,
+        from: StoreId,
+        round_number: u64,
+        length: usize,
+    ) -> Vec<&'a RegionInfo> {
         let Some(load) = self.tree.load(from) else { return Vec::new() };
-        let mut found = self.free_regions(&load.regions, round_number);
+        let mut found = self.free_regions(&load.regions, round_number, length);
         found.sort_by_cached_key(|info| {
             let has_data = info.pending_peers.iter().all(|peer| peer.store_id != from.get());
             let leads = info.leader_store() == Some(from);
@@ -191,8 +211,14 @@ impl<'a> ClusterView<'a> {
     }
 
     /// Moves a peer away from a store that lacks space, or else balances the scores of stores in
-    /// relation to their capacities.
-    pub(super) fn balance_regions(&self, round_number: u64, alloc_peer: AllocPeerId<'_>) -> Round {
+    /// relation to their capacities. `exhausted` collects the stores from which nothing could move,
+    /// so that the further rounds of a tick do not search them again.
+    pub(super) fn balance_regions(
+        &self,
+        round_number: u64,
+        exhausted: &mut BTreeSet<StoreId>,
+        alloc_peer: AllocPeerId<'_>,
+    ) -> Round {
         let scores = self.scores();
         let mut stores = self.balanced_stores();
         let mut round = Round { view: self.show_regions(&stores), ..Round::default() };
@@ -203,7 +229,11 @@ impl<'a> ClusterView<'a> {
         });
         // The fullest store comes first, and its targets are the stores that remain.
         while let Some(from) = stores.pop() {
+            if exhausted.contains(&from) {
+                continue;
+            }
             let Some((info, to)) = self.find_move(from, &stores, &scores, round_number) else {
+                exhausted.insert(from);
                 continue;
             };
             let goal = Goal::of(info).without(from).with(to);
@@ -231,7 +261,7 @@ impl<'a> ClusterView<'a> {
         // The regions are listed only if there is a target for a region of the least score.
         let mut targets = targets.iter().copied().filter(|&to| helps(0, to)).peekable();
         targets.peek()?;
-        let movable = self.movable(from, round_number);
+        let movable = self.movable(from, round_number, ROUND_MOVES / self.member_count().pow(2));
         for to in targets {
             let room_bytes = self.room_bytes(to, KeepFree::ReserveAndHeadroom);
             for &info in &movable {
@@ -327,16 +357,33 @@ fn transfer(info: &RegionInfo, to: StoreId, origin: &'static str) -> OperatorPla
     OperatorPlan::new(info.id(), OperatorKind::Leader, origin, description, steps)
 }
 
+/// Up to `length` of the regions. The slices of consecutive rounds follow each other.
+pub(super) fn slice(
+    regions: &BTreeSet<RegionId>,
+    round_number: u64,
+    length: usize,
+) -> Vec<RegionId> {
+    let skip = if regions.len() > length {
+        (round_number as usize).wrapping_mul(length) % regions.len()
+    } else {
+        0
+    };
+    let in_turn = regions.iter().skip(skip).chain(regions.iter().take(skip));
+    in_turn.take(length).copied().collect()
+}
+
+/// The stores to which a leader could move from this one.
+fn targets_of(edges: &Transfers<'_>, from: StoreId) -> impl Iterator<Item = StoreId> {
+    let pairs = edges.range((from, StoreId::default())..).map(|(pair, _)| *pair);
+    pairs.take_while(move |(source, _)| *source == from).map(|(_, to)| to)
+}
+
 /// The edges of the shortest path between two stores, the last one first; empty if there is none.
-fn shortest_path(
-    edges: &BTreeMap<(StoreId, StoreId), &RegionInfo>,
-    from: StoreId,
-    to: StoreId,
-) -> Vec<(StoreId, StoreId)> {
+fn shortest_path(edges: &Transfers<'_>, from: StoreId, to: StoreId) -> Vec<(StoreId, StoreId)> {
     let mut came_from: BTreeMap<StoreId, StoreId> = BTreeMap::new();
     let mut queue = VecDeque::from([from]);
     while let Some(here) = queue.pop_front() {
-        for &(_, there) in edges.keys().filter(|(start, _)| *start == here) {
+        for there in targets_of(edges, here) {
             if there != from && !came_from.contains_key(&there) {
                 came_from.insert(there, here);
                 queue.push_back(there);

@@ -4,7 +4,7 @@
 //! has no room; or if a store is below its reserve, and no other store can take its peers. One
 //! region stands for each kind of move. While all stores have room, no region is looked at.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use proto::flotillapb::StuckWork;
@@ -12,6 +12,7 @@ use proto::flotillapb::stuck_work::Kind;
 use proto::ids::{RegionId, StoreId};
 
 use super::ClusterView;
+use super::balance::SLICE_REGIONS_MAX;
 use super::capacity::KeepFree;
 use super::checkers::{AllocPeerId, unused_peer_id};
 use crate::core::cluster::region_info::{RegionInfo, region_stores};
@@ -82,7 +83,8 @@ impl BlockedMoves {
         };
 
         let balancing = view.blocked_departure().or_else(|| {
-            let round = without_reserve.balance_regions(0, &mut unused_peer_id);
+            let round =
+                without_reserve.balance_regions(0, &mut BTreeSet::new(), &mut unused_peer_id);
             view.blocked_arrival(round.plans.first()?)
         });
         record("balance-region", Kind::Move, balancing);
@@ -151,7 +153,7 @@ impl ClusterView<'_> {
         if !self.is_below_reserve(from) || self.operators.count_on(from) > 0 {
             return None;
         }
-        let regions = self.movable(from, 0);
+        let regions = self.movable(from, 0, SLICE_REGIONS_MAX);
         for info in &regions {
             let accepts =
                 |&to: &StoreId| self.has_room_for(to, info) && self.can_replace(info, from, to);

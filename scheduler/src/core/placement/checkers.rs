@@ -3,6 +3,8 @@
 //! In this order: leave an abandoned joint membership; replace or remove peers on dead or draining
 //! stores; promote or remove abandoned learners; add missing peers; remove surplus ones; improve
 //! the isolation. A region that could not execute an operator gets none.
+//!
+//! Only the patrol checks the isolation: that looks at all stores, and no heartbeat changes it.
 
 use std::collections::BTreeSet;
 
@@ -53,6 +55,15 @@ impl ClusterView<'_> {
     pub(crate) fn needed_repair(&self, info: &RegionInfo) -> Result<Option<String>, Blocked> {
         let plan = self.check_peers(info, &mut unused_peer_id)?;
         Ok(plan.map(|plan| plan.description))
+    }
+
+    /// Whether [`Self::check_peers`] may find work. It finds none in a region that only waits for a
+    /// disconnected store.
+    pub(super) fn may_need_repair(&self, info: &RegionInfo) -> bool {
+        let is_settled = |peer: &metapb::Peer| {
+            peer.role() == PeerRole::Voter && !self.is_lost(info, peer) && !self.is_leaving(peer)
+        };
+        info.meta.peers.len() != self.target_replicas() || !info.meta.peers.iter().all(is_settled)
     }
 
     /// Whether a peer of the region has to be replaced because it is dead.
@@ -223,7 +234,6 @@ impl ClusterView<'_> {
     /// The store of the peer to remove: one that is down or pending, else the one whose removal
     /// keeps the best isolation, else not the leader, else the one on the fullest store.
     fn peer_to_remove(&self, info: &RegionInfo) -> Option<StoreId> {
-        let influence = self.operators.influence(self.tree);
         let capacities = self.capacities();
         let held = region_stores(&info.meta);
         let leader = info.leader.map(|leader| leader.id);
@@ -232,10 +242,23 @@ impl ClusterView<'_> {
             let mut rest = held.clone();
             rest.remove(&store);
             let broken = is_down(info, peer.id) || is_pending(info, peer.id);
-            let score = capacities.share(store, self.region_score(store, &influence));
+            let score = capacities.share(store, self.region_score(store));
             (broken, self.isolation_score(&rest), Some(peer.id) != leader, score, peer.id)
         };
         info.meta.peers.iter().max_by_key(rank).map(|peer| peer.store_id.into())
+    }
+
+    /// Whether any store would spread the region better than `from` does. This costs far less than
+    /// the choice of a target.
+    fn has_better_isolated_store(&self, info: &RegionInfo, from: StoreId) -> bool {
+        let others = self.stores_beside(info, from);
+        let current = self.stores.get(from).map_or(0, |own| self.added_isolation(own, &others));
+        self.stores.iter().any(|store| {
+            let is_other = others.iter().any(|other| other.id() == store.id());
+            !is_other
+                && self.added_isolation(store, &others) > current
+                && self.check_target(store.id()).is_ok()
+        })
     }
 
     /// Moves a peer if that improves the isolation.
@@ -251,7 +274,7 @@ impl ClusterView<'_> {
         let held = region_stores(&info.meta);
         let mut best_score = self.isolation_score(&held);
         let mut best_move = None;
-        for &from in &held {
+        for &from in held.iter().filter(|&&from| self.has_better_isolated_store(info, from)) {
             let mut others = held.clone();
             others.remove(&from);
             let Ok(to) = self.best_target(info, &others, Need::Spread(from)) else { continue };

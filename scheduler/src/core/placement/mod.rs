@@ -21,9 +21,9 @@ pub(super) mod size_checkers;
 mod stuck_work;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use proto::ids::StoreId;
+use proto::ids::{RegionId, StoreId};
 use proto::metapb::{self, PeerRole};
 use proto::pdpb;
 
@@ -33,9 +33,9 @@ use super::cluster::region_info::{RegionInfo, can_lead, is_down, region_stores};
 use super::cluster::regions::RegionTree;
 use super::cluster::store::{StoreCondition, StoreInfo, condition_name};
 use super::cluster::stores::Stores;
+use super::operator::OperatorPlan;
 use super::operator::controller::OperatorController;
 use super::operator::step::Step;
-use super::operator::{OperatorPlan, StoreInfluence};
 use super::settings::Settings;
 
 /// Replicas of each region unless `max_replicas` is set.
@@ -149,7 +149,7 @@ impl ClusterView<'_> {
                 StoreCondition::Up | StoreCondition::Disconnected | StoreCondition::Down
             )
         };
-        self.stores.iter().filter(counts).count().clamp(1, REPLICAS.max(self.first_replicas))
+        self.stores.iter().filter(counts).take(REPLICAS.max(self.first_replicas)).count().max(1)
     }
 
     /// Checks whether a store may receive a peer, whatever its running operators.
@@ -267,6 +267,17 @@ impl ClusterView<'_> {
         sum
     }
 
+    /// What `store` adds to the isolation score of `others`.
+    pub(super) fn added_isolation(&self, store: &StoreInfo, others: &[&StoreInfo]) -> u128 {
+        others.iter().map(|other| self.pair_isolation(store, other)).sum()
+    }
+
+    /// The stores of a region's peers, apart from one.
+    pub(super) fn stores_beside(&self, info: &RegionInfo, store: StoreId) -> Vec<&StoreInfo> {
+        let others = info.meta.peers.iter().filter(|peer| peer.store_id != store.get());
+        others.filter_map(|peer| self.stores.get(peer.store_id.into())).collect()
+    }
+
     fn pair_isolation(&self, one: &StoreInfo, other: &StoreInfo) -> u128 {
         let weight = |level: usize| 1u128 << (BITS_PER_LEVEL * level);
         let labels = &self.settings.location_labels;
@@ -282,13 +293,9 @@ impl ClusterView<'_> {
     }
 
     /// A store's region score, including unfinished operators.
-    pub(super) fn region_score(
-        &self,
-        store: StoreId,
-        influence: &BTreeMap<StoreId, StoreInfluence>,
-    ) -> i64 {
+    pub(super) fn region_score(&self, store: StoreId) -> i64 {
         let now = self.tree.load(store).map_or(0, |load| load.score as i64);
-        now + influence.get(&store).map_or(0, |more| more.score)
+        now + self.operators.influence(store).score
     }
 
     /// The best store for another peer beside those on `others`, or the reason why there is none.
@@ -304,7 +311,7 @@ impl ClusterView<'_> {
             Need::Spread(from) => (Some(from), KeepFree::ReserveAndHeadroom),
         };
         let held = &region_stores(&info.meta) | others;
-        let influence = self.operators.influence(self.tree);
+        let beside: Vec<_> = others.iter().filter_map(|&other| self.stores.get(other)).collect();
         let capacities = self.capacities();
         let mut best: Option<Rank> = None;
         let mut reasons = Vec::new();
@@ -319,11 +326,9 @@ impl ClusterView<'_> {
             } else if self.room_bytes(id, keep) < info.approximate_size.into() {
                 reasons.push(TargetRejection::LowSpace(store.free_percent().unwrap_or(0)));
             } else {
-                let mut with = others.clone();
-                with.insert(id);
-                let score = self.region_score(id, &influence) + info.score() as i64;
+                let score = self.region_score(id) + info.score() as i64;
                 let rank = Rank {
-                    isolation: self.isolation_score(&with),
+                    isolation: self.added_isolation(store, &beside),
                     has_slot: !self.is_at_limit(id),
                     share: Reverse(capacities.share(id, score)),
                     store: Reverse(id),
@@ -340,14 +345,12 @@ impl ClusterView<'_> {
 
     /// Whether a peer may move from `from` to `store` without worse isolation.
     pub(super) fn can_replace(&self, info: &RegionInfo, from: StoreId, store: StoreId) -> bool {
-        let held = region_stores(&info.meta);
-        if held.contains(&store) {
+        if info.meta.peers.iter().any(|peer| peer.store_id == store.get()) {
             return false;
         }
-        let mut after = held.clone();
-        after.remove(&from);
-        after.insert(store);
-        self.isolation_score(&after) >= self.isolation_score(&held)
+        let others = self.stores_beside(info, from);
+        let added = |id| self.stores.get(id).map_or(0, |own| self.added_isolation(own, &others));
+        added(store) >= added(from)
     }
 }
 
@@ -434,6 +437,32 @@ impl ClusterView<'_> {
         }
         self.stores.damaged_peers(&info.meta).for_each(|damaged| known.count_as_down(&damaged));
         known
+    }
+
+    /// The first `limit` regions from this id on that may lack copies or have to leave a store.
+    /// The cost follows their number, and not that of all regions.
+    pub(super) fn doubtful_regions(&self, from: RegionId, limit: usize) -> Vec<RegionId> {
+        let mut found = BTreeSet::new();
+        let mut add_first_of = |regions: &BTreeSet<RegionId>| {
+            let end = found.last().copied().filter(|_| found.len() == limit);
+            let is_early = |region: &&RegionId| end.is_none_or(|end| **region < end);
+            found.extend(regions.range(from..).take(limit).take_while(is_early));
+            while found.len() > limit {
+                found.pop_last();
+            }
+        };
+        self.tree.with_fewer_working_voters(self.target_replicas()).for_each(&mut add_first_of);
+        for store in self.tree.stores_with_peers().filter(|&store| self.is_doubtful(store)) {
+            self.tree.load(store).into_iter().for_each(|load| add_first_of(&load.regions));
+        }
+        found.into_iter().collect()
+    }
+
+    /// Whether a store is not simply up, or reports damaged peers.
+    fn is_doubtful(&self, store: StoreId) -> bool {
+        let stats = self.stores.get(store).and_then(|store| store.stats.as_ref());
+        self.condition(store) != StoreCondition::Up
+            || stats.is_some_and(|stats| !stats.damaged_peers.is_empty())
     }
 
     /// The number of voters that are neither lost nor on a disconnected store.

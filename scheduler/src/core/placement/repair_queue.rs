@@ -10,6 +10,9 @@ use proto::ids::RegionId;
 
 use super::ClusterView;
 
+/// The regions that a search looks at in one tick.
+const SLICE_REGIONS: usize = 2048;
+
 /// An entry of the queue. Those with the fewest live copies sort first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct QueuedRepair {
@@ -27,21 +30,54 @@ struct StoreLiveness {
 #[derive(Debug, Default)]
 pub(super) struct RepairQueue {
     waiting: BTreeSet<QueuedRepair>,
-    /// All stores at the last scan of the regions, ordered by id.
+    /// All stores when they last changed, ordered by id.
     stores: Vec<StoreLiveness>,
+    /// When the stores were last compared with that.
+    compared_ms: Option<u64>,
+    /// The region at which the search goes on, unless it is complete.
+    unsearched: Option<RegionId>,
+    /// Whether another search is due. It waits for the end of this one, so that a store that comes
+    /// and goes does not keep the last regions from being searched.
+    is_search_due: bool,
 }
 
 impl RepairQueue {
-    /// Queues all regions that lack copies, if a store has failed, returned or joined.
-    pub(super) fn refresh(&mut self, view: ClusterView<'_>) {
+    /// Begins a search for the regions that lack copies, if a store has failed, returned or joined.
+    /// In a burst of heartbeats, the stores are looked at once in a millisecond.
+    pub(super) fn on_heartbeat(&mut self, view: ClusterView<'_>) {
+        if self.compared_ms != Some(view.now_ms) && self.compare_stores(view) {
+            self.search_slice(view);
+        }
+    }
+
+    /// Begins such a search, or continues it.
+    pub(super) fn on_tick(&mut self, view: ClusterView<'_>) {
+        self.compare_stores(view);
+        self.search_slice(view);
+    }
+
+    /// Returns whether the stores have changed, which makes a search due.
+    fn compare_stores(&mut self, view: ClusterView<'_>) -> bool {
+        self.compared_ms = Some(view.now_ms);
         if liveness(view).eq(self.stores.iter().copied()) {
-            return;
+            return false;
         }
         self.stores = liveness(view).collect();
+        self.is_search_due = true;
+        true
+    }
+
+    fn search_slice(&mut self, view: ClusterView<'_>) {
+        if self.unsearched.is_none() && std::mem::take(&mut self.is_search_due) {
+            self.unsearched = Some(RegionId::default());
+        }
+        let Some(from) = self.unsearched else { return };
+        let mut regions = view.doubtful_regions(from, SLICE_REGIONS + 1);
+        self.unsearched = regions.split_off(regions.len().min(SLICE_REGIONS)).pop();
         let wanted = view.target_replicas();
-        for info in view.tree.entries_from(&[], usize::MAX) {
+        for info in regions.into_iter().filter_map(|region| view.tree.by_id(region)) {
             let live_copies = view.live_copies(info);
-            if live_copies < wanted {
+            if live_copies < wanted && view.may_need_repair(info) {
                 self.push(QueuedRepair { live_copies, region: info.id() });
             }
         }

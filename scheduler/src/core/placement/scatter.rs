@@ -7,7 +7,7 @@ use proto::ids::StoreId;
 use proto::metapb::PeerRole;
 
 use super::ClusterView;
-use super::capacity::KeepFree;
+use super::capacity::{Capacities, KeepFree};
 use super::checkers::AllocPeerId;
 use crate::core::cluster::region_info::{RegionInfo, region_stores};
 use crate::core::operator::builder::{self, Goal};
@@ -30,9 +30,10 @@ impl ClusterView<'_> {
         alloc_peer: AllocPeerId<'_>,
     ) -> Vec<OperatorPlan> {
         let mut planned = self.distribution_of(set);
+        let capacities = self.capacities();
         let mut goals = Vec::with_capacity(set.len());
         for info in set {
-            goals.push(self.scattered(info, &mut planned));
+            goals.push(self.scattered(info, &capacities, &mut planned));
         }
         while self.even_out(&mut goals, &mut planned.leaders) {}
 
@@ -72,9 +73,14 @@ impl ClusterView<'_> {
     }
 
     /// Chooses the stores and the leader of one region, and counts them in `planned`.
-    fn scattered(&self, info: &RegionInfo, planned: &mut Distribution) -> Goal {
+    fn scattered(
+        &self,
+        info: &RegionInfo,
+        capacities: &Capacities,
+        planned: &mut Distribution,
+    ) -> Goal {
         let mut goal = Goal::of(info);
-        if let Some((from, to)) = self.scattering_move(info, planned) {
+        if let Some((from, to)) = self.scattering_move(info, capacities, planned) {
             *planned.room_bytes.entry(to).or_default() -= i128::from(info.approximate_size);
             *planned.peers.entry(from).or_default() -= 1;
             *planned.peers.entry(to).or_default() += 1;
@@ -91,6 +97,7 @@ impl ClusterView<'_> {
     fn scattering_move(
         &self,
         info: &RegionInfo,
+        capacities: &Capacities,
         planned: &Distribution,
     ) -> Option<(StoreId, StoreId)> {
         if info.meta.peers.iter().any(|peer| peer.role() != PeerRole::Voter) {
@@ -98,7 +105,6 @@ impl ClusterView<'_> {
         }
         // The shares count quarters of a peer, with a margin of three quarters on each side. So
         // stores of equal capacity must differ by two peers.
-        let capacities = self.capacities();
         let source_share = |store| capacities.share(store, 4 * planned.peers[&store] - 3);
         let target_share = |store| capacities.share(store, 4 * planned.peers[&store] + 3);
 

@@ -1,6 +1,8 @@
 //! Decides when to check and balance: each region heartbeat triggers the checks of its region, and
 //! each tick gives free slots to queued repairs, a slice of all regions, queued requests and the
 //! balancers that are due, in this order.
+//!
+//! Timestamps wait for a tick, so each of its parts looks at a bounded number of regions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +11,7 @@ use proto::flotillapb::OperatorState;
 use proto::ids::{RegionId, StoreId};
 use proto::pdpb;
 
-use super::balance::Round;
+use super::balance::{Round, SLICE_REGIONS_MAX, slice};
 use super::blocked_moves::BlockedMoves;
 use super::checkers::AllocPeerId;
 use super::repair_queue::{QueuedRepair, RepairQueue};
@@ -26,6 +28,8 @@ use crate::core::record::{Change, Record};
 const PATROL_REGIONS: usize = 64;
 /// A tick stops reading the repair queue after this many regions whose target stores are busy.
 const DEFERRED_REPAIRS_MAX: usize = 32;
+/// Most regions that one tick takes from the repair queue; bounds the time of a tick.
+const QUEUED_REPAIRS_MAX: usize = 256;
 /// Most rounds of one balancer in one tick; bounds the time of a tick.
 const ROUNDS_MAX: usize = 128;
 /// Interval of a balancer that has running operators.
@@ -45,7 +49,8 @@ pub(crate) const UNTIL_RESUMED: u64 = 0;
 enum Trigger {
     /// A heartbeat comes between ticks, so the queued repairs have not been offered the free slots.
     Heartbeat,
-    Tick,
+    RepairQueue,
+    Patrol,
 }
 
 /// The kinds of operators that the check of a region may plan.
@@ -178,7 +183,7 @@ impl Scheduler {
             self.start_queued_repairs(unix_ms, now_ms);
             self.patrol(unix_ms, now_ms);
         }
-        self.schedule.operators.release_queued(self.settings.store_operator_limit);
+        self.schedule.operators.release_queued(self.settings.store_operator_limit, &self.regions);
         if prepared {
             self.balance_all(unix_ms, now_ms);
             self.refresh_blocked_moves(unix_ms, now_ms);
@@ -238,7 +243,7 @@ impl Scheduler {
         self.schedule.operators.on_report(region);
         let instruction = self.schedule.operators.advance(region, &self.regions, now_ms);
         if instruction.is_none() && self.is_prepared(now_ms) {
-            self.refresh_repairs(now_ms);
+            self.refresh_repairs(RepairQueue::on_heartbeat, now_ms);
             self.check_region(region, Trigger::Heartbeat, unix_ms, now_ms);
             return self.schedule.operators.advance(region, &self.regions, now_ms);
         }
@@ -266,13 +271,13 @@ impl Scheduler {
             _ => Bytes::new(),
         };
         for (region, _) in slice {
-            self.check_region(region, Trigger::Tick, unix_ms, now_ms);
+            self.check_region(region, Trigger::Patrol, unix_ms, now_ms);
         }
     }
 
-    fn refresh_repairs(&mut self, now_ms: u64) {
+    fn refresh_repairs(&mut self, refresh: fn(&mut RepairQueue, ClusterView<'_>), now_ms: u64) {
         let mut repairs = std::mem::take(&mut self.schedule.repairs);
-        repairs.refresh(self.cluster_view(now_ms));
+        refresh(&mut repairs, self.cluster_view(now_ms));
         self.schedule.repairs = repairs;
     }
 
@@ -288,17 +293,21 @@ impl Scheduler {
 
     /// Gives the free repair slots to the regions with the fewest live copies.
     fn start_queued_repairs(&mut self, unix_ms: u64, now_ms: u64) {
-        self.refresh_repairs(now_ms);
+        self.refresh_repairs(RepairQueue::on_tick, now_ms);
         let mut last = None;
+        let mut taken = 0;
         let mut deferred = 0;
-        while deferred < DEFERRED_REPAIRS_MAX
+        while taken < QUEUED_REPAIRS_MAX
+            && deferred < DEFERRED_REPAIRS_MAX
             && self.has_repair_slot()
             && let Some(entry) = self.schedule.repairs.take_after(last)
         {
-            let is_queued_again = self.check_region(entry.region, Trigger::Tick, unix_ms, now_ms);
+            let is_queued_again =
+                self.check_region(entry.region, Trigger::RepairQueue, unix_ms, now_ms);
             if is_queued_again {
                 deferred += 1;
             }
+            taken += 1;
             last = Some(entry);
         }
     }
@@ -324,7 +333,7 @@ impl Scheduler {
         let has_slot = !yields && self.has_repair_slot();
         let allowed = Allowed {
             repair: has_slot,
-            spread: has_slot && !self.is_paused("spread", unix_ms),
+            spread: has_slot && trigger == Trigger::Patrol && !self.is_paused("spread", unix_ms),
             split: !self.is_paused("split-large", unix_ms),
             merge: !self.is_paused("merge-small", unix_ms),
         };
@@ -367,11 +376,12 @@ impl Scheduler {
                 continue;
             }
             // Rounds follow each other until one starts nothing. The view of the first is kept.
-            let Round { plans, view } = self.plan_round(name, round_number, now_ms);
+            let mut exhausted = BTreeSet::new();
+            let Round { plans, view } = self.plan_round(name, round_number, &mut exhausted, now_ms);
             let mut has_started = self.start_operators(plans, now_ms);
             let mut rounds = 1;
             while has_started && rounds < ROUNDS_MAX {
-                let next = self.plan_round(name, round_number, now_ms);
+                let next = self.plan_round(name, round_number, &mut exhausted, now_ms);
                 has_started = self.start_operators(next.plans, now_ms);
                 rounds += 1;
             }
@@ -381,14 +391,22 @@ impl Scheduler {
     }
 
     /// Runs one round of a balancer, unless its kind of operator is at its limit.
-    fn plan_round(&mut self, name: &str, round_number: u64, now_ms: u64) -> Round {
-        let hot: Vec<RegionId> = self.schedule.hot.iter().copied().collect();
+    fn plan_round(
+        &mut self,
+        name: &str,
+        round_number: u64,
+        exhausted: &mut BTreeSet<StoreId>,
+        now_ms: u64,
+    ) -> Round {
+        let hot = slice(&self.schedule.hot, round_number, SLICE_REGIONS_MAX);
         let is_below = |kind, limit| self.schedule.operators.count(kind) < limit;
         let may_transfer = is_below(OperatorKind::Leader, self.settings.leader_schedule_limit);
         let may_move = is_below(OperatorKind::Region, self.settings.region_schedule_limit);
         self.plan(now_ms, |view, alloc_peer| match name {
             "balance-leader" if may_transfer => view.balance_leaders(round_number),
-            "balance-region" if may_move => view.balance_regions(round_number, alloc_peer),
+            "balance-region" if may_move => {
+                view.balance_regions(round_number, exhausted, alloc_peer)
+            }
             "balance-hot" if may_transfer => view.balance_hot(hot.into_iter(), round_number),
             _ => Round { view: Blocked::Limits.to_string(), ..Round::default() },
         })

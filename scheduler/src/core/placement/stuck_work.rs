@@ -7,7 +7,7 @@
 //!   when no other follows.
 //! - A move is not started for lack of disk space: see `blocked_moves.rs`.
 //!
-//! A repair without a target store starts no operator; `admin/mod.rs` reports it.
+//! A repair without a target store starts no operator; `admin/listings.rs` reports it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -97,11 +97,12 @@ impl Scheduler {
     /// Lists the work that does not get done, the oldest first.
     pub(crate) fn stuck_work(&self, now_ms: u64) -> Vec<StuckWork> {
         let mut by_region = self.failing_operators(now_ms);
-        for (&region, due) in self.schedule.due_splits.iter() {
-            if let Some(split) = self.stuck_split(region, due, now_ms) {
-                by_region.insert(region, split);
-            }
-        }
+        let mut due_splits = Vec::from_iter(self.schedule.due_splits.iter());
+        due_splits.sort_by_key(|(_, due)| due.oversized_ms);
+        let stuck_splits = due_splits
+            .into_iter()
+            .filter_map(|(&region, due)| Some((region, self.stuck_split(region, due, now_ms)?)));
+        by_region.extend(stuck_splits.take(LISTED_MAX));
         let mut stuck: Vec<_> = by_region.into_values().collect();
         stuck.extend(self.schedule.blocked_moves.stuck_work(now_ms));
         stuck.sort_by_key(|work| Reverse(work.age_ms));

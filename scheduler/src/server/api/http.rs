@@ -19,6 +19,7 @@
 use std::sync::Arc;
 
 use admission::{Acceptor, Caller};
+use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
@@ -26,6 +27,8 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
+use bytes::Bytes;
+use futures::stream::{self, StreamExt};
 use metrics::Exposition;
 use proto::metapb::{self, StoreState};
 use proto::pdpb;
@@ -33,6 +36,7 @@ use proto::pdpb::MemberState;
 use serde_json::{Value, json};
 
 use super::{Service, format};
+use crate::core::walk::REGIONS_PER_STEP;
 use crate::core::{RegionInfo, Scheduler, StoreInfo};
 use crate::server::driver::{Driver, Refusal, Role};
 use crate::server::environment::Doctor;
@@ -40,6 +44,8 @@ use crate::server::error_map::status;
 use crate::server::members::registry;
 use crate::server::middleware::forward::client_uses_tls;
 use crate::server::middleware::used_address::with_scheme;
+
+const JSON: &str = "application/json; charset=utf-8";
 
 /// Adds the HTTP routes to the gRPC services.
 pub(crate) fn routes(
@@ -64,7 +70,7 @@ pub(crate) fn routes(
 }
 
 fn page(value: &Value) -> Response {
-    ([(CONTENT_TYPE, "application/json; charset=utf-8")], format!("{value:#}\n")).into_response()
+    ([(CONTENT_TYPE, JSON)], format!("{value:#}\n")).into_response()
 }
 
 /// The response to a refused request, with the metadata that marks a member that does not lead.
@@ -76,17 +82,54 @@ fn refused(refusal: Refusal) -> Response {
     response
 }
 
+/// Sends the regions while it reads them, so the count comes last. If regions merge meanwhile, the
+/// list may have both the result and one of its parts.
 async fn regions(State(driver): State<Arc<Driver>>) -> Response {
-    let read = |core: &mut Scheduler, _| {
-        core.scan_regions(b"", b"", usize::MAX).into_iter().cloned().collect::<Vec<_>>()
+    let mut list = RegionList { driver, next_key: Some(Bytes::new()), count: 0 };
+    let first_part = match list.next_part().await {
+        Ok(part) => format!("{{\n  \"regions\": [{}", part.unwrap_or_default()),
+        Err(refusal) => return refused(refusal),
     };
-    match driver.with_core(read).await {
+    if list.next_key.is_none() {
+        // A short list keeps its `Content-Length`, without which simple clients fail.
+        return ([(CONTENT_TYPE, JSON)], first_part).into_response();
+    }
+    let other_parts = stream::try_unfold(list, async |mut list| {
+        tokio::task::yield_now().await;
+        Ok::<_, Refusal>(list.next_part().await?.map(|part| (part, list)))
+    });
+    let body = Body::from_stream(stream::iter([Ok(first_part)]).chain(other_parts));
+    ([(CONTENT_TYPE, JSON)], body).into_response()
+}
+
+/// The JSON of all regions, which is being sent.
+struct RegionList {
+    driver: Arc<Driver>,
+    /// Where the next part starts, unless the list is complete.
+    next_key: Option<Bytes>,
+    count: usize,
+}
+
+impl RegionList {
+    async fn next_part(&mut self) -> Result<Option<String>, Refusal> {
+        let Some(from) = self.next_key.take() else { return Ok(None) };
         // Formatting takes far longer than copying, and timestamps wait for the core.
-        Ok(regions) => {
-            let regions: Vec<_> = regions.iter().map(region).collect();
-            page(&json!({ "count": regions.len(), "regions": regions }))
+        let copy = |core: &mut Scheduler, _| {
+            Vec::from_iter(core.scan_regions(&from, b"", REGIONS_PER_STEP).into_iter().cloned())
+        };
+        let regions = self.driver.with_core_in_turn(copy).await?;
+        let mut part = String::new();
+        for info in &regions {
+            part += if self.count == 0 { "\n    " } else { ",\n    " };
+            part += &format!("{:#}", region(info)).replace('\n', "\n    ");
+            self.count += 1;
         }
-        Err(refusal) => refused(refusal),
+        let end_key = regions.last().map(|last| last.meta.end_key.clone());
+        self.next_key = end_key.filter(|end| !end.is_empty());
+        if self.next_key.is_none() {
+            part += &format!("\n  ],\n  \"count\": {}\n}}\n", self.count);
+        }
+        Ok(Some(part))
     }
 }
 
@@ -262,48 +305,25 @@ fn region(info: &RegionInfo) -> Value {
     })
 }
 
-/// Number and size of the regions of one store.
-#[derive(Default)]
-struct RegionTotals {
-    leaders: u64,
-    leader_bytes: u64,
-    regions: u64,
-    region_bytes: u64,
-}
-
-fn region_totals(core: &Scheduler, store: u64) -> RegionTotals {
-    let mut totals = RegionTotals::default();
-    for info in core.scan_regions(b"", b"", usize::MAX) {
-        if info.leader.is_some_and(|leader| leader.store_id == store) {
-            totals.leaders += 1;
-            totals.leader_bytes += info.approximate_size;
-        }
-        if info.meta.peers.iter().any(|peer| peer.store_id == store) {
-            totals.regions += 1;
-            totals.region_bytes += info.approximate_size;
-        }
-    }
-    totals
-}
-
 fn store(core: &Scheduler, info: &StoreInfo, now_ms: u64) -> Value {
     let meta = &info.meta;
     let stats = info.stats.clone().unwrap_or_default();
-    let totals = region_totals(core, meta.id);
+    let (leaders, regions) = core.region_counts(info.id());
+    let (leader_bytes, region_bytes) = core.region_bytes(info.id());
     let labels = meta.labels.iter().map(|l| json!({ "key": l.key, "value": l.value }));
     let started_ms = u64::from(stats.start_time) * 1000;
     let mut status = json!({
         "capacity": format::bytes(stats.capacity),
         "available": format::bytes(stats.available),
         "used_size": format::bytes(stats.used_size),
-        "leader_count": totals.leaders,
+        "leader_count": leaders,
         "leader_weight": 1,
-        "leader_score": totals.leaders,
-        "leader_size": format::mebibytes(totals.leader_bytes),
-        "region_count": totals.regions,
+        "leader_score": leaders,
+        "leader_size": format::mebibytes(leader_bytes),
+        "region_count": regions,
         "region_weight": 1,
-        "region_score": totals.regions,
-        "region_size": format::mebibytes(totals.region_bytes),
+        "region_score": regions,
+        "region_size": format::mebibytes(region_bytes),
         "last_heartbeat_ts": format::time(info.last_heartbeat_ms),
     });
     if started_ms > 0 {

@@ -24,6 +24,7 @@ use tonic::{Response, Status};
 use self::member_changes::MemberChanges;
 use super::driver::{Driver, Refusal};
 use super::error_map::header_error;
+use crate::core::walk::Walk;
 use crate::core::{self, Change, Scheduler};
 
 /// Implements the gRPC services.
@@ -154,6 +155,15 @@ impl Service {
         read: impl FnOnce(&mut Scheduler, u64) -> Result<R, core::Error>,
     ) -> Result<Response<R>, Status> {
         self.respond(header.as_ref(), async { Ok(self.driver.with_core(read).await??) }).await
+    }
+
+    /// Responds with the result of a walk.
+    pub(super) async fn walk<W: Walk<Output: WithHeader>>(
+        &self,
+        header: Option<pdpb::RequestHeader>,
+        begin: impl FnOnce(&Scheduler, u64) -> Result<W, core::Error>,
+    ) -> Result<Response<W::Output>, Status> {
+        self.respond(header.as_ref(), async { Ok(self.driver.walk(begin).await?) }).await
     }
 
     /// Responds with the answer of a decision, once its change is committed.

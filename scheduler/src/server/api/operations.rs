@@ -55,15 +55,15 @@ impl Operations for Service {
         request: Request<ListRegionsRequest>,
     ) -> Result<Response<ListRegionsResponse>, Status> {
         let request = request.into_inner();
-        self.read(request.header, |core, now_ms| core.list_regions(&request, now_ms)).await
+        self.walk(request.header, |core, now_ms| core.begin_region_listing(&request, now_ms)).await
     }
 
     async fn list_stores(
         &self,
         request: Request<ListStoresRequest>,
     ) -> Result<Response<ListStoresResponse>, Status> {
-        let request = request.into_inner();
-        self.read(request.header, |core, now_ms| core.list_stores(&request, now_ms)).await
+        let ListStoresRequest { header, store_id } = request.into_inner();
+        self.walk(header, |core, now_ms| core.begin_store_listing(store_id.into(), now_ms)).await
     }
 
     async fn recover_scheduler(
@@ -117,7 +117,21 @@ impl Operations for Service {
         request: Request<ChangeStoreRequest>,
     ) -> Result<Response<ChangeStoreResponse>, Status> {
         let request = request.into_inner();
-        self.change(request.header, move |core, now_ms| core.change_store(request, now_ms)).await
+        let store = request.store_id.into();
+        let mut response = self
+            .change(request.header, move |core, now_ms| core.change_store(request, now_ms))
+            .await?;
+        // The change is made, so it is confirmed even if the regions cannot be listed any more.
+        if let Some(view) = &mut response.get_mut().store
+            && let Ok(mut listed) =
+                self.driver.walk(|core, now_ms| core.begin_store_listing(store, now_ms)).await
+            && let Some(with_problems) = listed.stores.pop()
+        {
+            view.lacking_copies_count = with_problems.lacking_copies_count;
+            view.lacking_copies = with_problems.lacking_copies;
+            view.blockers = with_problems.blockers;
+        }
+        Ok(response)
     }
 
     async fn remove_member(

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::{ResponseError, Service};
+use crate::core::walk::{RangeScan, Walk};
 use crate::core::{self, RegionInfo, Scheduler};
 use crate::server::middleware::caller_view::WithoutLeader;
 
@@ -26,9 +27,11 @@ pub(super) async fn await_leader<F>(
 where
     F: Future<Output = Result<pdpb::GetRegionResponse, ResponseError>>,
 {
-    let deadline = Instant::now() + REGION_TIMEOUT;
+    let mut first_answered = None;
     loop {
         let response = look_up().await?;
+        // The first answer may have waited for the regions to be loaded.
+        let deadline = *first_answered.get_or_insert_with(Instant::now) + REGION_TIMEOUT;
         let (Some(region), None) = (&response.region, response.leader) else { return Ok(response) };
         match without_leader {
             WithoutLeader::Answer => return Ok(response),
@@ -64,6 +67,29 @@ fn scan_response(found: Vec<RegionInfo>) -> pdpb::ScanRegionsResponse {
     response
 }
 
+/// Reads up to a number of regions, from the one that contains a key on.
+trait ReadRegions: Fn(&Scheduler, &Bytes, usize) -> Result<Vec<RegionInfo>, core::Error> {}
+
+impl<F: Fn(&Scheduler, &Bytes, usize) -> Result<Vec<RegionInfo>, core::Error>> ReadRegions for F {}
+
+/// A client's scan of regions.
+struct Lookup<F> {
+    scan: RangeScan<RegionInfo>,
+    read: F,
+}
+
+impl<F: ReadRegions> Walk for Lookup<F> {
+    type Output = Vec<RegionInfo>;
+
+    fn step(&mut self, core: &Scheduler, _: u64) -> Result<bool, core::Error> {
+        self.scan.step(|from, count| (self.read)(core, from, count))
+    }
+
+    fn finish(self) -> Vec<RegionInfo> {
+        self.scan.finish()
+    }
+}
+
 /// Zero or less means no limit.
 fn limit(asked: i32) -> usize {
     usize::try_from(asked).ok().filter(|&limit| limit > 0).unwrap_or(usize::MAX)
@@ -90,18 +116,33 @@ impl Service {
         Ok(region_response(self.find(find).await?))
     }
 
+    /// Scans regions in steps. If there are none, it waits for them to be reported.
+    async fn scan(
+        &self,
+        start: &Bytes,
+        limit: usize,
+        read: impl ReadRegions,
+    ) -> Result<Vec<RegionInfo>, ResponseError> {
+        let begin = |_: &Scheduler, _| {
+            Ok(Lookup { scan: RangeScan::new(start.clone(), limit), read: &read })
+        };
+        let found = self.driver.walk(begin).await?;
+        let has_answer = |core: &Scheduler| (read(core, start, 1) != Ok(Vec::new())).then_some(());
+        if found.is_empty() && self.find(has_answer).await?.is_some() {
+            return Ok(self.driver.walk(begin).await?);
+        }
+        Ok(found)
+    }
+
     pub(super) async fn scan_regions(
         &self,
         request: pdpb::ScanRegionsRequest,
         view: View,
     ) -> Result<pdpb::ScanRegionsResponse, ResponseError> {
-        let find = |core: &Scheduler| {
-            let start = &request.start_key;
-            let end = &request.end_key;
-            let found = core.lookup(view).scan(start, end, limit(request.limit));
-            (!found.is_empty()).then_some(found)
+        let read = |core: &Scheduler, from: &Bytes, count| {
+            Ok(core.lookup(view).scan(from, &request.end_key, count))
         };
-        Ok(scan_response(self.find(find).await?.unwrap_or_default()))
+        Ok(scan_response(self.scan(&request.start_key, limit(request.limit), read).await?))
     }
 
     pub(super) async fn batch_scan_regions(
@@ -109,22 +150,19 @@ impl Service {
         request: &pdpb::BatchScanRegionsRequest,
         view: View,
     ) -> Result<pdpb::BatchScanRegionsResponse, ResponseError> {
-        if request.ranges.is_empty() {
-            return Ok(Default::default());
-        }
-        let limit = limit(request.limit);
+        let Some(first) = request.ranges.first() else { return Ok(Default::default()) };
         let covered = request.contain_all_key_range;
-        // `None` makes the lookup wait for regions to be reported.
-        let find = |core: &Scheduler| {
-            let scanned = core.lookup(view).batch_scan(&request.ranges, limit, covered);
-            match scanned {
-                Ok(found) if found.is_empty() => None,
-                Ok(found) => Some(Ok(found.into_iter().map(pdpb::Region::from).collect())),
-                Err(_) if core.region_count() == 0 => None,
-                Err(error) => Some(Err(error)),
-            }
+        let read = |core: &Scheduler, from: &Bytes, count| match core.lookup(view).batch_scan_from(
+            &request.ranges,
+            from,
+            count,
+            covered,
+        ) {
+            Err(_) if core.region_count() == 0 => Ok(Vec::new()),
+            scanned => scanned,
         };
-        let regions = self.find(find).await?.transpose()?.unwrap_or_default();
+        let found = self.scan(&first.start_key, limit(request.limit), read).await?;
+        let regions = found.into_iter().map(pdpb::Region::from).collect();
         Ok(pdpb::BatchScanRegionsResponse { header: None, regions })
     }
 }

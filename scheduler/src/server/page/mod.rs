@@ -97,7 +97,8 @@ async fn status(State(driver): State<Arc<Driver>>, uri: Uri) -> Response {
         Ok(selection) => selection,
         Err(reason) => return respond(StatusCode::BAD_REQUEST, TEXT, reason),
     };
-    let Some(overview) = driver.overview(selection).await else {
+    let walked = driver.walk(|core, now_ms| Ok(core.begin_overview(selection, now_ms))).await;
+    let Ok(overview) = walked else {
         return respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, driver.no_leader_text() + "\n");
     };
     let active = driver.active();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use admin::Admin;
 use launch::store::Options;
+use proto::flotillapb::ListRegionsRequest;
 
 use crate::context::{ask_on_stdin, require_yes};
 use crate::failure::Failure;
@@ -45,7 +46,10 @@ pub(super) async fn confirm_default_cluster(store: &Options) -> Result<(), Failu
 
 async fn has_regions(Options { config, .. }: &Options) -> bool {
     match Admin::connect(&config.schedulers, PROBE_TIMEOUT, &config.security).await {
-        Ok(admin) => admin.regions(Default::default()).await.is_ok_and(|all| !all.is_empty()),
+        Ok(admin) => {
+            let first = ListRegionsRequest { limit: 1, ..ListRegionsRequest::default() };
+            admin.regions(first).await.is_ok_and(|found| !found.is_empty())
+        }
         Err(_) => false,
     }
 }

@@ -15,9 +15,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use admission::{Readiness, until_first_success};
+use client::scheduler::CallError;
 use client::{Client, Settings};
 use proto::flotillapb::operations_client::OperationsClient;
-use proto::flotillapb::{ListRegionsRequest, ListStoresRequest, StoreLife};
+use proto::flotillapb::{ListRegionsRequest, ListStoresRequest, RegionView, StoreLife};
+use proto::pdpb::RequestHeader;
 
 use self::copies::Survey;
 use crate::diagnostics::{DiagnosticsService, Start};
@@ -25,9 +27,11 @@ use crate::scheduler_client::SchedulerClient;
 
 /// Time for the scheduler to answer.
 const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time for the scheduler to list all regions or stores.
+/// The regions that one call lists.
+const PAGE_REGIONS: u32 = 4096;
+/// Time for the scheduler to list regions or stores.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The list of all regions may exceed gRPC's default limit.
+/// A list of regions with long keys may exceed gRPC's default limit.
 const LIST_BYTES_MAX: usize = 256 << 20;
 
 pub(crate) fn readiness(diagnostics: &DiagnosticsService) -> Readiness {
@@ -68,13 +72,7 @@ async fn survey(scheduler: &SchedulerClient) -> Result<Survey, Box<dyn Error + S
     let client = Client::connect_with(&addresses, settings, &scheduler.security).await?;
     let header = scheduler.header();
 
-    let list_regions = |channel| async move {
-        let request = ListRegionsRequest { header, ..Default::default() };
-        let mut service = OperationsClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX);
-        service.list_regions(request).await
-    };
-    let regions = client.scheduler().call_leader(LIST_TIMEOUT, list_regions).await?.regions;
-    let lacking = regions.into_iter().filter(|view| view.lacks_copies);
+    let lacking = regions_lacking_copies(&client, header).await?.into_iter();
     let lacking = lacking.filter_map(|view| Some((view.region?.id, view.placement))).collect();
 
     let list_stores = |channel| async move {
@@ -85,4 +83,26 @@ async fn survey(scheduler: &SchedulerClient) -> Result<Survey, Box<dyn Error + S
     let staying = stores.into_iter().filter_map(|view| Some(view.store?.id)).collect();
 
     Ok(Survey { status: client.status().await?, lacking, staying })
+}
+
+async fn regions_lacking_copies(
+    client: &Client,
+    header: Option<RequestHeader>,
+) -> Result<Vec<RegionView>, CallError> {
+    let mut request = ListRegionsRequest { header, limit: PAGE_REGIONS, ..Default::default() };
+    let mut lacking = Vec::new();
+    loop {
+        let asked = &request;
+        let list = |channel| async move {
+            let service = OperationsClient::new(channel);
+            service.max_decoding_message_size(LIST_BYTES_MAX).list_regions(asked.clone()).await
+        };
+        let page = client.scheduler().call_leader(LIST_TIMEOUT, list).await?.regions;
+        let next_key = page.last().and_then(|view| Some(view.region.as_ref()?.end_key.clone()));
+        lacking.extend(page.into_iter().filter(|view| view.lacks_copies));
+        match next_key.filter(|key| *key > request.start_key) {
+            Some(key) => request.start_key = key,
+            None => return Ok(lacking),
+        }
+    }
 }

@@ -27,6 +27,9 @@ use tonic::{Response, Status};
 use crate::connection::{CALL_TIMEOUT, RESPONSE_BYTES_MAX};
 use crate::error::Error;
 
+/// The regions that one call lists. It bounds the memory that a list takes in the scheduler.
+const PAGE_REGIONS: u32 = 4096;
+
 /// The schedulers of a cluster.
 #[derive(Clone, Debug)]
 pub struct Admin {
@@ -148,10 +151,26 @@ impl Admin {
         Ok(self.call(Operations::change_store, request).await?.store.unwrap_or_default())
     }
 
-    /// Lists the regions that match a filter, in key order.
+    /// Lists the regions that match a filter. A range is read in pages, in key order: if regions
+    /// merge meanwhile, the list may have both the result and one of its parts.
     pub async fn regions(&self, filter: ListRegionsRequest) -> Result<Vec<RegionView>, Error> {
-        let request = ListRegionsRequest { header: self.header(), ..filter };
-        Ok(self.call(Operations::list_regions, request).await?.regions)
+        let mut request = ListRegionsRequest { header: self.header(), ..filter };
+        let is_range = request.region_id == 0 && !request.by_key && request.store_id == 0;
+        if !is_range || request.limit > 0 {
+            return Ok(self.call(Operations::list_regions, request).await?.regions);
+        }
+        request.limit = PAGE_REGIONS;
+        let mut all = Vec::new();
+        loop {
+            let mut page = self.call(Operations::list_regions, request.clone()).await?.regions;
+            let last = page.get(PAGE_REGIONS as usize - 1).and_then(|view| view.region.as_ref());
+            let next_key = last.map(|last| last.end_key.clone());
+            all.append(&mut page);
+            match next_key.filter(|key| *key > request.start_key) {
+                Some(key) => request.start_key = key,
+                None => return Ok(all),
+            }
+        }
     }
 
     /// The region with this id.

@@ -44,10 +44,10 @@ impl Cluster {
     pub(in crate::cluster) fn announce_breaks(&mut self, node: usize, timestamp: u64) {
         let losses = &mut self.txns.losses;
         if timestamp > losses.sent
-            && let Some((_, core)) = self.processes[node].scheduler_node.core()
+            && let Some(breaks) = self.processes[node].scheduler_node.breaks()
         {
             losses.sent = timestamp;
-            losses.breaks.clone_from(core.breaks());
+            losses.breaks.clone_from(breaks);
         }
     }
 

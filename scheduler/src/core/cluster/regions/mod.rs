@@ -67,6 +67,8 @@ pub(crate) struct RegionTree {
     starts: BTreeMap<RegionId, Bytes>,
     remnants: ByStart,
     loads: StoreLoads,
+    /// The entries by the number of their voters that are not reported as down.
+    by_working_voters: BTreeMap<usize, BTreeSet<RegionId>>,
     /// Number of entries with a known leader.
     led: usize,
 }
@@ -131,6 +133,19 @@ impl RegionTree {
         self.loads.of(store)
     }
 
+    pub(crate) fn stores_with_peers(&self) -> impl Iterator<Item = StoreId> {
+        let loads = self.loads.by_store.iter();
+        loads.filter(|(_, load)| !load.regions.is_empty()).map(|(store, _)| *store)
+    }
+
+    /// The regions whose last reports show fewer than `count` working voters, in several sets.
+    pub(crate) fn with_fewer_working_voters(
+        &self,
+        count: usize,
+    ) -> impl Iterator<Item = &BTreeSet<RegionId>> {
+        self.by_working_voters.range(..count).map(|(_, regions)| regions)
+    }
+
     /// The numbers of regions that a store leads and that it has a peer of.
     pub(crate) fn counts(&self, store: StoreId) -> (usize, usize) {
         self.load(store).map_or((0, 0), |load| (load.led.len(), load.regions.len()))
@@ -175,6 +190,7 @@ impl RegionTree {
 
     fn insert_entry(&mut self, info: RegionInfo) {
         self.loads.add(&info);
+        self.by_working_voters.entry(info.working_voters()).or_default().insert(info.id());
         self.led += usize::from(info.leader.is_some());
         let before = self.entries.insert(info.meta.start_key.clone(), info);
         assert!(before.is_none(), "an entry was taken out before another takes its place");
@@ -183,6 +199,7 @@ impl RegionTree {
     fn remove_entry(&mut self, start: &[u8]) -> Option<RegionInfo> {
         let info = self.entries.remove(start)?;
         self.loads.remove(&info);
+        self.by_working_voters.entry(info.working_voters()).or_default().remove(&info.id());
         self.led -= usize::from(info.leader.is_some());
         Some(info)
     }

@@ -77,6 +77,13 @@ impl StoreReports {
         self.wait_until_ms = None;
     }
 
+    /// Gives the stores their whole time again, if they are awaited.
+    pub(crate) fn restart_wait(&mut self, now_ms: u64) {
+        if let Some(until_ms) = &mut self.wait_until_ms {
+            *until_ms = now_ms + WAIT_MS_MAX;
+        }
+    }
+
     pub(crate) fn term(&self) -> u64 {
         self.term
     }

@@ -9,10 +9,13 @@
 //!      └────────────────────────┴─┴─────────────────┴────────────────────┘
 //!              observe(any other term or none), or a commit that did not succeed
 //! ```
-//! A new leader gets a read permit in its term, reads every record, and commits new id and
+//! A new leader gets a read permit in its term, reads the records, and commits new id and
 //! timestamp windows. From then on its [`Scheduler`] is authoritative, because nobody else can
 //! write in this term. If the outcome of a commit is unknown, the state is dropped and read back
 //! from the log when this member leads again.
+//!
+//! The first read may leave regions out. Then the leader serves only timestamps, until the caller
+//! has added the [`Leadership::missing_regions`], page by page.
 //!
 //! # Invariants
 //! 1. A [`Scheduler`] never outlives its term, and a change decided in one term is never applied in
@@ -22,6 +25,7 @@
 //! 3. At most one change is between decision and commit, so every decision sees all earlier ones.
 //! 4. After a start of all members the records may be an older copy: until the stores have reported
 //!    their checkpoints, only [`Leadership::decide_early`] changes them.
+//! 5. While regions are missing, nothing sees the [`Scheduler`] but the allocation of timestamps.
 //!
 //! This module does no IO: the caller reports the role, executes each [`Task`] and reports the
 //! outcome. After it took an answer from the scheduler and before it sends it
@@ -30,18 +34,20 @@
 //!
 //! The crate's `tests/` and the simulator run it over real stores.
 
+use proto::flotillapb::HistoryBreaks;
+use proto::ids::RegionId;
 use raft::Term;
 use raftstore::RegionError;
 use raftstore::command::{Request, WriteResult};
 
 use crate::clock::{self, Delays, FilteredClock, Reading};
-use crate::core::{self, Change, Config, OpenError, Record, Scheduler};
-use crate::journal;
+use crate::core::{self, Change, Config, OpenError, Record, Scheduler, Timestamp, TimestampError};
+use crate::journal::{self, Page};
 
 /// What the caller has to do next.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Task {
-    /// Get a read permit in this term, read all records, and call [`Leadership::loaded`], or
+    /// Get a read permit in this term, read the first page, and call [`Leadership::loaded`], or
     /// [`Leadership::not_loaded`] if the permit is refused.
     Load { term: Term },
     /// Propose this write in this term, and call [`Leadership::committed`] with the outcome.
@@ -89,6 +95,8 @@ pub struct Leadership {
     /// The first term in which this process has seen a leader.
     first_term: Option<Term>,
     phase: Phase,
+    /// The first region that the scheduler of this phase lacks.
+    next_region: Option<RegionId>,
     clock: FilteredClock,
     /// The last known time of a leader, which may have been this member.
     leader_time_ms: u64,
@@ -112,6 +120,7 @@ impl Leadership {
             fresh_cluster_id,
             first_term: None,
             phase: Phase::Following,
+            next_region: None,
             clock,
             leader_time_ms: 0,
         }
@@ -130,6 +139,10 @@ impl Leadership {
             let event = self.clock.observe(reading, Vec::new);
             return (self.time_ms(reading), event);
         };
+        if self.next_region.is_some() {
+            // No store can tell its time yet.
+            self.clock.restart_wait(reading);
+        }
         let expected_ms = self.clock.time_ms(reading);
         let event = self.clock.observe(reading, || core.store_times_ms());
         let now_ms = self.clock.time_ms(reading);
@@ -154,7 +167,8 @@ impl Leadership {
     }
 
     fn knows_cluster_time(&self) -> bool {
-        self.core().is_some_and(Scheduler::has_confirmed_records) && self.clock.gap_ms() == 0
+        matches!(&self.phase, Phase::Serving { core, .. } if core.has_confirmed_records())
+            && self.clock.gap_ms() == 0
     }
 
     /// The time at a reading, without taking it.
@@ -181,14 +195,14 @@ impl Leadership {
         Some(Task::Load { term })
     }
 
-    /// Takes the records, read with a read permit of `term`.
+    /// Takes the first page of the records, read with a read permit of `term`.
     ///
     /// # Errors
     /// If the records are unusable. This is final: every member would fail.
     pub fn loaded(
         &mut self,
         term: Term,
-        mut records: Vec<Record>,
+        Page { mut records, next_region }: Page,
         mut now_ms: u64,
     ) -> Result<Option<Task>, OpenError> {
         if !matches!(self.phase, Phase::Loading { term: ours } if ours == term) {
@@ -209,7 +223,23 @@ impl Leadership {
         assert!(!change.is_empty(), "a new leader opens windows of its own");
         let request = journal::request(&change);
         self.phase = Phase::Opening { term, core: Box::new(core), change };
+        self.next_region = next_region;
         Ok(Some(Task::Commit { term, request }))
+    }
+
+    /// The term and the first region of the next page, if this member serves only timestamps.
+    pub fn missing_regions(&self) -> Option<(Term, RegionId)> {
+        self.serving().zip(self.next_region)
+    }
+
+    /// Takes the page that [`Self::missing_regions`] has asked for, read with a permit of its term.
+    pub fn regions_loaded(&mut self, asked: (Term, RegionId), page: Page, now_ms: u64) {
+        if self.missing_regions() == Some(asked)
+            && let Phase::Serving { core, .. } = &mut self.phase
+        {
+            core.load_regions(page.records, now_ms);
+            self.next_region = page.next_region;
+        }
     }
 
     /// Warnings about flags of this process that the cluster's records override.
@@ -217,7 +247,7 @@ impl Leadership {
         self.core().map_or_else(Vec::new, |core| core.ignored_flags(&self.config))
     }
 
-    /// The read permit for `term` was refused: the next [`Self::observe`] tries again.
+    /// The read permit for the first page was refused: the next [`Self::observe`] tries again.
     pub fn not_loaded(&mut self, term: Term) {
         if matches!(self.phase, Phase::Loading { term: ours } if ours == term) {
             self.phase = Phase::Following;
@@ -256,7 +286,7 @@ impl Leadership {
         applied
     }
 
-    /// The term in which this member serves, if it does.
+    /// The term in which this member serves at least timestamps, if it does.
     pub fn serving(&self) -> Option<Term> {
         match self.phase {
             Phase::Serving { term, .. } => Some(term),
@@ -264,11 +294,11 @@ impl Leadership {
         }
     }
 
-    /// The scheduler, while this member serves; the leadership is not confirmed, so the state may
-    /// be stale.
+    /// The scheduler, while this member serves with all regions. The leadership is not confirmed,
+    /// so the state may be stale.
     pub fn core(&self) -> Option<&Scheduler> {
         match &self.phase {
-            Phase::Serving { core, .. } => Some(core),
+            Phase::Serving { core, .. } if self.next_region.is_none() => Some(core),
             _ => None,
         }
     }
@@ -281,9 +311,33 @@ impl Leadership {
         step: impl FnOnce(&mut Scheduler) -> R,
     ) -> Result<(Term, R), NotServing> {
         match &mut self.phase {
-            Phase::Serving { term, core, .. } => Ok((*term, step(core))),
+            Phase::Serving { term, core, .. } if self.next_region.is_none() => {
+                Ok((*term, step(core)))
+            }
             _ => Err(NotServing),
         }
+    }
+
+    /// Allocates timestamps, also while regions are missing, and returns the largest. The answer
+    /// must be confirmed like that of [`Self::with_core`].
+    pub fn timestamp(
+        &mut self,
+        count: u32,
+        now_ms: u64,
+    ) -> Result<(Term, Result<Timestamp, TimestampError>), NotServing> {
+        let Phase::Serving { term, core, .. } = &mut self.phase else { return Err(NotServing) };
+        Ok((*term, core.timestamp(count, now_ms)))
+    }
+
+    /// The breaks in history, of which clients learn with their timestamps.
+    pub fn breaks(&self) -> Option<&HistoryBreaks> {
+        let Phase::Serving { core, .. } = &self.phase else { return None };
+        Some(core.breaks())
+    }
+
+    /// Decides on a longer window of timestamps, also while regions are missing.
+    pub fn extend_timestamps(&mut self, now_ms: u64) -> Result<Decision<()>, Refusal> {
+        self.decide_unchecked(|core| Ok((core.extend_timestamps(now_ms)?, ())))
     }
 
     /// Decides on a change; its commit is the task of the returned decision.
@@ -300,6 +354,15 @@ impl Leadership {
     /// Like [`Self::decide`], also while the stores are awaited: for their reports and for periodic
     /// work, which hand out nothing.
     pub fn decide_early<R>(
+        &mut self,
+        decide: impl FnOnce(&mut Scheduler) -> Result<(Change, R), core::Error>,
+    ) -> Result<Decision<R>, Refusal> {
+        self.core().ok_or(NotServing)?;
+        self.decide_unchecked(decide)
+    }
+
+    /// Decides whether or not regions are missing, and the stores are awaited.
+    fn decide_unchecked<R>(
         &mut self,
         decide: impl FnOnce(&mut Scheduler) -> Result<(Change, R), core::Error>,
     ) -> Result<Decision<R>, Refusal> {
@@ -332,197 +395,4 @@ impl Leadership {
 }
 
 #[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use raftstore::command::Mutation;
-
-    use super::*;
-
-    const APPLIED: Result<WriteResult, RegionError> = Ok(WriteResult::Applied);
-
-    fn leadership() -> Leadership {
-        Leadership::new(Config::default(), 7)
-    }
-
-    /// The committed records, as an engine would hold them.
-    #[derive(Default)]
-    struct Journal(std::collections::BTreeMap<Bytes, Bytes>);
-
-    impl Journal {
-        fn commit(&mut self, request: Request) {
-            let Request::Mutate { mutations, .. } = request else { panic!("{request:?}") };
-            for mutation in mutations {
-                match mutation {
-                    Mutation::Put { key, value, .. } => drop(self.0.insert(key, value)),
-                    Mutation::Delete { key, .. } => drop(self.0.remove(&key)),
-                    other => panic!("{other:?}"),
-                }
-            }
-        }
-
-        fn load(&self) -> Vec<Record> {
-            self.0.iter().map(|(key, value)| Record::decode(key, value).unwrap()).collect()
-        }
-
-        /// Brings a member from follower to serving leader.
-        fn serve(&mut self, leadership: &mut Leadership, term: u64, now_ms: u64) {
-            let term = Term(term);
-            assert_eq!(leadership.observe(Some(term)), Some(Task::Load { term }));
-            let task = leadership.loaded(term, self.load(), now_ms).unwrap();
-            assert_eq!(leadership.serving(), None, "the windows are not open yet");
-            let Some(Task::Commit { request, .. }) = task else { panic!("{task:?}") };
-            self.commit(request);
-            assert!(leadership.committed(term, &APPLIED, now_ms));
-            assert_eq!(leadership.serving(), Some(term));
-        }
-    }
-
-    /// Decides on a change that is never empty.
-    fn alloc(core: &mut Scheduler) -> Result<(Change, u64), core::Error> {
-        let (change, ids) = core.alloc_ids(2 * core::ID_WINDOW);
-        Ok((change, ids.start))
-    }
-
-    #[test]
-    fn only_a_member_that_has_not_seen_a_current_leader_waits_for_the_stores() {
-        let mut journal = Journal::default();
-        let mut first = leadership();
-        journal.serve(&mut first, 6, 1000);
-        let report = proto::flotillapb::CheckpointReport { store_id: 1, ..Default::default() };
-        let decision = first.decide(|core| core.merge_checkpoint(report, 1000)).unwrap();
-        let Some(Task::Commit { request, .. }) = decision.task else { panic!() };
-        journal.commit(request);
-        // Two failovers, a start of all members, and a failover from the leader that still waits.
-        for (followed, term, waits) in
-            [(Some(6), 7, false), (Some(7), 8, false), (None, 9, true), (Some(9), 10, true)]
-        {
-            let mut member = leadership();
-            if let Some(followed) = followed {
-                member.observe_leader(Term(followed));
-            }
-            journal.serve(&mut member, term, 1000);
-            assert_eq!(
-                member.decide(alloc).err(),
-                waits.then_some(Refusal::AwaitsStores),
-                "{term}"
-            );
-        }
-    }
-
-    #[test]
-    fn the_next_leader_skips_the_windows_of_the_last_one() {
-        let mut first = leadership();
-        let mut second = leadership();
-        let mut journal = Journal::default();
-        journal.serve(&mut first, 6, 1_000_000);
-        let (_, before) = first.with_core(|core| core.timestamp(5, 1_000_001).unwrap()).unwrap();
-        let (_, ids) = first.with_core(|core| core.try_alloc_ids(1).unwrap()).unwrap();
-        // The second leader's clock is an hour behind.
-        journal.serve(&mut second, 7, 10);
-        let (_, after) = second.with_core(|core| core.timestamp(1, 10)).unwrap();
-        let after = after.unwrap();
-        assert!(after > before, "{after:?} after {before:?}");
-        let (_, more) = second.with_core(|core| core.try_alloc_ids(1).unwrap()).unwrap();
-        assert!(more.start >= ids.end + core::ID_WINDOW - 1, "the rest of the window is skipped");
-        assert_eq!(second.core().unwrap().cluster_id(), first.core().unwrap().cluster_id());
-    }
-
-    #[test]
-    fn a_change_of_term_drops_the_state() {
-        let mut journal = Journal::default();
-        let mut leadership = leadership();
-        journal.serve(&mut leadership, 6, 1_000);
-        assert_eq!(leadership.observe(Some(Term(6))), None, "still the same");
-        assert!(leadership.core().is_some());
-        assert_eq!(leadership.observe(None), None);
-        assert!(leadership.core().is_none());
-        assert_eq!(leadership.with_core(|_| ()), Err(NotServing));
-        journal.serve(&mut leadership, 8, 1_000);
-        assert_eq!(leadership.observe(Some(Term(9))), Some(Task::Load { term: Term(9) }));
-        assert!(leadership.core().is_none(), "a core never outlives its term");
-    }
-
-    #[test]
-    fn one_change_at_a_time_and_its_answer_after_the_commit() {
-        let mut journal = Journal::default();
-        let mut leadership = leadership();
-        journal.serve(&mut leadership, 6, 1_000);
-        let Decision { term, task, .. } = leadership.decide(alloc).unwrap();
-        assert_eq!(leadership.decide(alloc).unwrap_err(), Refusal::Busy);
-        assert!(
-            leadership.with_core(|core| core.timestamp(1, 1_000)).is_ok(),
-            "readers are not held up"
-        );
-        let Some(Task::Commit { request, .. }) = task else { panic!("{task:?}") };
-        journal.commit(request);
-        assert!(leadership.committed(term, &APPLIED, 1_000));
-        assert!(leadership.decide(alloc).is_ok());
-        let nothing = |_: &mut Scheduler| Ok((Change::default(), ()));
-        assert_eq!(leadership.decide(nothing).unwrap_err(), Refusal::Busy);
-    }
-
-    #[test]
-    fn a_decision_that_changes_nothing_needs_no_commit_and_a_refusal_changes_nothing() {
-        let mut journal = Journal::default();
-        let mut leadership = leadership();
-        journal.serve(&mut leadership, 6, 1_000);
-        let refused =
-            leadership.decide(|core| core.put_store(Default::default(), 1_000).map(|c| (c, ())));
-        assert!(matches!(refused, Err(Refusal::Core(_))), "{refused:?}");
-        let nothing = leadership.decide(|_| Ok((Change::default(), 1))).unwrap();
-        assert_eq!((nothing.task, nothing.answer, nothing.term), (None, 1, Term(6)));
-    }
-
-    #[test]
-    fn after_a_failed_commit_the_state_is_read_back() {
-        let failures = [
-            Err(RegionError::StaleCommand),
-            Err(RegionError::NotLeader { region: journal::REGION, leader: None }),
-            Ok(WriteResult::Refused { reason: "too large".to_owned() }),
-        ];
-        for failure in failures {
-            let mut journal = Journal::default();
-            let mut leadership = leadership();
-            journal.serve(&mut leadership, 6, 1_000);
-            let Decision { term, .. } = leadership.decide(alloc).unwrap();
-            assert!(!leadership.committed(term, &failure, 1_000), "{failure:?}");
-            assert!(leadership.core().is_none());
-            // The member may still be leader in the same term.
-            journal.serve(&mut leadership, 6, 1_000);
-        }
-    }
-
-    #[test]
-    fn reports_of_an_earlier_leadership_are_ignored() {
-        let mut journal = Journal::default();
-        let mut leadership = leadership();
-        journal.serve(&mut leadership, 6, 1_000);
-        let Decision { term: old, .. } = leadership.decide(alloc).unwrap();
-        assert_eq!(leadership.observe(Some(Term(8))), Some(Task::Load { term: Term(8) }));
-        assert!(!leadership.committed(old, &APPLIED, 1_000), "the asker's core is gone");
-        assert_eq!(leadership.loaded(old, journal.load(), 1_000), Ok(None));
-        leadership.not_loaded(old);
-        assert_eq!(leadership.observe(Some(Term(8))), None, "still loading");
-        assert!(!leadership.committed(Term(8), &APPLIED, 1_000), "nothing was being committed");
-        let task = leadership.loaded(Term(8), journal.load(), 1_000).unwrap();
-        assert!(matches!(task, Some(Task::Commit { term: Term(8), .. })));
-        assert_eq!(leadership.loaded(Term(8), journal.load(), 1_000), Ok(None), "loaded once");
-    }
-
-    #[test]
-    fn a_refused_load_is_tried_again() {
-        let mut leadership = leadership();
-        assert_eq!(leadership.observe(Some(Term(6))), Some(Task::Load { term: Term(6) }));
-        assert_eq!(leadership.observe(Some(Term(6))), None);
-        leadership.not_loaded(Term(6));
-        assert_eq!(leadership.observe(Some(Term(6))), Some(Task::Load { term: Term(6) }));
-    }
-
-    #[test]
-    fn records_of_another_kind_are_final() {
-        let mut leadership = leadership();
-        leadership.observe(Some(Term(6)));
-        let foreign = vec![Record::Format(99)];
-        assert!(matches!(leadership.loaded(Term(6), foreign, 1_000), Err(OpenError::Foreign(_))));
-    }
-}
+mod tests;

@@ -1,0 +1,66 @@
+//! The gauges of the whole cluster, which only the leading scheduler reports.
+
+use metrics::Metric;
+
+use super::driver::Driver;
+use crate::core::Scheduler;
+use crate::overview::{Overview, Selection};
+
+impl Driver {
+    /// The gauges of the cluster, if this member serves. Does not wait for a quorum.
+    pub(super) async fn gauges(&self) -> Option<Vec<Metric>> {
+        let no_band = Selection { count: Some(0), ..Selection::default() };
+        let begin = |core: &Scheduler, now_ms| Ok(core.begin_overview(no_band, now_ms));
+        let Overview { regions, stores, gateways, operator_count, .. } =
+            self.unconfirmed_walk(begin).await.ok()?.1.ok()?;
+        let read = |core: &mut Scheduler, now_ms| {
+            (core.stores().count(), core.backup_ages_ms(now_ms), core.breaks().breaks.clone())
+        };
+        let (_, (registered, backup_ages_ms, breaks)) = self.unconfirmed(read).ok()?;
+        let silent = stores.iter().filter(|store| store.is_silent).count();
+        let silent_gateways = gateways.iter().filter(|gateway| gateway.is_silent).count();
+        let gauge = |name, help, value: usize| Metric::gauge(name, help, value as u64);
+        Some(vec![
+            gauge(
+                "regions",
+                "Regions with a peer on this store; at a scheduler, all regions.",
+                regions.count,
+            ),
+            gauge(
+                "regions_without_leader",
+                "Regions without a known leader or a live majority.",
+                regions.without_leader,
+            ),
+            gauge(
+                "regions_lacking_copies",
+                "Regions with fewer working voters than they should have.",
+                regions.lacking_copies,
+            ),
+            gauge("stores", "Stores ever registered.", registered),
+            gauge("stores_silent", "Stores whose heartbeat is overdue.", silent),
+            gauge("gateways_running", "Gateways that report.", gateways.len() - silent_gateways),
+            gauge(
+                "gateways_silent",
+                "Gateways that have stopped reporting within the last hour, and have not left.",
+                silent_gateways,
+            ),
+            gauge("operators", "Operators under way.", operator_count),
+            gauge("backups", "Continuous backups that nobody has ended.", backup_ages_ms.len()),
+            Metric::gauge(
+                "backup_age_seconds",
+                "Age of the last restorable moment of the continuous backup that lags most.",
+                backup_ages_ms.iter().max().map_or(0, |ms| ms / 1000),
+            ),
+            gauge(
+                "history_breaks_open",
+                "Unfinished restores, imports, recoveries and deletions of ranges.",
+                breaks.iter().filter(|one| one.is_open()).count(),
+            ),
+            gauge(
+                "heartbeat_streams",
+                "Stores with an open stream of region heartbeats.",
+                self.instructions.len(),
+            ),
+        ])
+    }
+}
