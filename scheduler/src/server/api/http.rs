@@ -16,6 +16,8 @@
 //! text. Fields without a meaning here are omitted. Other paths answer 404, or
 //! "unimplemented" to a gRPC call.
 
+use std::convert::Infallible;
+use std::iter::once;
 use std::sync::Arc;
 
 use admission::{Acceptor, Caller};
@@ -27,7 +29,6 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
-use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use metrics::Exposition;
 use proto::metapb::{self, StoreState};
@@ -35,6 +36,7 @@ use proto::pdpb;
 use proto::pdpb::MemberState;
 use serde_json::{Value, json};
 
+use super::regions::all_regions;
 use super::{Service, format};
 use crate::core::walk::REGIONS_PER_STEP;
 use crate::core::{RegionInfo, Scheduler, StoreInfo};
@@ -82,55 +84,28 @@ fn refused(refusal: Refusal) -> Response {
     response
 }
 
-/// Sends the regions while it reads them, so the count comes last. If regions merge meanwhile, the
-/// list may have both the result and one of its parts.
+/// The count comes first, so the regions are copied before any is sent. Their JSON is many times
+/// larger than that copy, and is made while it is sent.
 async fn regions(State(driver): State<Arc<Driver>>) -> Response {
-    let mut list = RegionList { driver, next_key: Some(Bytes::new()), count: 0 };
-    let first_part = match list.next_part().await {
-        Ok(part) => format!("{{\n  \"regions\": [{}", part.unwrap_or_default()),
+    let all = match all_regions(&driver).await {
+        Ok(all) => all,
         Err(refusal) => return refused(refusal),
     };
-    if list.next_key.is_none() {
-        // A short list keeps its `Content-Length`, without which simple clients fail.
-        return ([(CONTENT_TYPE, JSON)], first_part).into_response();
+    let count = all.len();
+    if count <= REGIONS_PER_STEP {
+        return page(&json!({ "count": count, "regions": Vec::from_iter(all.iter().map(region)) }));
     }
-    let other_parts = stream::try_unfold(list, async |mut list| {
-        tokio::task::yield_now().await;
-        Ok::<_, Refusal>(list.next_part().await?.map(|part| (part, list)))
+    let items = all.into_iter().enumerate().map(|(index, info)| {
+        let separator = if index == 0 { "" } else { "," };
+        format!("{separator}\n{:#}", region(&info)).replace('\n', "\n    ")
     });
-    let body = Body::from_stream(stream::iter([Ok(first_part)]).chain(other_parts));
-    ([(CONTENT_TYPE, JSON)], body).into_response()
-}
-
-/// The JSON of all regions, which is being sent.
-struct RegionList {
-    driver: Arc<Driver>,
-    /// Where the next part starts, unless the list is complete.
-    next_key: Option<Bytes>,
-    count: usize,
-}
-
-impl RegionList {
-    async fn next_part(&mut self) -> Result<Option<String>, Refusal> {
-        let Some(from) = self.next_key.take() else { return Ok(None) };
-        // Formatting takes far longer than copying, and timestamps wait for the core.
-        let copy = |core: &mut Scheduler, _| {
-            Vec::from_iter(core.scan_regions(&from, b"", REGIONS_PER_STEP).into_iter().cloned())
-        };
-        let regions = self.driver.with_core_in_turn(copy).await?;
-        let mut part = String::new();
-        for info in &regions {
-            part += if self.count == 0 { "\n    " } else { ",\n    " };
-            part += &format!("{:#}", region(info)).replace('\n', "\n    ");
-            self.count += 1;
-        }
-        let end_key = regions.last().map(|last| last.meta.end_key.clone());
-        self.next_key = end_key.filter(|end| !end.is_empty());
-        if self.next_key.is_none() {
-            part += &format!("\n  ],\n  \"count\": {}\n}}\n", self.count);
-        }
-        Ok(Some(part))
-    }
+    let head = format!("{{\n  \"count\": {count},\n  \"regions\": [");
+    let texts = once(head).chain(items).chain(once("\n  ]\n}\n".to_owned()));
+    let parts = stream::iter(texts).chunks(REGIONS_PER_STEP).then(|texts| async move {
+        tokio::task::yield_now().await;
+        Ok::<_, Infallible>(texts.concat())
+    });
+    ([(CONTENT_TYPE, JSON)], Body::from_stream(parts)).into_response()
 }
 
 async fn stores(State(driver): State<Arc<Driver>>) -> Response {

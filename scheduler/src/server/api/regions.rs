@@ -11,6 +11,7 @@ use tonic::Status;
 use super::{ResponseError, Service};
 use crate::core::walk::{RangeScan, Walk};
 use crate::core::{self, RegionInfo, Scheduler};
+use crate::server::driver::{Driver, Refusal};
 use crate::server::middleware::caller_view::WithoutLeader;
 
 /// How long a lookup waits for a region that is about to be reported: at bootstrap, or after a
@@ -72,7 +73,7 @@ trait ReadRegions: Fn(&Scheduler, &Bytes, usize) -> Result<Vec<RegionInfo>, core
 
 impl<F: Fn(&Scheduler, &Bytes, usize) -> Result<Vec<RegionInfo>, core::Error>> ReadRegions for F {}
 
-/// A client's scan of regions.
+/// A scan of regions.
 struct Lookup<F> {
     scan: RangeScan<RegionInfo>,
     read: F,
@@ -88,6 +89,14 @@ impl<F: ReadRegions> Walk for Lookup<F> {
     fn finish(self) -> Vec<RegionInfo> {
         self.scan.finish()
     }
+}
+
+/// Copies all regions, in steps.
+pub(super) async fn all_regions(driver: &Driver) -> Result<Vec<RegionInfo>, Refusal> {
+    let read = |core: &Scheduler, from: &Bytes, count| {
+        Ok(core.scan_regions(from, b"", count).into_iter().cloned().collect())
+    };
+    driver.walk(|_, _| Ok(Lookup { scan: RangeScan::new(Bytes::new(), usize::MAX), read })).await
 }
 
 /// Zero or less means no limit.
