@@ -33,7 +33,6 @@ mod driver;
 mod environment;
 mod error;
 mod error_map;
-mod gauges;
 mod instruction_streams;
 mod members;
 mod metrics;

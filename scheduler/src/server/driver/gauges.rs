@@ -2,13 +2,13 @@
 
 use metrics::Metric;
 
-use super::driver::Driver;
+use super::Driver;
 use crate::core::Scheduler;
 use crate::overview::{Overview, Selection};
 
 impl Driver {
     /// The gauges of the cluster, if this member serves. Does not wait for a quorum.
-    pub(super) async fn gauges(&self) -> Option<Vec<Metric>> {
+    pub(in crate::server) async fn gauges(&self) -> Option<Vec<Metric>> {
         let no_band = Selection { count: Some(0), ..Selection::default() };
         let begin = |core: &Scheduler, now_ms| Ok(core.begin_overview(no_band, now_ms));
         let Overview { regions, stores, gateways, operator_count, .. } =

@@ -6,12 +6,12 @@
 //! every change is decided on the result of all earlier ones. Lock order: `change_order`, then
 //! `leadership`.
 //!
-//! Reports of regions and the later steps of walks take turns. However many of them are under way,
-//! they occupy one thread, and add one step at most to the wait of a timestamp or a Raft message.
-//!
 //! A change runs to its end even if the client has disconnected. An answer is sent only after the
 //! leadership was confirmed in the term in which it was computed: by the commit itself, by the
 //! lease, or by asking a quorum.
+
+mod gauges;
+mod region_work;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +31,6 @@ use super::members::{Members, registry};
 use super::metrics::Metrics;
 use super::replica::{LoadError, Replica, ReplicaStatus};
 use crate::clock::Reading;
-use crate::core::walk::Walk;
 use crate::core::{self, Change, Scheduler, Timestamp, TimestampError};
 use crate::journal::{self, Page};
 use crate::leadership::{self, Decision, Leadership, Task};
@@ -351,19 +350,8 @@ impl Driver {
         Ok(answer)
     }
 
-    /// Like [`Self::with_core`], for work of which there is more with more regions.
-    pub(super) async fn with_core_in_turn<R>(
-        &self,
-        step: impl FnOnce(&mut Scheduler, u64) -> R,
-    ) -> Result<R, Refusal> {
-        self.await_regions().await;
-        let (term, answer) = self.unconfirmed_in_turn(step).await?;
-        self.confirm(term).await?;
-        Ok(answer)
-    }
-
     /// Runs a step at once. Its answer holds only if the leadership is confirmed in its term.
-    pub(super) fn unconfirmed<R>(
+    fn unconfirmed<R>(
         &self,
         step: impl FnOnce(&mut Scheduler, u64) -> R,
     ) -> Result<(Term, R), Refusal> {
@@ -372,48 +360,6 @@ impl Driver {
         }
         self.with_time(|leadership, now_ms| leadership.with_core(|core| step(core, now_ms)))
             .map_err(|_| self.refusal())
-    }
-
-    async fn unconfirmed_in_turn<R>(
-        &self,
-        step: impl FnOnce(&mut Scheduler, u64) -> R,
-    ) -> Result<(Term, R), Refusal> {
-        let _turn = self.region_work.lock().await;
-        self.unconfirmed(step)
-    }
-
-    /// Takes a walk, and returns its result once the leadership is confirmed.
-    pub(super) async fn walk<W: Walk>(
-        &self,
-        begin: impl FnOnce(&Scheduler, u64) -> Result<W, core::Error>,
-    ) -> Result<W::Output, Refusal> {
-        self.await_regions().await;
-        let (term, output) = self.unconfirmed_walk(begin).await?;
-        self.confirm(term).await?;
-        Ok(output?)
-    }
-
-    /// The first step takes no turn, because most walks are look-ups that need no other.
-    pub(super) async fn unconfirmed_walk<W: Walk>(
-        &self,
-        begin: impl FnOnce(&Scheduler, u64) -> Result<W, core::Error>,
-    ) -> Result<(Term, Result<W::Output, core::Error>), Refusal> {
-        let (term, begun) = self.unconfirmed(|core, now_ms| {
-            begin(core, now_ms).map(|mut walk| (walk.step(core, now_ms), walk))
-        })?;
-        let (mut has_more, mut walk) = match begun {
-            Ok(begun) => begun,
-            Err(error) => return Ok((term, Err(error))),
-        };
-        while has_more == Ok(true) {
-            tokio::task::yield_now().await;
-            let stepped = self.unconfirmed_in_turn(|core, now_ms| walk.step(core, now_ms)).await?;
-            if stepped.0 != term {
-                return Err(self.refusal());
-            }
-            has_more = stepped.1;
-        }
-        Ok((term, has_more.map(|_| walk.finish())))
     }
 
     async fn confirm(&self, term: Term) -> Result<(), Refusal> {
