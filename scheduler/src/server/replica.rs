@@ -14,7 +14,7 @@ use proto::{metapb, pdpb};
 use raft::{Role, Term};
 use raftstore::command::{Request, WriteResult};
 use raftstore::msg::{RegionHeartbeat, RegionQuery, SplitRequest};
-use raftstore::snapshot::{ReceiveLimits, Slots, SnapshotFiles};
+use raftstore::snapshot::{ReceiveLimits, SnapshotFiles};
 use raftstore::worker::{
     Clock, Router, SchedulerSender, StoreEnvironment, StoreParts, Worker, WorkerOptions,
 };
@@ -118,7 +118,7 @@ impl Replica {
         store_loop.spawn()?;
         let router = worker.router();
         assert!(router_cell.set(router.clone()).is_ok(), "connected once");
-        let slots = Slots::new(1);
+        let slots = transport::Slots::new(1);
         let rate_limiter = RateLimiter::new(0);
         let space =
             SnapshotReceiveOptions { files, limits: ReceiveLimits::default(), slots, rate_limiter };

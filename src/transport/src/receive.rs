@@ -13,13 +13,13 @@ use proto::flotillapb::{Incarnations, RaftBatch, RaftDone, SnapshotChunk, Snapsh
 use proto::limits::GRPC_REQUEST_BYTES_MAX;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::StoreMsg;
-use raftstore::snapshot::{ReceiveLimits, ReceivedSnapshot, Slots, SnapshotFiles};
+use raftstore::snapshot::{ReceiveLimits, ReceivedSnapshot, SnapshotFiles};
 use raftstore::worker::{Router, SendError};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::link::BATCH_BYTES_MAX;
 use crate::shared::Counters;
-use crate::{Identity, IncarnationCheck, RateLimiter};
+use crate::{Identity, IncarnationCheck, RateLimiter, Slots};
 
 /// Handles received messages and snapshots.
 pub trait MessageHandler: Send + Sync + 'static {

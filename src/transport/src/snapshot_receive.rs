@@ -3,9 +3,8 @@
 //!
 //! A blocking thread writes and verifies the file, so that a large snapshot does not block the
 //! network threads; a short queue connects the two. The file is removed unless the handler has
-//! taken it: the sender may end the call at any moment, also while the file is verified. The number
-//! of concurrent snapshots is limited: further ones are refused, and their senders retry later. All
-//! of them share one [`crate::RateLimiter`].
+//! taken it: the sender may end the call at any moment, also while the file is verified. Each
+//! snapshot first waits for one of the [`crate::Slots`], and all share one [`crate::RateLimiter`].
 //!
 //! Tests: `tests/loopback`.
 
@@ -38,7 +37,7 @@ impl Receiver {
         self.admit(cluster_id, from_store_id, to_store_id)?;
         let message = message
             .ok_or_else(|| Status::invalid_argument("the header of a snapshot has no message"))?;
-        let Some(_slot) = self.snapshots.slots.take() else {
+        let Some(_slot) = self.snapshots.slots.take().await else {
             return Err(Status::resource_exhausted("too many snapshots are being received"));
         };
         let region_id = message.region_id;

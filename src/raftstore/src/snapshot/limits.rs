@@ -1,48 +1,8 @@
-//! Limits the number and the rate of snapshots. The caller passes the time and does the waiting.
+//! Limits the rate of snapshots. The caller passes the time and does the waiting.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::time::Instant;
-
-/// A limited number of slots. Cheap to clone; all clones share one count.
-#[derive(Clone, Debug)]
-pub struct Slots {
-    taken: Arc<AtomicUsize>,
-    max: usize,
-}
-
-/// A slot; free again when dropped.
-#[derive(Debug)]
-pub struct Slot {
-    taken: Arc<AtomicUsize>,
-}
-
-impl Slots {
-    pub fn new(max: usize) -> Slots {
-        Slots { taken: Arc::default(), max }
-    }
-
-    /// Takes a slot, if one is free.
-    pub fn take(&self) -> Option<Slot> {
-        let free = |taken| (taken < self.max).then_some(taken + 1);
-        let set = Ordering::AcqRel;
-        let fetch = Ordering::Acquire;
-        self.taken.fetch_update(set, fetch, free).ok()?;
-        Some(Slot { taken: self.taken.clone() })
-    }
-
-    pub fn taken(&self) -> usize {
-        self.taken.load(Ordering::Acquire)
-    }
-}
-
-impl Drop for Slot {
-    fn drop(&mut self) {
-        self.taken.fetch_sub(1, Ordering::AcqRel);
-    }
-}
 
 /// Limits a byte rate to `bytes_per_second` on average and `burst_bytes` at once.
 #[derive(Clone, Debug)]
@@ -83,17 +43,6 @@ impl TokenBucket {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn slots_are_limited_and_freed_again() {
-        let slots = Slots::new(2);
-        let first = slots.take();
-        let second = slots.clone().take();
-        assert!(first.is_some() && second.is_some() && slots.take().is_none());
-        drop(first);
-        assert_eq!(slots.taken(), 1);
-        assert!(slots.take().is_some());
-    }
 
     #[test]
     fn after_a_burst_the_rate_is_limited() {

@@ -41,7 +41,7 @@ mod tests;
 
 pub use files::{DirFiles, MemFiles, ReceivedSnapshot, SnapshotFileId, SnapshotFiles, SpoolWriter};
 pub use install::{InstallError, MergedAway, SnapshotInstall, finish_pending, install, put_marker};
-pub use limits::{Slot, Slots, TokenBucket};
+pub use limits::TokenBucket;
 pub use meta::{MetaError, decode_meta, encode_meta};
 pub use receive::{ReceiveError, ReceiveLimits, SnapshotReceiver, UnclaimedSnapshot};
 pub use source::{SNAPSHOT_CHUNK_BYTES, SnapshotSource};

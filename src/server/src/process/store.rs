@@ -11,14 +11,14 @@ use proto::flotillapb::RecoveryPlan;
 use proto::flotillapb::deadlock_server::DeadlockServer;
 use proto::flotillapb::store_inventory_server::StoreInventoryServer;
 use proto::metapb;
-use raftstore::snapshot::{ReceiveLimits, Slots, SnapshotFiles};
+use raftstore::snapshot::{ReceiveLimits, SnapshotFiles};
 use raftstore::worker::{Clock, Router, StoreParts, Worker, WorkerOptions};
 use raftstore::{Store, StoreMsg};
 use relay::{LocalStore, Relay};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
-use transport::{Identity, RateLimiter, Receiver, SnapshotReceiveOptions};
+use transport::{Identity, RateLimiter, Receiver, Slots, SnapshotReceiveOptions};
 
 use super::checkpoints::Checkpoints;
 use super::connections::{Connections, fatal_error_channel};

@@ -13,8 +13,8 @@ use metrics::Distribution;
 use proto::metapb::{Impairment, NodeState};
 use proto::pdpb::{DiskConditions, SplitLimits, StoreActivity, StoreStats, TimeInterval, Timings};
 use raftstore::RegionStatus;
-use raftstore::snapshot::Slots;
 use tokio::time::Instant;
+use transport::Slots;
 
 use super::disk_reserve::{self, FileSystem};
 use super::region_heartbeats::RegionHeartbeats;

@@ -12,7 +12,7 @@ use proto::metapb::Peer;
 use proto::raft_serverpb::RaftMessage;
 use raft::{LogIndex, Term};
 use raftstore::snapshot::{
-    MemFiles, ReceiveLimits, ReceivedSnapshot, Slots, SnapshotFileId, SnapshotFiles, SpoolWriter,
+    MemFiles, ReceiveLimits, ReceivedSnapshot, SnapshotFileId, SnapshotFiles, SpoolWriter,
 };
 use raftstore::worker::Transport as _;
 use tokio::net::TcpListener;
@@ -20,7 +20,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio_stream::wrappers::TcpListenerStream;
 use transport::{
     Counters, Identity, MessageHandler, RateLimiter, Receiver, Resolve, ResolveError,
-    ResolveFuture, SnapshotReceiveOptions, Transport, TransportOptions,
+    ResolveFuture, Slots, SnapshotReceiveOptions, Transport, TransportOptions,
 };
 
 pub(crate) const SENDER: u64 = 1;

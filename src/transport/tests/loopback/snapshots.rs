@@ -1,5 +1,4 @@
-//! Snapshots: valid ones arrive; invalid ones, and more than allowed at once, are refused and leave
-//! no file.
+//! Snapshots: valid ones arrive, each in its turn; invalid ones are refused and leave no file.
 
 use std::sync::atomic::Ordering;
 
@@ -19,6 +18,7 @@ use raftstore::apply::{SnapshotMeta, SnapshotReady};
 use raftstore::keys::{self, RawCf};
 use raftstore::msg::SnapshotSend;
 use raftstore::snapshot::{SnapshotSource, encode_meta};
+use tokio::task::JoinHandle;
 use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};
 
@@ -152,20 +152,50 @@ async fn an_invalid_stream_is_refused_and_leaves_no_file() {
     assert_eq!(server.inbox.snapshots.lock().len(), 1, "a good one still passes");
 }
 
-#[tokio::test]
-async fn concurrent_receives_are_limited() {
-    let server = Server::start(identity(7, RECEIVER));
+/// Begins a stream that sends its header and then nothing more.
+async fn begin_stalled(server: &Server, header: &Part) -> JoinHandle<Result<(), Status>> {
     let mut client = TransportClient::connect(format!("http://{}", server.address)).await.unwrap();
-    let header = SnapshotChunk { part: parts(7).into_iter().next() };
-    // Sends the header and then nothing more.
+    let header = SnapshotChunk { part: Some(header.clone()) };
     let chunks = stream::iter([header]).chain(stream::pending());
-    let slow = tokio::spawn(async move { client.snapshot(chunks).await.map(|_| ()) });
+    tokio::spawn(async move { client.snapshot(chunks).await.map(|_| ()) })
+}
+
+#[tokio::test]
+async fn a_snapshot_waits_for_a_slot_and_is_read_only_once() {
+    let server = Server::start(identity(7, RECEIVER));
+    let slow = begin_stalled(&server, &parts(7)[0]).await;
     eventually("the slow stream has started", || server.snapshot_files() == 1).await;
-    let status = send(&server, parts(7)).await.unwrap_err();
-    assert_eq!(status.code(), Code::ResourceExhausted);
+    let sender = Sender::start(identity(7, SENDER));
+    sender.resolve_to(&server);
+    let transport = sender.transport.clone();
+    let second = tokio::spawn(async move { transport.stream_snapshot(snapshot()).await });
+    eventually("the second stream waits", || server.slots.waiting() == 1).await;
+    assert_eq!(count(&server.counters, "snapshot_bytes_received"), 0);
+
     slow.abort();
-    eventually("the slow stream has ended", || server.snapshot_files() == 0).await;
-    send(&server, parts(7)).await.unwrap();
+    assert!(second.await.unwrap());
+    let received = count(&server.counters, "snapshot_bytes_received");
+    assert_eq!(count(&sender.counters, "snapshot_bytes_sent"), received);
+}
+
+#[tokio::test]
+async fn a_snapshot_is_refused_if_too_many_wait() {
+    let server = Server::start(identity(7, RECEIVER));
+    let parts = parts(7);
+    let mut slow = vec![begin_stalled(&server, &parts[0]).await];
+    eventually("the first stream has started", || server.snapshot_files() == 1).await;
+    for _ in 0..16 {
+        slow.push(begin_stalled(&server, &parts[0]).await);
+    }
+    eventually("the others wait", || server.slots.waiting() == 16).await;
+    let status = send(&server, parts.clone()).await.unwrap_err();
+    assert_eq!(status.code(), Code::ResourceExhausted);
+
+    slow.iter().for_each(JoinHandle::abort);
+    let have_ended = || server.slots.waiting() + server.slots.taken() == 0;
+    eventually("the slow streams have ended", || have_ended() && server.snapshot_files() == 0)
+        .await;
+    send(&server, parts).await.unwrap();
 }
 
 #[tokio::test]
