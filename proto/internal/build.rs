@@ -9,7 +9,8 @@ use protox::prost::Message as _;
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
-    let descriptors = protox::compile(["support.proto", "upgrade.proto"], ["proto", "../proto"])?;
+    let files = ["placement.proto", "support.proto", "upgrade.proto"];
+    let descriptors = protox::compile(files, ["proto", "../proto"])?;
     let mut own = descriptors.clone();
     own.file.retain(|file| file.package() == "internalpb");
     let out_dir = PathBuf::from(env::var("OUT_DIR")?);

@@ -57,6 +57,9 @@ pub struct Overview {
     pub event_groups: Vec<EventGroup>,
     /// Oldest first.
     pub history: Vec<Sample>,
+    /// Oldest first.
+    pub work_history: Vec<WorkRow>,
+    pub hot_spots: Vec<HotSpot>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -92,6 +95,8 @@ pub struct Store {
     pub writes: Rate,
     /// Syncs of the Raft log.
     pub syncs: Rate,
+    /// What the requests cost the store in a second. The unit is the cost of writing one byte.
+    pub work: u64,
 }
 
 /// A gateway of etcd's API. Its prefix is left out, because restricted clients read this too.
@@ -194,4 +199,39 @@ pub struct Sample {
     pub writes: u64,
     pub read_p99_us: u64,
     pub write_p99_us: u64,
+}
+
+/// How the work was spread over the key space at one time.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WorkRow {
+    pub time_ms: u64,
+    /// For each segment of the band, the work of its range on all stores together.
+    pub work: Vec<u64>,
+}
+
+/// A region that overloads the store of its leader, and that no split would divide.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HotSpot {
+    pub kind: HotSpotKind,
+    /// The key at which the work lies, escaped and shortened for display.
+    pub key: String,
+    pub region: u64,
+    pub store: u64,
+    /// The work of the region on that store.
+    pub work: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HotSpotKind {
+    /// Most of the work is for one key.
+    HotKey,
+    /// The requests move through the keys in ascending or descending order.
+    KeysInOrder,
+    /// A kind of a later version.
+    #[default]
+    #[serde(other)]
+    Unknown,
 }

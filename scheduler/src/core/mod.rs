@@ -52,6 +52,7 @@ use self::gc::Barriers;
 use self::ids::IdAllocator;
 use self::monotonic_time::MonotonicTime;
 use self::overview::history::History;
+use self::overview::work::WorkHistory;
 use self::placement::schedule::ScheduleState;
 use self::record::FORMAT_VERSION_CHECKS;
 use self::recovery::checkpoints::StoreReports;
@@ -63,8 +64,9 @@ use self::upgrade::ServerVersions;
 pub use self::breaks::restrict_history;
 pub use self::cluster::bootstrap::sentinel;
 pub use self::cluster::hosts::{host_label, share_host};
-pub use self::cluster::region_info::{Flow, RegionInfo};
+pub use self::cluster::region_info::{ExpectedData, Flow, RegionInfo};
 pub use self::cluster::region_lookup::{AskedKeys, Library, RegionLookup};
+pub use self::cluster::region_work::RegionWork;
 pub use self::cluster::store::StoreInfo;
 pub use self::error::Error;
 pub use self::ids::ID_WINDOW;
@@ -121,6 +123,7 @@ pub struct Scheduler {
     time_jumps: TimeJumps,
     schedule: ScheduleState,
     history: History,
+    work_history: WorkHistory,
 }
 
 impl Scheduler {
@@ -171,6 +174,7 @@ impl Scheduler {
             time_jumps: TimeJumps::default(),
             schedule: ScheduleState::new(now_ms),
             history: History::default(),
+            work_history: WorkHistory::default(),
         };
         for record in records {
             scheduler.apply_record(record, now_ms);

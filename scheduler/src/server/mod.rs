@@ -52,6 +52,7 @@ use admission::{
 use axum::middleware::{from_fn, from_fn_with_state};
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use internal::internalpb::placement_server::PlacementServer;
 use internal::internalpb::upgrade_server::UpgradeServer;
 use proto::etcdserverpb::cluster_server::ClusterServer;
 use proto::etcdserverpb::kv_server::KvServer;
@@ -224,6 +225,7 @@ fn routes(
         .add_service(ClusterServer::new(service.clone()))
         .add_service(KeyspaceServer::new(service.clone()))
         .add_service(BootstrapServer::new(service.clone()))
+        .add_service(PlacementServer::new(service.clone()))
         .add_service(UpgradeServer::new(service.clone()))
         .add_service(OperationsServer::new(service.clone()));
     // A request passes the layers from the last to the first.

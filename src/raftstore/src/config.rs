@@ -100,7 +100,8 @@ settings::declare! {
         region_max_keys: u64 = 640_000, min = 1;
         /// Target number of keys after a split; 0: three quarters of region_max_keys.
         region_part_keys: u64 = 0;
-        /// Sustained requests per second above which a region is split; 0: never split by load.
+        /// Sustained requests per second above which a region is split, even if the stores are
+        /// equally busy; 0: never split by load, not even to relieve a store.
         split_requests_per_second: u64 = 30_000;
         /// Ticks between the reports of a region's leader to the scheduler.
         region_heartbeat_ticks: u32 = 200, min = 1;

@@ -26,6 +26,7 @@
 //! | [`apply`], [`snapshot`], [`scan`] | the state machine, moving a whole region, reading one |
 //! | [`raw_changes`] | which raw keys have changed, for continuous backups |
 //! | [`local_reader`], [`log_read`] | reads of data and of old entries without the store loop |
+//! | `work`, `read_load` | what requests cost, by which the scheduler balances the stores |
 //! | `support`, `store_liveness` | leases between stores; which stores are alive |
 //! | [`command`], [`keys`], `records`, [`raw_value`] | what is in the log and on disk |
 //! | [`config`], [`error`], `status` | settings, errors for clients, reports for operators |
@@ -58,6 +59,7 @@ mod store_liveness;
 mod store_reports;
 mod support;
 mod time;
+mod work;
 pub mod worker;
 
 pub use apply::split::SPLIT_KEYS_MAX;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::WriteBatch;
+use internal::internalpb::Work;
 use proto::ids::{PeerId, RegionId, StoreId};
 use proto::raft_serverpb::RaftMessage;
 use proto::{metapb, pdpb};
@@ -324,6 +325,8 @@ pub struct RegionHeartbeat {
     /// The region is idle now, whatever `flow` says of the time since the last report.
     pub idle: bool,
     pub flow: Flow,
+    /// `None` if too little time has passed for a new measurement.
+    pub work: Option<Work>,
 }
 
 /// What the store wants its driver to do.

@@ -1,6 +1,7 @@
 //! Converts region heartbeats to the scheduler's protocol, and its instructions to messages for the
 //! store. The server and the simulator share these conversions.
 
+use internal::internalpb::RegionReport;
 use proto::pdpb::{
     ChangePeerV2, PeerStats, RegionHeartbeatRequest, RegionHeartbeatResponse, TimeInterval,
 };
@@ -10,13 +11,13 @@ use crate::reply::Reply;
 use crate::request_header::RequestHeader;
 
 impl RegionHeartbeat {
-    /// Returns the request without its header. The flow's interval ends at `unix_seconds`.
-    pub fn into_request(self, unix_seconds: u64) -> RegionHeartbeatRequest {
+    /// Returns the report without its header. The flow's interval ends at `unix_seconds`.
+    pub fn into_report(self, unix_seconds: u64) -> RegionReport {
         // The scheduler takes the flow for the current rates.
         let flow = if self.idle { Flow::default() } else { self.flow };
         let down = |(peer, down_seconds)| PeerStats { peer: Some(peer), down_seconds };
         let start_timestamp = unix_seconds.saturating_sub(flow.interval_ms.div_ceil(1000));
-        RegionHeartbeatRequest {
+        let heartbeat = RegionHeartbeatRequest {
             region: Some((*self.region).clone()),
             leader: Some(self.leader),
             term: self.term.0,
@@ -32,7 +33,8 @@ impl RegionHeartbeat {
             approximate_keys: self.approximate_keys,
             interval: Some(TimeInterval { start_timestamp, end_timestamp: unix_seconds }),
             ..RegionHeartbeatRequest::default()
-        }
+        };
+        RegionReport { heartbeat: Some(heartbeat), work: self.work }
     }
 }
 

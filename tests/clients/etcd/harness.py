@@ -52,7 +52,8 @@ class Playground(Cluster):
 
     def __init__(self):
         super().__init__(args=["--etcd=2"])
-        self.flotilla("balance", "pause", "balance-leader")
+        for motive in ("balance-leader", "balance-hot"):
+            self.flotilla("balance", "pause", motive)
 
     def flotilla(self, *args):
         variables = environment(FLOTILLA_ENDPOINTS=",".join(self.endpoints))

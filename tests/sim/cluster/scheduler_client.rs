@@ -27,8 +27,8 @@ impl Cluster {
         }
         let call = match report {
             StoreReport::Region(heartbeat) => {
-                let request = heartbeat.into_request(self.wall_ms(store) / 1000);
-                SchedulerCall::RegionHeartbeat(Box::new(request))
+                let report = heartbeat.into_report(self.wall_ms(store) / 1000);
+                SchedulerCall::RegionHeartbeat(Box::new(report))
             }
             StoreReport::AskSplit(request) => SchedulerCall::AskSplit(request),
             StoreReport::Split(regions) => SchedulerCall::ReportSplit(regions),

@@ -2,6 +2,7 @@
 
 use super::admin_call::AdminCall;
 use bytes::Bytes;
+use internal::internalpb::RegionReport;
 use proto::boundary::View;
 use proto::ids::RegionId;
 use proto::{flotillapb, metapb, pdpb};
@@ -28,7 +29,7 @@ pub struct SchedulerRequest {
 /// The calls of the scheduler's services that the simulator needs.
 #[derive(Clone, Debug)]
 pub enum SchedulerCall {
-    RegionHeartbeat(Box<pdpb::RegionHeartbeatRequest>),
+    RegionHeartbeat(Box<RegionReport>),
     StoreHeartbeat(pdpb::StoreStats),
     PutStore(metapb::Store),
     Checkpoint(Box<flotillapb::CheckpointReport>),

@@ -21,7 +21,7 @@ pub use messages::{Requester, SchedulerCall, SchedulerReply, SchedulerRequest};
 pub use node::{OutgoingReply, SchedulerNode, Step};
 pub use records::first_records;
 
-use super::config::SimConfig;
+use super::config::{Profile, SimConfig};
 use proto::flotillapb::{ConfigItem, Settings};
 use proto::metapb;
 
@@ -42,7 +42,10 @@ pub fn region(places: &[usize]) -> metapb::Region {
 pub fn settings(config: &SimConfig) -> Settings {
     let election_ms = config.election_timeout().0 / 1_000_000;
     let balance = |limit: u64| if config.balance { limit } else { 0 };
+    // Simulated clients cause little work. Availability expects that leaders stay where they are.
+    let relieves_stores = config.balance && config.profile != Profile::Availability;
     let values = [
+        ("hot_region_bytes_per_s", if relieves_stores { 10_000 } else { 1 << 40 }),
         ("max_replicas", config.replicas as u64),
         ("leader_schedule_limit", balance(4)),
         ("region_schedule_limit", balance(4)),

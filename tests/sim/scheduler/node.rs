@@ -234,8 +234,9 @@ fn decide(
     let nothing = || (Change::default(), Vec::new());
     let SchedulerRequest { from, call } = request;
     match call {
-        SchedulerCall::RegionHeartbeat(request) => {
-            match core.region_heartbeat(RegionInfo::from(*request), now_ms) {
+        SchedulerCall::RegionHeartbeat(report) => {
+            let info = RegionInfo::from(report.heartbeat.unwrap_or_default());
+            match core.region_heartbeat(info.with_work(report.work), now_ms) {
                 Ok((change, told)) => (change, told.into_iter().map(instruction).collect()),
                 Err(_) => nothing(),
             }

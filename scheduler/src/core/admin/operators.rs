@@ -261,12 +261,18 @@ impl Scheduler {
         for region_id in region_ids {
             regions.push(self.schedulable_region(region_id)?.clone());
         }
+        regions.sort_by(|one, other| one.meta.start_key.cmp(&other.meta.start_key));
 
         let mut change = Change::default();
-        // Each region needs one id for its operator and one for a new peer.
-        let mut new_ids = self.ids.take(2 * regions.len() as u64, &mut change);
+        // Each region needs one id for its operator and one for each new peer.
+        let id_count: usize = regions.iter().map(|info| 1 + info.meta.peers.len()).sum();
+        let mut new_ids = self.ids.take(id_count as u64, &mut change);
         let mut alloc_peer = || new_ids.next().map(PeerId::new);
         let plans = self.cluster_view(now_ms).scatter(&regions, &mut alloc_peer);
+        let expected = self.cluster_view(now_ms).expected_data();
+        for info in regions.iter().filter(|info| info.is_empty()) {
+            self.regions.expect_data(info.id(), expected);
+        }
 
         let mut operators = Vec::new();
         for (plan, operator_id) in plans.into_iter().zip(new_ids) {

@@ -17,7 +17,7 @@ mod backups;
 mod gateways;
 mod merge;
 mod operations;
-mod ranges;
+pub(super) mod ranges;
 mod restricted;
 #[cfg(test)]
 mod tests;

@@ -16,7 +16,7 @@ pub(super) fn shortened(start: &[u8], end: &[u8]) -> (Bytes, Bytes) {
 }
 
 /// The first key after all keys with this prefix.
-pub(super) fn prefix_end(prefix: &[u8]) -> Bytes {
+pub(crate) fn prefix_end(prefix: &[u8]) -> Bytes {
     let Some(last) = prefix.iter().rposition(|byte| *byte != u8::MAX) else { return Bytes::new() };
     [&prefix[..last], &[prefix[last] + 1]].concat().into()
 }

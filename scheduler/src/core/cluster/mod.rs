@@ -3,8 +3,8 @@
 //!
 //! - [`store`] is one store and [`stores`] the registry. [`directory_check`] decides whether a
 //!   store may start from its data directory, and [`hosts`] which stores share a machine.
-//! - [`region_info`] is one region and [`regions`] the tree of all. [`region_lookup`] shows them to
-//!   clients.
+//! - [`region_info`] is one region, [`region_work`] the cost of its requests, and [`regions`] the
+//!   tree of all. [`region_lookup`] shows them to clients.
 //! - [`bootstrap`] plans the first regions.
 
 pub(super) mod bootstrap;
@@ -12,6 +12,7 @@ mod directory_check;
 pub(super) mod hosts;
 pub(super) mod region_info;
 pub(super) mod region_lookup;
+pub(super) mod region_work;
 pub(super) mod regions;
 pub(super) mod store;
 pub(super) mod stores;
@@ -167,6 +168,8 @@ impl Scheduler {
                     }
                 }
             }
+            // The work was measured for the range before the split.
+            known.work.is_measured = false;
             match self.apply_report(RegionInfo { meta, ..known }, &mut change, now_ms) {
                 // A heartbeat was faster; the other regions of the split still count.
                 Ok(()) | Err(Error::RegionStale { .. }) => {}

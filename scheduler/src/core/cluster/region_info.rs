@@ -3,9 +3,12 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use internal::internalpb::Work;
 use proto::ids::{RegionId, StoreId};
 use proto::metapb::{self, PeerRole};
 use proto::pdpb;
+
+use super::region_work::RegionWork;
 
 /// Largest accepted estimate of a size or rate, so that sums cannot overflow.
 const ESTIMATE_MAX: u64 = 1 << 50;
@@ -33,16 +36,28 @@ pub struct RegionInfo {
     pub unmeasured_size: u64,
     /// The leader has yet to measure the region; the sizes are from earlier reports, if any.
     pub size_unknown: bool,
+    /// The data that are about to be written into a region that was scattered while empty.
+    pub expected: Option<ExpectedData>,
     /// Estimated number of keys.
     pub approximate_keys: u64,
     /// Reads and writes, from the last heartbeat.
     pub flow: Flow,
+    /// What the requests cost, from the last measurement.
+    pub work: RegionWork,
     /// Time of the last heartbeat (monotonic time); 0 if there was none.
     pub last_heartbeat_ms: u64,
     /// When the region got its current version (monotonic time).
     pub range_since_ms: u64,
     /// When a part of the range was last split, or first seen (monotonic time).
     pub split_ms: u64,
+}
+
+/// A region counts with at least this size until this monotonic time. Otherwise the balancer would
+/// undo a scatter while the regions are filled one after the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ExpectedData {
+    pub(crate) bytes: u64,
+    pub(crate) until_ms: u64,
 }
 
 /// Reads and writes of a region per second.
@@ -57,11 +72,6 @@ pub struct Flow {
 }
 
 impl Flow {
-    /// Bytes read and written.
-    pub(crate) fn bytes(self) -> u64 {
-        self.write_bytes + self.read_bytes
-    }
-
     /// Keys read and written.
     pub(crate) fn keys(self) -> u64 {
         self.write_keys + self.read_keys
@@ -81,6 +91,7 @@ impl From<pdpb::RegionHeartbeatRequest> for RegionInfo {
             approximate_size: request.approximate_size,
             unmeasured_size: request.unmeasured_size,
             size_unknown: request.size_unknown,
+            expected: None,
             approximate_keys: request.approximate_keys,
             flow: Flow {
                 write_bytes: request.bytes_written / seconds,
@@ -88,6 +99,7 @@ impl From<pdpb::RegionHeartbeatRequest> for RegionInfo {
                 write_keys: request.keys_written / seconds,
                 read_keys: request.keys_read / seconds,
             },
+            work: RegionWork::default(),
             last_heartbeat_ms: 0,
             range_since_ms: 0,
             split_ms: 0,
@@ -96,6 +108,25 @@ impl From<pdpb::RegionHeartbeatRequest> for RegionInfo {
 }
 
 impl RegionInfo {
+    /// Adds the measurement that came with a heartbeat, if there was one.
+    pub fn with_work(self, work: Option<Work>) -> Self {
+        let work = work.map(|work| RegionWork::measured(work, &self.meta));
+        Self { work: work.unwrap_or_default(), ..self }
+    }
+
+    /// The work of the region on one of its stores.
+    pub(crate) fn work_on(&self, store: StoreId) -> u64 {
+        match self.leader_store() == Some(store) {
+            true => self.work.at_leader(),
+            false => self.work.of_each_peer,
+        }
+    }
+
+    /// The work of the region on all its stores together.
+    pub(crate) fn total_work(&self) -> u64 {
+        self.work.of_leader + self.work.of_each_peer * self.meta.peers.len() as u64
+    }
+
     /// A peer with wrong data has to be replaced like one that has been down for long.
     pub(crate) fn count_as_down(&mut self, damaged: &pdpb::DamagedPeer) {
         let id = damaged.peer.map(|peer| peer.id);
@@ -143,7 +174,13 @@ impl RegionInfo {
 
     /// What a peer of the region adds to its store's score.
     pub(crate) fn score(&self) -> u64 {
-        self.stable_size() + EMPTY_REGION_SCORE
+        let expected_bytes = self.expected.map_or(0, |expected| expected.bytes);
+        self.stable_size().max(expected_bytes) + EMPTY_REGION_SCORE
+    }
+
+    /// Whether the region has next to no data.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.approximate_size < EMPTY_REGION_SCORE
     }
 
     /// Whether the sizes are based on a measurement of the current range.
@@ -160,6 +197,13 @@ impl RegionInfo {
             Some(last_split_ms) if same_bounds => last_split_ms,
             _ => now_ms,
         };
+        let expected = parts.first().and_then(|part| part.expected);
+        self.expected = expected.filter(|expected| same_bounds && now_ms < expected.until_ms);
+        match parts {
+            _ if self.work.is_measured => {}
+            [known] if same_bounds => self.work = known.work.clone(),
+            _ => self.work = RegionWork::taken_over(parts.iter().map(|part| &part.work)),
+        }
         if self.size_unknown && same_bounds {
             self.approximate_size = sum_estimates(parts, |part| part.approximate_size);
             self.unmeasured_size = sum_estimates(parts, |part| part.unmeasured_size);

@@ -2,6 +2,7 @@
 
 use proto::metapb::PeerRole;
 
+use super::workload::{GET, KEYS_PER_REGION, Workload};
 use super::{Model, SeededRng};
 
 /// `count` different stores of `all`.
@@ -104,21 +105,15 @@ fn a_new_store_receives_its_share_of_regions() {
 fn hot_leaders_are_exchanged_for_cold_ones() {
     let mut model = Model::balanced(3, &vec![vec![1, 2, 3]; 12]);
     // All load is on the leaders of store 1.
-    for region in model.regions.values_mut() {
-        let leads = region.meta.peers.iter().find(|peer| peer.id == region.leader).unwrap();
-        region.flow = if leads.store_id == 1 { 10 << 20 } else { 0 };
-    }
-    model.run(5);
+    let hot = model.regions.values().filter(|region| {
+        region.meta.peers.iter().any(|peer| peer.id == region.leader && peer.store_id == 1)
+    });
+    let rates = hot.map(|region| ((region.meta.id - 1) * KEYS_PER_REGION, 5000));
+    model.workload = Workload::default().with(GET, rates);
+    model.run(30);
     model.run_until_idle(200);
     model.assert_even(|_| true, 0);
-    let flow = |model: &Model, store: u64| -> u64 {
-        let led = model.regions.values().filter(|region| {
-            region.meta.peers.iter().any(|peer| peer.id == region.leader && peer.store_id == store)
-        });
-        led.map(|region| region.flow).sum()
-    };
-    let flows: Vec<u64> = (1..=3).map(|store| flow(&model, store) >> 20).collect();
-    assert!(flows.iter().max().unwrap() - flows.iter().min().unwrap() <= 10, "{flows:?}");
+    assert_eq!(model.busiest_over_mean(), 1.5, "no store leads more than two of the four");
     let made = model.operator_count();
     model.run(120);
     assert_eq!(model.operator_count(), made, "hot leaders go back and forth");

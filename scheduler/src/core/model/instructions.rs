@@ -5,6 +5,7 @@ use proto::eraftpb::ConfChangeType;
 use proto::metapb::{self, PeerRole};
 use proto::{codec, pdpb};
 
+use super::workload::FIRST_MEASUREMENT_STEPS;
 use super::{Model, ModelRegion};
 
 impl Model {
@@ -89,6 +90,7 @@ impl Model {
         if self.alive.contains(&candidate.store_id) && !region.pending.contains_key(&candidate.id) {
             region.leader = to.id;
             region.measured_step = self.steps + self.measure_steps;
+            region.work_step = self.steps + FIRST_MEASUREMENT_STEPS;
             region.term += 1;
         }
     }
@@ -100,6 +102,7 @@ impl Model {
         self.core.apply(change, self.now_ms);
         let parts = keys.len() as u64 + 1;
         region.bytes /= parts;
+        region.work_step = self.steps + FIRST_MEASUREMENT_STEPS;
         region.meta.region_epoch.as_mut().unwrap().version += parts - 1;
         let end = std::mem::replace(&mut region.meta.end_key, keys[0].clone());
         let mut made = vec![region.clone()];

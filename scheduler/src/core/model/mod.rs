@@ -15,6 +15,8 @@ mod stability;
 mod store_reports;
 mod store_states;
 mod stuck_work;
+mod work;
+mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,6 +27,7 @@ use proto::flotillapb::{self, OperatorState, add_operator_request as add};
 use proto::metapb::{self, PeerRole};
 use proto::{codec, pdpb};
 
+use self::workload::Workload;
 use super::{Config, FORMAT, Record, RegionInfo, Scheduler};
 
 const START_MS: u64 = 1_700_000_000_000;
@@ -64,6 +67,8 @@ struct ModelRegion {
     /// The leader reports, but neither executes instructions nor splits.
     is_stuck: bool,
     flow: u64,
+    /// The step from which on the next measurement of the work is due.
+    work_step: u64,
 }
 
 /// The simulated cluster and its scheduler.
@@ -84,6 +89,7 @@ pub(super) struct Model {
     disks: BTreeMap<u64, (u64, u64)>,
     /// `None`: the stores do not split, and report like those of earlier versions.
     split_limits: Option<pdpb::SplitLimits>,
+    workload: Workload,
     /// Number of instructions executed and of splits by stores.
     changes: u64,
 }
@@ -104,6 +110,7 @@ impl Model {
             measure_steps: 0,
             disks: BTreeMap::new(),
             split_limits: None,
+            workload: Workload::default(),
             changes: 0,
         };
         model.core.apply(change, START_MS);
@@ -229,6 +236,8 @@ impl Model {
     fn heartbeat(&mut self, region: u64) {
         let Some(region) = self.regions.get(&region) else { return };
         let Some(report) = self.report(region) else { return };
+        let work = self.measure_work(report.meta.id);
+        let report = report.with_work(work);
         let known = self.core.knows_region(&report.meta);
         let (change, instruction) = self.core.region_heartbeat(report, self.now_ms).unwrap();
         assert!(!known || change.is_empty(), "what is known as it stands changes nothing");

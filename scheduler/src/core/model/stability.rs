@@ -1,8 +1,11 @@
 //! Unequal disks, wrong estimates and differing limits: placement is quick, and comes to rest.
 
+use std::collections::BTreeSet;
+
 use proto::flotillapb::add_operator_request::{Scatter, Wish as OperatorRequest};
+use proto::flotillapb::balance_request::Action;
 use proto::flotillapb::change_store_request::{Change, Drain};
-use proto::flotillapb::{AddOperatorRequest, OperatorState};
+use proto::flotillapb::{AddOperatorRequest, BalanceRequest, OperatorState};
 
 use super::{Model, SeededRng};
 
@@ -197,9 +200,40 @@ fn seven_hundred_regions_are_scattered_completely_and_within_the_store_limit() {
     assert_eq!(model.counts()[&4].1, 64);
     model.run(10);
     let ended = model.finished_operators();
-    assert_eq!((response.operators.len(), ended.len()), (700, 700));
+    assert_eq!(response.operators.len(), ended.len());
+    model.assert_even(|_| true, 1);
     assert!(ended.iter().all(|operator| operator.state() == OperatorState::Finished));
     model.assert_replicated(3);
+}
+
+#[test]
+fn scattered_regions_that_are_filled_in_key_order_stay_where_they_are() {
+    let mut model = with_disks(&[80_000; 12], 120, 0);
+    model.pause("");
+    model.run(1);
+    let scatter = Scatter { region_ids: (1..=120).collect() };
+    let request =
+        AddOperatorRequest { header: None, wish: Some(OperatorRequest::Scatter(scatter)) };
+    let (change, _) = model.core.add_operator(request, model.now_ms).unwrap();
+    model.core.apply(change, model.now_ms);
+    model.run(45);
+    model.assert_even(|_| true, 1);
+
+    let resume = BalanceRequest { action: Action::Resume.into(), ..Default::default() };
+    let (change, _) = model.core.balance(&resume, model.now_ms).unwrap();
+    model.core.apply(change, model.now_ms);
+    let mut written_to = BTreeSet::new();
+    for region in 1..=120 {
+        let region = model.regions.get_mut(&region).unwrap();
+        region.bytes = 32 * MIB;
+        written_to.extend(region.meta.peers.iter().map(|peer| peer.id));
+        model.run(2);
+    }
+    model.run_until_idle(100);
+    let peers = model.regions.values().flat_map(|region| &region.meta.peers);
+    let copied = peers.filter(|peer| !written_to.contains(&peer.id)).count();
+    let moves = model.core.schedule.operators.started("balance-region");
+    assert_eq!((copied, moves), (0, 0));
 }
 
 #[test]

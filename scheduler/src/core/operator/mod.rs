@@ -110,7 +110,7 @@ pub(super) enum Progress {
 pub(super) struct StoreInfluence {
     pub(super) score: i64,
     pub(super) leaders: i64,
-    pub(super) flow: i64,
+    pub(super) work: i64,
     /// The peers that are being added or removed. Those of queued operators do not count.
     moves: i64,
     /// The bytes that have yet to be copied to the store.
@@ -121,7 +121,7 @@ impl AddAssign for StoreInfluence {
     fn add_assign(&mut self, more: Self) {
         self.score += more.score;
         self.leaders += more.leaders;
-        self.flow += more.flow;
+        self.work += more.work;
         self.moves += more.moves;
         self.incoming_bytes += more.incoming_bytes;
     }
@@ -134,7 +134,7 @@ impl Neg for StoreInfluence {
         Self {
             score: -self.score,
             leaders: -self.leaders,
-            flow: -self.flow,
+            work: -self.work,
             moves: -self.moves,
             incoming_bytes: -self.incoming_bytes,
         }
@@ -315,8 +315,9 @@ impl Operator {
     /// The effects of the remaining steps. A store may have several.
     fn influence(&self, info: &RegionInfo) -> Vec<(StoreId, StoreInfluence)> {
         let none = StoreInfluence::default();
-        let peer = StoreInfluence { score: info.score() as i64, ..none };
-        let leadership = StoreInfluence { leaders: 1, flow: info.flow.bytes() as i64, ..none };
+        let peer_work = info.work.of_each_peer as i64;
+        let peer = StoreInfluence { score: info.score() as i64, work: peer_work, ..none };
+        let leadership = StoreInfluence { leaders: 1, work: info.work.of_leader as i64, ..none };
         let removal = StoreInfluence { moves: (!self.is_queued).into(), ..none };
         let incoming_bytes = self.region_at_start.approximate_size.into();
         let copy = StoreInfluence { incoming_bytes, ..removal };

@@ -3,6 +3,7 @@
 //! A region that splits or merges at the position of the walk is missing from this one answer.
 
 pub(super) mod history;
+pub(super) mod work;
 
 use std::collections::BTreeSet;
 
@@ -12,6 +13,7 @@ use proto::metapb::Peer;
 use proto::{codec, escape, flotillapb};
 
 use self::history::{RegionEvent, events_between};
+use self::work::WorkHistory;
 use super::cluster::bootstrap::sentinel;
 use super::cluster::region_info::{RegionInfo, is_down};
 use super::cluster::store::{StoreCondition, StoreInfo, StoreRates, condition_name};
@@ -40,6 +42,10 @@ pub(crate) struct OverviewBuilder {
     /// The ids of the stores whose heartbeats are on time, in ascending order.
     live_stores: Vec<u64>,
     damaged_peers: BTreeSet<u64>,
+    work_history: WorkHistory,
+    /// The start of each segment of the band, and the end of the last.
+    segment_starts: Vec<Bytes>,
+    band_end: Bytes,
     /// Where the next step starts.
     next_key: Bytes,
 }
@@ -88,6 +94,8 @@ impl Scheduler {
             events: self.history.events(selection.region.map(RegionId::new)),
             event_groups: self.history.event_groups(),
             history: self.history.samples.iter().copied().collect(),
+            work_history: Vec::new(),
+            hot_spots: self.hot_spots(now_ms),
         };
         let rest = self.regions.len().saturating_sub(selection.first);
         let in_band = selection.count.unwrap_or(rest).min(rest);
@@ -101,6 +109,9 @@ impl Scheduler {
             replicas: self.cluster_view(now_ms).target_replicas(),
             live_stores,
             damaged_peers: damaged.collect(),
+            work_history: self.work_history.clone(),
+            segment_starts: Vec::new(),
+            band_end: Bytes::new(),
             next_key: Bytes::new(),
         }
     }
@@ -156,6 +167,7 @@ impl Scheduler {
             reads,
             writes,
             syncs,
+            work: self.regions.load(store.id()).filter(|_| !is_silent).map_or(0, |load| load.work),
         }
     }
 
@@ -205,7 +217,8 @@ impl Walk for OverviewBuilder {
     }
 
     fn finish(self) -> Overview {
-        self.overview
+        let work_history = self.work_history.in_columns(&self.segment_starts, &self.band_end);
+        Overview { work_history, ..self.overview }
     }
 }
 
@@ -261,6 +274,7 @@ impl OverviewBuilder {
         // Splits during the walk may make the last segment longer.
         let index = ((position - first) / self.per_segment).min(SEGMENTS_MAX - 1);
         if index == band.len() {
+            self.segment_starts.push(info.meta.start_key.clone());
             band.push(Segment {
                 first: position,
                 id: info.meta.id,
@@ -277,6 +291,7 @@ impl OverviewBuilder {
         // The text allocates, so it is made only for a region that may be the segment's last.
         if ends_step || segment.regions.count == self.per_segment || position + 1 == end {
             segment.end = boundary_text(&info.meta.end_key);
+            self.band_end = info.meta.end_key.clone();
         }
     }
 }

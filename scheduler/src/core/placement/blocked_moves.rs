@@ -4,7 +4,7 @@
 //! has no room; or if a store is below its reserve, and no other store can take its peers. One
 //! region stands for each kind of move. While all stores have room, no region is looked at.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use proto::flotillapb::StuckWork;
@@ -12,7 +12,7 @@ use proto::flotillapb::stuck_work::Kind;
 use proto::ids::{RegionId, StoreId};
 
 use super::ClusterView;
-use super::balance::SLICE_REGIONS_MAX;
+use super::balance::{Motive, Overloads, SLICE_REGIONS_MAX, Search};
 use super::capacity::KeepFree;
 use super::checkers::{AllocPeerId, unused_peer_id};
 use crate::core::cluster::region_info::{RegionInfo, region_stores};
@@ -71,7 +71,11 @@ impl BlockedMoves {
         if !view.balanced_stores().iter().any(lacks_room) {
             return;
         }
-        let settings = Settings { low_space_percent: 0, ..view.settings.clone() };
+        let settings = Settings {
+            low_space_percent: 0,
+            region_schedule_limit: u64::MAX,
+            ..view.settings.clone()
+        };
         let without_reserve = ClusterView { settings: &settings, ..view };
         let mut record = |origin, kind, found: Option<Obstacle>| {
             if let Some(obstacle) = found
@@ -83,8 +87,10 @@ impl BlockedMoves {
         };
 
         let balancing = view.blocked_departure().or_else(|| {
+            let overloads = &Overloads::default();
+            let search = &mut Search::default();
             let round =
-                without_reserve.balance_regions(0, &mut BTreeSet::new(), &mut unused_peer_id);
+                without_reserve.balance(Motive::Data, overloads, search, &mut unused_peer_id);
             view.blocked_arrival(round.plans.first()?)
         });
         record("balance-region", Kind::Move, balancing);

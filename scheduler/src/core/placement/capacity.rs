@@ -17,6 +17,8 @@ use crate::core::settings::Settings;
 const HEADROOM_PERCENT_MAX: u64 = 5;
 /// The headroom is also at most a tenth of the store's own files, or this size if that is more.
 const HEADROOM_BYTES_OF_SMALL_STORE: u64 = 1 << 30;
+/// The bits of a share behind its binary point.
+const SHARE_BITS: u32 = 60;
 
 /// The part of a disk that has to stay free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +66,12 @@ impl Capacities {
 
     /// `amount` divided by the store's capacity, as a fixed-point number.
     pub(crate) fn share(&self, store: StoreId, amount: i64) -> i128 {
-        (i128::from(amount) << 60) / self.of(store)
+        (i128::from(amount) << SHARE_BITS) / self.of(store)
+    }
+
+    /// The bytes that are this [`Self::share`] of the mean capacity.
+    pub(super) fn bytes_of_mean(&self, share: i128) -> f64 {
+        share as f64 * self.mean as f64 / (1_u64 << SHARE_BITS) as f64
     }
 
     /// `amount`, reduced in proportion if `store` is smaller than `other`.

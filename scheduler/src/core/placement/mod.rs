@@ -23,11 +23,13 @@ mod stuck_work;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use proto::ids::{RegionId, StoreId};
 use proto::metapb::{self, PeerRole};
-use proto::pdpb;
+use proto::{codec, pdpb};
 
 use self::capacity::{Capacities, KeepFree};
+use super::breaks::ranges::prefix_end;
 use super::cluster::hosts::{HOST_LABEL, share_host};
 use super::cluster::region_info::{RegionInfo, can_lead, is_down, region_stores};
 use super::cluster::regions::RegionTree;
@@ -345,12 +347,21 @@ impl ClusterView<'_> {
 
     /// Whether a peer may move from `from` to `store` without worse isolation.
     pub(super) fn can_replace(&self, info: &RegionInfo, from: StoreId, store: StoreId) -> bool {
-        if info.meta.peers.iter().any(|peer| peer.store_id == store.get()) {
-            return false;
-        }
-        let others = self.stores_beside(info, from);
+        let held = info.meta.peers.iter().map(|peer| StoreId::new(peer.store_id));
+        held.clone().all(|holder| holder != store) && self.keeps_isolation(held, from, store)
+    }
+
+    /// Whether the stores of a region are isolated no worse with `to` in the place of `from`.
+    fn keeps_isolation(
+        &self,
+        stores: impl Iterator<Item = StoreId>,
+        from: StoreId,
+        to: StoreId,
+    ) -> bool {
+        let staying = stores.filter(|&store| store != from);
+        let others = Vec::from_iter(staying.filter_map(|store| self.stores.get(store)));
         let added = |id| self.stores.get(id).map_or(0, |own| self.added_isolation(own, &others));
-        added(store) >= added(from)
+        added(to) >= added(from)
     }
 }
 
@@ -360,6 +371,16 @@ fn differ_in(label: &str, one: &StoreInfo, other: &StoreInfo) -> bool {
         HOST_LABEL => !share_host(&one.meta, &other.meta),
         _ => one.label(label) != other.label(label),
     }
+}
+
+/// Whether a boundary would divide the keys of a gateway. Their writes take one round trip only as
+/// long as one region has them all.
+pub(super) fn is_among_keys_of_gateway(boundary: &[u8], prefixes: &[Bytes]) -> bool {
+    prefixes.iter().any(|prefix| {
+        let end = prefix_end(prefix);
+        let is_before_end = end.is_empty() || codec::encode(&end) > boundary;
+        codec::encode(prefix) < boundary && is_before_end
+    })
 }
 
 /// Sums up why no store can receive a peer.

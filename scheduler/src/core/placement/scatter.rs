@@ -1,6 +1,10 @@
 //! Distributes the peers and leaders of a set of regions over the stores, counted within the set:
-//! peers in proportion to capacity, leaders evenly. At most one peer of each region moves.
+//! peers in proportion to capacity, leaders evenly.
+//!
+//! Empty regions are about to be filled, often in key order. So each counts only from its turn on,
+//! and the stores have even shares of the first regions too, however many of them are taken.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::StoreId;
@@ -9,9 +13,12 @@ use proto::metapb::PeerRole;
 use super::ClusterView;
 use super::capacity::{Capacities, KeepFree};
 use super::checkers::AllocPeerId;
-use crate::core::cluster::region_info::{RegionInfo, region_stores};
+use crate::core::cluster::region_info::{ExpectedData, RegionInfo, region_stores};
 use crate::core::operator::builder::{self, Goal};
 use crate::core::operator::{OperatorKind, OperatorPlan};
+
+/// The time in which the data of a scattered region are expected.
+const FILL_MS: u64 = 600_000;
 
 /// How the regions of the set are spread over the stores, with the moves planned so far.
 #[derive(Default)]
@@ -23,7 +30,7 @@ struct Distribution {
 }
 
 impl ClusterView<'_> {
-    /// One plan for each region that has to change; every region of `set` has a leader.
+    /// One plan for each region that has to change; `set` is in key order, and each has a leader.
     pub(crate) fn scatter(
         &self,
         set: &[RegionInfo],
@@ -55,7 +62,14 @@ impl ClusterView<'_> {
         plans
     }
 
-    /// Counts the peers of the set. All leaders are assigned anew, so their counts begin at 0.
+    /// What an empty region is expected to get after a scatter: half of what a store splits.
+    pub(crate) fn expected_data(&self) -> ExpectedData {
+        let stores_limit = self.lowest_split_limit(|limits| limits.bytes);
+        let bytes = stores_limit.min(self.settings.region_max_bytes) / 2;
+        ExpectedData { bytes, until_ms: self.now_ms + FILL_MS }
+    }
+
+    /// Counts the peers that have data. All leaders are assigned anew, so their counts begin at 0.
     fn distribution_of(&self, set: &[RegionInfo]) -> Distribution {
         let mut current = Distribution::default();
         for store in self.stores.iter().map(|store| store.id()) {
@@ -65,8 +79,10 @@ impl ClusterView<'_> {
                 current.peers.insert(store, 0);
             }
         }
-        for store in set.iter().flat_map(|info| region_stores(&info.meta)) {
-            *current.peers.entry(store).or_default() += 1;
+        for info in set {
+            for store in region_stores(&info.meta) {
+                *current.peers.entry(store).or_default() += i64::from(!info.is_empty());
+            }
         }
         current.leaders = current.peers.keys().map(|&store| (store, 0)).collect();
         current
@@ -80,7 +96,10 @@ impl ClusterView<'_> {
         planned: &mut Distribution,
     ) -> Goal {
         let mut goal = Goal::of(info);
-        if let Some((from, to)) = self.scattering_move(info, capacities, planned) {
+        for &store in &goal.stores {
+            *planned.peers.entry(store).or_default() += i64::from(info.is_empty());
+        }
+        while let Some((from, to)) = self.scattering_move(info, &goal, capacities, planned) {
             *planned.room_bytes.entry(to).or_default() -= i128::from(info.approximate_size);
             *planned.peers.entry(from).or_default() -= 1;
             *planned.peers.entry(to).or_default() += 1;
@@ -93,10 +112,12 @@ impl ClusterView<'_> {
         goal
     }
 
-    /// The source and the target of a move that spreads the peers more evenly, if there is one.
+    /// The source and the target of a further move that spreads the peers more evenly, if there is
+    /// one. Each peer moves once at most.
     fn scattering_move(
         &self,
         info: &RegionInfo,
+        goal: &Goal,
         capacities: &Capacities,
         planned: &Distribution,
     ) -> Option<(StoreId, StoreId)> {
@@ -108,14 +129,23 @@ impl ClusterView<'_> {
         let source_share = |store| capacities.share(store, 4 * planned.peers[&store] - 3);
         let target_share = |store| capacities.share(store, 4 * planned.peers[&store] + 3);
 
-        let sources = info.meta.peers.iter().map(|peer| StoreId::new(peer.store_id));
-        let from = sources.max_by_key(|&store| (source_share(store), store))?;
-        let targets = planned.room_bytes.keys().copied().filter(|&store| {
-            let has_room = planned.room_bytes[&store] >= i128::from(info.approximate_size);
-            has_room && self.can_replace(info, from, store)
+        let held = region_stores(&info.meta);
+        let mut sources = Vec::from_iter(goal.stores.intersection(&held).copied());
+        sources.sort_by_key(|&store| Reverse((source_share(store), store)));
+        let has_room = |store: &StoreId| planned.room_bytes[store] >= info.approximate_size.into();
+        let mut targets = Vec::from_iter(planned.room_bytes.keys().copied().filter(has_room));
+        targets.retain(|store| !held.contains(store) && !goal.stores.contains(store));
+        targets.sort_by_cached_key(|&store| {
+            (target_share(store), capacities.share(store, self.region_score(store)), store)
         });
-        let to = targets.min_by_key(|&store| (target_share(store), store))?;
-        (source_share(from) > target_share(to)).then_some((from, to))
+
+        sources.into_iter().find_map(|from| {
+            let mut better =
+                targets.iter().take_while(|&&to| source_share(from) > target_share(to));
+            let to =
+                better.find(|&&to| self.keeps_isolation(goal.stores.iter().copied(), from, to))?;
+            Some((from, *to))
+        })
     }
 
     /// Chooses among the stores of the goal that are up and have space.

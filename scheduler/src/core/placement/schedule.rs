@@ -1,17 +1,17 @@
 //! Decides when to check and balance: each region heartbeat triggers the checks of its region, and
 //! each tick gives free slots to queued repairs, a slice of all regions, queued requests and the
-//! balancers that are due, in this order.
+//! balancer, in this order.
 //!
 //! Timestamps wait for a tick, so each of its parts looks at a bounded number of regions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use proto::flotillapb::OperatorState;
 use proto::ids::{RegionId, StoreId};
 use proto::pdpb;
 
-use super::balance::{Round, SLICE_REGIONS_MAX, slice};
+use super::balance::{Changes, Motive, Overloads, Search};
 use super::blocked_moves::BlockedMoves;
 use super::checkers::AllocPeerId;
 use super::repair_queue::{QueuedRepair, RepairQueue};
@@ -30,12 +30,14 @@ const PATROL_REGIONS: usize = 64;
 const DEFERRED_REPAIRS_MAX: usize = 32;
 /// Most regions that one tick takes from the repair queue; bounds the time of a tick.
 const QUEUED_REPAIRS_MAX: usize = 256;
-/// Most rounds of one balancer in one tick; bounds the time of a tick.
-const ROUNDS_MAX: usize = 128;
-/// Interval of a balancer that has running operators.
+/// Most rounds for one motive in one tick; bounds the time of a tick.
+const ROUNDS_MAX: usize = 64;
+/// The time between two searches for a motive that has running operators.
 const INTERVAL_MS: u64 = 50;
-/// A balancer without work increases its interval by a third each time, up to this.
+/// Without operators, the interval grows by a third each time, up to this.
 const INTERVAL_MS_MAX: u64 = 5000;
+/// The same for an overload, which slows clients down while it lasts.
+const WORK_INTERVAL_MS_MAX: u64 = 500;
 
 /// Balancers and checkers that can be paused; the names are the origins of their operators.
 pub(crate) const BALANCERS: [&str; 6] =
@@ -62,13 +64,14 @@ struct Allowed {
     merge: bool,
 }
 
-/// When a balancer runs next, and what it saw last.
+/// When the balancer next searches for one of its motives, and what it saw last.
 #[derive(Debug, Default)]
 struct BalancerState {
     count: u64,
     next_ms: u64,
     interval_ms: u64,
     view: String,
+    changes: Changes,
 }
 
 impl BalancerState {
@@ -76,12 +79,16 @@ impl BalancerState {
         now_ms >= self.next_ms
     }
 
-    fn finish_round(&mut self, busy: bool, view: String, now_ms: u64) {
+    fn finish_search(&mut self, motive: Motive, busy: bool, view: String, now_ms: u64) {
+        let longest_ms = match motive {
+            Motive::Work => WORK_INTERVAL_MS_MAX,
+            Motive::Leaders | Motive::Data => INTERVAL_MS_MAX,
+        };
         self.count += 1;
         self.view = view;
         self.interval_ms = match busy {
             true => INTERVAL_MS,
-            false => (self.interval_ms.max(INTERVAL_MS) * 4 / 3).min(INTERVAL_MS_MAX),
+            false => (self.interval_ms.max(INTERVAL_MS) * 4 / 3).min(longest_ms),
         };
         self.next_ms = now_ms + self.interval_ms;
     }
@@ -101,7 +108,7 @@ pub(crate) struct ScheduleState {
     prepared: bool,
     /// Where the next slice of the patrol starts.
     patrol: Bytes,
-    hot: BTreeSet<RegionId>,
+    overloads: Overloads,
     balancers: BTreeMap<&'static str, BalancerState>,
 }
 
@@ -116,7 +123,7 @@ impl ScheduleState {
             opened_ms: now_ms,
             prepared: false,
             patrol: Bytes::new(),
-            hot: BTreeSet::new(),
+            overloads: Overloads::default(),
             balancers: BTreeMap::new(),
         }
     }
@@ -177,6 +184,7 @@ impl Scheduler {
         let now_ms = self.time.observe(unix_ms);
         let mut change = Change::default();
         self.history.tick(&self.stores, &self.settings, unix_ms, now_ms);
+        self.work_history.tick(&self.regions, unix_ms, now_ms);
         self.cancel_stuck_operators(now_ms);
         let prepared = self.is_prepared(now_ms);
         if prepared {
@@ -230,15 +238,6 @@ impl Scheduler {
         unix_ms: u64,
         now_ms: u64,
     ) -> Option<pdpb::RegionHeartbeatResponse> {
-        let hot = self
-            .regions
-            .by_id(region)
-            .is_some_and(|info| info.flow.bytes() >= self.settings.hot_region_bytes_per_s);
-        if hot {
-            self.schedule.hot.insert(region);
-        } else {
-            self.schedule.hot.remove(&region);
-        }
         self.watch_size(region, now_ms);
         self.schedule.operators.on_report(region);
         let instruction = self.schedule.operators.advance(region, &self.regions, now_ms);
@@ -252,7 +251,6 @@ impl Scheduler {
 
     /// Forgets a region that others have replaced, and ends its operator.
     pub(crate) fn on_region_displaced(&mut self, region: RegionId, now_ms: u64) {
-        self.schedule.hot.remove(&region);
         self.schedule.due_splits.forget(region);
         self.schedule.operators.on_report(region);
         let _ = self.schedule.operators.advance(region, &self.regions, now_ms);
@@ -368,48 +366,51 @@ impl Scheduler {
     }
 
     fn balance_all(&mut self, unix_ms: u64, now_ms: u64) {
-        for name in ["balance-leader", "balance-region", "balance-hot"] {
-            let balancer = self.schedule.balancers.entry(name).or_default();
-            let due = balancer.is_due(now_ms);
-            let round_number = balancer.count;
-            if !due || self.is_paused(name, unix_ms) {
-                continue;
+        let mut overloads = std::mem::take(&mut self.schedule.overloads);
+        overloads.observe(self.cluster_view(now_ms));
+        for motive in Motive::ALL {
+            let mut state = self.schedule.balancers.remove(motive.name()).unwrap_or_default();
+            if state.is_due(now_ms) && !self.is_paused(motive.name(), unix_ms) {
+                self.balance_for(motive, &mut state, &mut overloads, now_ms);
             }
-            // Rounds follow each other until one starts nothing. The view of the first is kept.
-            let mut exhausted = BTreeSet::new();
-            let Round { plans, view } = self.plan_round(name, round_number, &mut exhausted, now_ms);
-            let mut has_started = self.start_operators(plans, now_ms);
-            let mut rounds = 1;
-            while has_started && rounds < ROUNDS_MAX {
-                let next = self.plan_round(name, round_number, &mut exhausted, now_ms);
-                has_started = self.start_operators(next.plans, now_ms);
-                rounds += 1;
-            }
-            let busy = self.schedule.operators.count_by_origin(name) > 0;
-            self.schedule.balancers.entry(name).or_default().finish_round(busy, view, now_ms);
+            self.schedule.balancers.insert(motive.name(), state);
         }
+        self.schedule.overloads = overloads;
     }
 
-    /// Runs one round of a balancer, unless its kind of operator is at its limit.
-    fn plan_round(
+    /// Runs rounds until one starts nothing. The view of the first is kept.
+    fn balance_for(
         &mut self,
-        name: &str,
-        round_number: u64,
-        exhausted: &mut BTreeSet<StoreId>,
+        motive: Motive,
+        state: &mut BalancerState,
+        overloads: &mut Overloads,
         now_ms: u64,
-    ) -> Round {
-        let hot = slice(&self.schedule.hot, round_number, SLICE_REGIONS_MAX);
-        let is_below = |kind, limit| self.schedule.operators.count(kind) < limit;
-        let may_transfer = is_below(OperatorKind::Leader, self.settings.leader_schedule_limit);
-        let may_move = is_below(OperatorKind::Region, self.settings.region_schedule_limit);
-        self.plan(now_ms, |view, alloc_peer| match name {
-            "balance-leader" if may_transfer => view.balance_leaders(round_number),
-            "balance-region" if may_move => {
-                view.balance_regions(round_number, exhausted, alloc_peer)
+    ) {
+        let mut search = Search {
+            number: state.count,
+            is_at_rest: state.changes.is_at_rest(self.cluster_view(now_ms)),
+            gateway_prefixes: self.gateway_prefixes(),
+            ..Search::default()
+        };
+        let mut first_view = None;
+        for _ in 0..ROUNDS_MAX {
+            let round = self.plan(now_ms, |view, alloc_peer| {
+                view.balance(motive, overloads, &mut search, alloc_peer)
+            });
+            first_view.get_or_insert(round.view);
+            if !self.start_operators(round.plans, now_ms) {
+                break;
             }
-            "balance-hot" if may_transfer => view.balance_hot(hot.into_iter(), round_number),
-            _ => Round { view: Blocked::Limits.to_string(), ..Round::default() },
-        })
+            if motive == Motive::Work {
+                overloads.note_relief(now_ms);
+            }
+        }
+        let busy = self.schedule.operators.count_by_origin(motive.name()) > 0;
+        state.finish_search(motive, busy, first_view.unwrap_or_default(), now_ms);
+    }
+
+    pub(crate) fn gateway_prefixes(&self) -> Vec<Bytes> {
+        self.registrations.gateways.iter().map(|gateway| gateway.prefix.clone()).collect()
     }
 
     /// Tries to start each plan; returns whether any has started.

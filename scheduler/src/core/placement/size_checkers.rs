@@ -6,7 +6,8 @@
 //! first.
 //!
 //! Stores report the limits at which they split. A merged region stays well below the lowest limit
-//! of any store and of the scheduler, so no merge is undone by a split.
+//! of any store and of the scheduler, and below the work at which the balancer splits. So no merge
+//! is undone by a split.
 
 use std::collections::BTreeMap;
 
@@ -23,9 +24,6 @@ use crate::core::operator::builder::{self, Goal};
 use crate::core::operator::step::Step;
 use crate::core::operator::{OperatorKind, OperatorPlan};
 
-/// Two regions with more reads and writes per second than this are not merged: a store may have
-/// split them because of their load.
-const MERGED_KEYS_PER_S_MAX: u64 = 5000;
 /// Minimum age of a region's range before an operator splits it.
 const SPLIT_PAUSE_MS: u64 = 60_000;
 /// Time between two merges of a region, in which its leader reports its load.
@@ -63,6 +61,7 @@ impl ClusterView<'_> {
         }
         let held = region_stores(&info.meta);
         let limits = self.merged_limits();
+        let work_max = self.work_scale().grain / 2;
         let neighbours = self.tree.neighbours(info).into_iter().flatten();
         let fitting = neighbours.filter(|other| {
             let together = other.approximate_size + info.approximate_size;
@@ -73,6 +72,7 @@ impl ClusterView<'_> {
                 && together <= limits.bytes
                 && keys <= limits.keys
                 && other.flow.keys() + info.flow.keys() <= limits.requests_per_second
+                && other.work.at_leader() + info.work.at_leader() <= work_max
         });
         // Prefers a neighbour on the same stores, then the smaller one.
         let rank = |other: &&RegionInfo| {
@@ -98,13 +98,13 @@ impl ClusterView<'_> {
         SplitLimits {
             bytes: (bytes / 2).min(self.settings.region_max_bytes / 4),
             keys: (keys / 2).min(self.settings.merge_max_keys * 4),
-            requests_per_second: (requests_per_second / 4).min(MERGED_KEYS_PER_S_MAX),
+            requests_per_second: requests_per_second / 4,
         }
     }
 
     /// The lowest value of one limit among the stores that are not dead. A store reports 0 if it
     /// has no such limit.
-    fn lowest_split_limit(&self, field: fn(SplitLimits) -> u64) -> u64 {
+    pub(super) fn lowest_split_limit(&self, field: fn(SplitLimits) -> u64) -> u64 {
         let stores = self.stores.iter().filter(|store| !self.is_dead(store.id()));
         let limits = stores.filter_map(|store| self.split_limits(store.id())).map(field);
         limits.filter(|limit| *limit > 0).min().unwrap_or(u64::MAX)

@@ -75,9 +75,9 @@ cluster_settings! { |config|
         "peers leave a store with less free space than this";
     leader_schedule_limit: u64 = 8, Number { min: 0, max: 64 },
         "leaders moved at once to balance";
-    region_schedule_limit: u64 = 16, Number { min: 0, max: 2048 },
+    region_schedule_limit: u64 = 2048, Number { min: 0, max: 2048 },
         "peers moved at once to balance";
-    replica_schedule_limit: u64 = 64, Number { min: 0, max: 2048 },
+    replica_schedule_limit: u64 = 2048, Number { min: 0, max: 2048 },
         "regions repaired at once";
     merge_schedule_limit: u64 = 4, Number { min: 0, max: 64 },
         "regions merged at once";
@@ -92,7 +92,7 @@ cluster_settings! { |config|
     split_merge_interval_ms: u64 = 600_000, Number { min: 0, max: 30 * DAY_MS },
         "after a split nothing is merged for so long";
     hot_region_bytes_per_s: u64 = 1 << 20, Number { min: 1, max: 1 << 40 },
-        "reads and writes that make a region hot";
+        "work, in written bytes, below which a store is nearly idle and nothing moves for load";
     prepare_ms: u64 = 30_000, Number { min: 0, max: DAY_MS },
         "a new scheduler waits so long for the regions to report";
     gc_life_ms: u64 = 600_000, Number { min: 1000, max: 3650 * DAY_MS },

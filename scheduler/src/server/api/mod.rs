@@ -9,6 +9,7 @@ pub(super) mod member_changes;
 mod member_exchange;
 mod operations;
 mod pd;
+mod placement;
 mod regions;
 mod streams;
 mod upgrade;

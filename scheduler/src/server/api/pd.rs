@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::BoxStream;
+use internal::internalpb::RegionReport;
 use proto::ids::StoreId;
 use proto::pdpb::pd_server::Pd;
 use proto::pdpb::{self, ErrorType};
@@ -156,7 +157,8 @@ impl Pd for Service {
         request: Request<Streaming<pdpb::RegionHeartbeatRequest>>,
     ) -> Result<Response<Self::RegionHeartbeatStream>, Status> {
         let driver = Arc::clone(&self.driver);
-        Ok(Response::new(streams::region_heartbeats(driver, request.into_inner())?))
+        let without_work = |heartbeat| RegionReport { heartbeat: Some(heartbeat), work: None };
+        Ok(Response::new(streams::region_heartbeats(driver, request.into_inner(), without_work)?))
     }
 
     async fn get_min_ts(

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures::stream::{self, BoxStream, StreamExt};
+use internal::internalpb::{RegionReport, Work};
 use parking_lot::Mutex;
 use proto::boundary::View;
 use proto::ids::StoreId;
@@ -20,7 +21,7 @@ use crate::server::error_map::{header_error, not_leader, pd_error, status};
 use crate::server::instruction_streams::{InstructionStream, with_header};
 use crate::server::middleware::caller_view::CallerView;
 
-type Answers<T> = BoxStream<'static, Result<T, Status>>;
+pub(super) type Answers<T> = BoxStream<'static, Result<T, Status>>;
 
 /// Instructions and refusals queued for one store. Further ones are dropped and sent again after
 /// the next heartbeat.
@@ -152,16 +153,17 @@ async fn timestamp(
 }
 
 /// Serves a region heartbeat stream: responses are instructions, and errors for refused heartbeats.
-pub(crate) fn region_heartbeats(
+pub(crate) fn region_heartbeats<T: Send + 'static>(
     driver: Arc<Driver>,
-    requests: Streaming<pdpb::RegionHeartbeatRequest>,
+    requests: Streaming<T>,
+    into_report: fn(T) -> RegionReport,
 ) -> Result<Answers<pdpb::RegionHeartbeatResponse>, Status> {
     let mut incoming = Incoming::new(Arc::clone(&driver), requests)?;
     let (answers, queue) = mpsc::channel(ANSWERS_QUEUED_MAX);
 
     tokio::spawn(async move {
         let end = tokio::select! {
-            end = take_heartbeats(&mut incoming, &answers) => end,
+            end = take_heartbeats(&mut incoming, into_report, &answers) => end,
             // The store has gone.
             () = answers.closed() => Ok(()),
         };
@@ -173,12 +175,14 @@ pub(crate) fn region_heartbeats(
     Ok(ReceiverStream::new(queue).boxed())
 }
 
-async fn take_heartbeats(
-    incoming: &mut Incoming<pdpb::RegionHeartbeatRequest>,
+async fn take_heartbeats<T>(
+    incoming: &mut Incoming<T>,
+    into_report: fn(T) -> RegionReport,
     answers: &InstructionStream,
 ) -> Result<(), Status> {
     let mut from = StoreId::default();
-    while let Some(request) = incoming.next().await? {
+    while let Some(RegionReport { heartbeat, work }) = incoming.next().await?.map(into_report) {
+        let request = heartbeat.unwrap_or_default();
         let driver = &incoming.driver;
         driver.metrics.region_heartbeats.increment();
         let store = StoreId::new(request.leader.as_ref().map_or(0, |leader| leader.store_id));
@@ -190,7 +194,7 @@ async fn take_heartbeats(
             from = store;
             driver.instructions.open(store, answers);
         }
-        if let Some(answer) = region_heartbeat(driver, request).await?
+        if let Some(answer) = region_heartbeat(driver, request, work).await?
             && answers.send(Ok(answer)).await.is_err()
         {
             return Ok(());
@@ -202,6 +206,7 @@ async fn take_heartbeats(
 async fn region_heartbeat(
     driver: &Arc<Driver>,
     request: pdpb::RegionHeartbeatRequest,
+    work: Option<Work>,
 ) -> Result<Option<pdpb::RegionHeartbeatResponse>, Status> {
     let region_id = request.region.as_ref().map_or(0, |region| region.id);
     let region_epoch = request.region.as_ref().and_then(|region| region.region_epoch);
@@ -213,7 +218,7 @@ async fn region_heartbeat(
     if let Err(error) = check_cluster(driver, request.header.as_ref()) {
         return Ok(Some(refused(error)));
     }
-    match report(driver, RegionInfo::from(request)).await {
+    match report(driver, RegionInfo::from(request).with_work(work)).await {
         Ok(instruction) => Ok(instruction.map(|instruction| with_header(instruction, cluster_id))),
         Err(refusal) => Ok(Some(refused(header_error(refusal)?))),
     }

@@ -91,6 +91,7 @@ fn request_kind(path: &str) -> RequestKind {
         ["/pdpb.PD/GetMembers", "/pdpb.PD/GetClusterInfo", "/pd/api/v1/members"];
     match path {
         "/pdpb.PD/Tso" | "/pdpb.PD/QueryRegion" | "/pdpb.PD/RegionHeartbeat" => RequestKind::Stream,
+        "/internalpb.Placement/ReportRegions" => RequestKind::Stream,
         "/flotilla.Members/Join" => RequestKind::Unary,
         "/pd/api/v1/health" | crate::overview::PATH => RequestKind::LeaderPreferred,
         path if LOCAL.contains(&path) => RequestKind::Local,

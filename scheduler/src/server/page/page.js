@@ -76,8 +76,8 @@ const note = (...parts) => el("div", { class: "row muted small" }, parts.map((p)
 
 // `parts`: a share and a fill each. The first is the meter's value.
 function meter(name, ...parts) {
-  const percent = Math.round(100 * parts[0][0]) || 0;
-  return el("div", { class: "meter", role: "meter", "aria-label": name, "aria-valuenow": percent },
+  const value = Math.round(100 * parts[0][0]) || 0;
+  return el("div", { class: "meter", role: "meter", "aria-label": name, "aria-valuenow": value },
     parts.map(([share, fill]) =>
       share > 0 && el("div", { style: `width:${(100 * share).toFixed(1)}%;background:${fill}` })));
 }
@@ -158,6 +158,8 @@ function showFindings() {
 // ---- key space ----
 
 const load = ({ regions }) => regions.keys_read_per_second + regions.keys_written_per_second;
+const percent = (share) => `${Math.round(100 * share)} %`;
+const sum = (values) => values.reduce((total, value) => total + value, 0);
 const selectedIndex = () => Math.max(0, state.data.band.findLastIndex((s) => s.first <= state.selected));
 const isBeyondKeys = ({ start }) => start === state.data.end_of_keys;
 
@@ -187,9 +189,14 @@ function segmentFacts({ id, start, end, regions, leaders, peers }) {
   ];
 }
 
+// The band and the map of the work below it give a segment the same width.
+function segmentWidth({ regions }, band) {
+  const largest = Math.max(1 << 16, ...band.map((other) => other.regions.bytes));
+  return `flex-grow:${1 + 7 * regions.bytes / largest}`;
+}
+
 function segmentOption(segment, at, band) {
   const { regions, leaders } = segment;
-  const largest = Math.max(1 << 16, ...band.map((other) => other.regions.bytes));
   const busiest = Math.max(10, ...band.map(load));
   const part = (fill, n) => n && el("div", { style: `flex:${n};background:${fill}` },
     regions.count === 1 && el("span", {}, isBeyondKeys(segment) ? "end" : String(segment.id)));
@@ -197,12 +204,40 @@ function segmentOption(segment, at, band) {
   const attributes = {
     id: `segment-${at}`, role: "option", title: label.join("\n"), "aria-label": label.join("; "),
     class: isBeyondKeys(segment) ? "end" : "", "aria-selected": at === selectedIndex(),
-    style: `flex-grow:${1 + 7 * regions.bytes / largest}`,
+    style: segmentWidth(segment, band),
   };
   return el("div", attributes,
     el("div", { class: "load", style: `height:${100 * load(segment) / busiest}%` }),
     el("div", { class: "block" }, part("var(--no-leader)", regions.without_leader),
       Object.entries(leaders).map(([store, n]) => part(colour(store), n))));
+}
+
+// A column for each segment, with the newest work at its top. The root keeps little work visible.
+function showWorkMap({ band, work_history: history = [], time_ms }) {
+  const rows = [...history].reverse();
+  const peak = Math.max(0, ...rows.flatMap((row) => row.work));
+  byId("heat").hidden = byId("heat-help").hidden = !peak;
+  if (!peak) return;
+  const stripe = (work, at) => {
+    const shade = `color-mix(in srgb, var(--heat) ${Math.round(100 * Math.sqrt(work / peak))}%, var(--page))`;
+    return `${shade} ${100 * at / rows.length}% ${100 * (at + 1) / rows.length}%`;
+  };
+  const total = sum(rows[0].work) || 1;
+  const shareText = (at) => {
+    const { start, end } = band[at];
+    return `${percent(rows[0].work[at] / total)} of the work, from ${start || "the start"} to ${end || "the end"}`;
+  };
+  show("heat", band.map((segment, at) => {
+    const stripes = rows.map((row, age) => stripe(row.work[at], age));
+    const style = `${segmentWidth(segment, band)};background:linear-gradient(${stripes.join(",")})`;
+    return el("div", { class: isBeyondKeys(segment) ? "end" : "", style, title: shareText(at) });
+  }));
+  const busiest = rows[0].work.indexOf(Math.max(...rows[0].work));
+  byId("heat").setAttribute("aria-label", `Work by key range and time. The busiest range has ${shareText(busiest)}`);
+  show("heat-help",
+    el("p", {}, `Work by key range: now at the top, ${age(time_ms - rows.at(-1).time_ms)} ago at the bottom.`),
+    el("ul", { class: "legend", "aria-label": "Colours of the work" },
+      el("li", {}, swatch("var(--page)"), "None"), el("li", {}, swatch("var(--heat)"), "Most")));
 }
 
 function showKeySpace({ band, regions, stores }) {
@@ -311,7 +346,14 @@ function diskBar({ id, disk_capacity_bytes: capacity, disk_available_bytes: free
       entry("var(--line)", `${bytes(free)} free`)));
 }
 
-function storeCard(store) {
+function workBar({ id, work }, stores) {
+  const total = sum(stores.map((store) => store.work));
+  return total && el("div", {},
+    meter(`Share of store ${id} in the work`, [work / total, colour(id)]),
+    note(`${percent(work / total)} of the work`, `an even share is ${percent(1 / stores.length)}`));
+}
+
+function storeCard(store, _, stores) {
   const text = store.is_busy ? "busy" : store.state;
   const level = store.is_silent || store.is_busy ? "bad" : text === "up" ? "good" : "warn";
   const findings = confirmedFindings().filter((finding) => finding.store === String(store.id));
@@ -330,6 +372,7 @@ function storeCard(store) {
       live("Reads", rate(store.reads.per_second)),
       live("Writes", rate(store.writes.per_second)),
       live("Write p99", latency(store.writes.p99_us))),
+    workBar(store, stores),
     store.disk_capacity_bytes && diskBar(store),
     store.problem && el("p", { class: "bad" }, store.problem));
 }
@@ -395,6 +438,7 @@ function render() {
   main.hidden = false;
   main.classList.toggle("stale", Boolean(state.failure));
   showKeySpace(data);
+  showWorkMap(data);
   show("plots",
     plot(data, "Reads", rate, [["reads", "reads"]]),
     plot(data, "Writes", rate, [["writes", "writes"]]),

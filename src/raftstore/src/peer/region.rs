@@ -137,6 +137,9 @@ impl Peer {
         self.withdraw_delegate(context);
         self.release_followers(&region.peers);
         self.size.cancel_requests();
+        if region.start_key != self.region().start_key || region.end_key != self.region().end_key {
+            self.load.restart_measurement(context.now);
+        }
         self.region.update(region);
         self.heartbeats.update_members(context.tick, self.region.meta());
         self.stale_check.forget_unknown_peers();

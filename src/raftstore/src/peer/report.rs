@@ -65,6 +65,7 @@ impl Peer {
         self.collect_reads();
         self.record_lags(context);
         let flow = self.load.take_flow(context.now);
+        let work = self.take_work(context);
         let size = self.size.approximate();
         let unhealthy = self.unhealthy(context);
         self.outgoing.reported_unhealthy = unhealthy.ids().collect();
@@ -81,6 +82,7 @@ impl Peer {
             size_unknown: self.size.is_unknown(context.config),
             idle: self.is_idle(),
             flow,
+            work,
         }
     }
 

@@ -97,7 +97,7 @@ impl Peer {
         self.upkeep.is_idle = true;
         self.trim_entry_cache(0);
         self.requests.proposals.shrink();
-        self.load.drop_sample();
+        self.load.begin_idle_time(context.now);
         if let Some(delegate) = self.leadership.delegate() {
             delegate.report_next_read();
         }

@@ -74,17 +74,21 @@ fn least(sources: &[Source<'_>]) -> Option<usize> {
     (0..sources.len()).min_by(|a, b| sources[*a].position().cmp(sources[*b].position()))
 }
 
-/// Returns a split key that divides requests for these keys about equally, or `None` if the middle
-/// half of them are for one key.
-pub(crate) fn split_key_of_sample(mut sample: Vec<Bytes>) -> Option<Bytes> {
+/// Returns a suitable split key that divides requests for these keys about equally. There is none
+/// if the middle half of them are for one key.
+pub(crate) fn split_key_of_sample(
+    mut sample: Vec<Bytes>,
+    suits: impl Fn(&Bytes) -> bool,
+) -> Option<Bytes> {
     sample.sort_unstable();
     let count = sample.len();
     let mut places: Vec<usize> = (count / 4..=count - count / 4).collect();
     places.sort_by_key(|at| at.abs_diff(count / 2));
     let pairs =
         || places.iter().filter_map(|at| Some((sample.get(at.checked_sub(1)?)?, sample.get(*at)?)));
-    let encoding = pairs().find_map(|(previous, next)| encoding_between(previous, next));
-    encoding.or_else(|| pairs().find_map(|(previous, next)| boundary_between(previous, next)))
+    let encodings = pairs().filter_map(|(previous, next)| encoding_between(previous, next));
+    let others = pairs().filter_map(|(previous, next)| boundary_between(previous, next));
+    encodings.chain(others).find(suits)
 }
 
 /// Maximum number of regions that one split check creates; a larger region is checked again after

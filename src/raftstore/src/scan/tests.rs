@@ -122,17 +122,14 @@ fn an_encoding_near_the_even_division_is_preferred() {
 
 #[test]
 fn a_sample_is_halved_at_a_valid_split_key() {
-    let sample =
-        |keys: &[&str]| keys.iter().map(|key| Bytes::copy_from_slice(key.as_bytes())).collect();
-    assert_eq!(split_key_of_sample(sample(&["d", "a", "c", "b"])), Some(codec::encode(b"b")));
-    assert_eq!(
-        split_key_of_sample(sample(&["a", "z", "z", "z", "z", "z", "z", "z"])),
-        None,
-        "one hot key"
-    );
-    assert_eq!(split_key_of_sample(Vec::new()), None);
-    let prefixed = sample(&["customers/1", "customers/2", "customers/3", "customers/4"]);
-    assert_eq!(split_key_of_sample(prefixed), Some("customers/3".into()));
+    let halve = |keys: &[&'static str]| {
+        split_key_of_sample(keys.iter().copied().map(Bytes::from).collect(), |_| true)
+    };
+    assert_eq!(halve(&["d", "a", "c", "b"]), Some(codec::encode(b"b")));
+    assert_eq!(halve(&["a", "z", "z", "z", "z", "z", "z", "z"]), None, "one hot key");
+    assert_eq!(halve(&[]), None);
+    let prefixed = ["customers/1", "customers/2", "customers/3", "customers/4"];
+    assert_eq!(halve(&prefixed), Some("customers/3".into()));
 }
 
 #[test]

@@ -20,14 +20,18 @@ use std::time::Duration;
 
 use client::scheduler::Connection;
 use futures::{StreamExt, stream};
+use internal::internalpb::RegionReport;
+use internal::internalpb::placement_client::PlacementClient;
 use parking_lot::Mutex;
 use proto::metapb;
 use proto::pdpb::pd_client::PdClient;
-use proto::pdpb::{ErrorType, RegionHeartbeatRequest, RegionHeartbeatResponse};
+use proto::pdpb::{ErrorType, RegionHeartbeatRequest, RegionHeartbeatResponse, RequestHeader};
 use raftstore::msg::{Flow, RegionHeartbeat, RegionQuery, SplitRequest};
 use raftstore::worker::{Router, SchedulerSender};
 use raftstore::{Instruction, RegionError, Reply, StoreMsg};
 use tokio::sync::Notify;
+use tonic::transport::Channel;
+use tonic::{Code, Status, Streaming};
 use transport::{Mailbox, MailboxLimits};
 
 use super::scheduler_requests::{SchedulerRequest, SchedulerRequests};
@@ -45,7 +49,7 @@ const QUEUED_MAX: usize = 64 * 1024;
 /// Receives heartbeats and requests from the store loop, without blocking it, and sends them to the
 /// scheduler.
 pub(crate) struct RegionHeartbeats {
-    queue: Arc<Mailbox<RegionHeartbeatRequest>>,
+    queue: Arc<Mailbox<RegionReport>>,
     latest: Mutex<BTreeMap<u64, RegionHeartbeatRequest>>,
     /// Reads and writes of all regions since the last `take_flow`.
     flow: Mutex<Flow>,
@@ -132,22 +136,41 @@ impl RegionHeartbeats {
         log: &slog::Logger,
     ) -> String {
         self.queue.clear();
-        let header = scheduler.header();
-        let heartbeats = self.queue.batches().flat_map(stream::iter);
-        let heartbeats =
-            heartbeats.map(move |heartbeat| RegionHeartbeatRequest { header, ..heartbeat });
         let opened = match member.channel().await {
-            Ok(channel) => PdClient::new(channel).region_heartbeat(heartbeats).await,
+            Ok(channel) => self.open_stream(channel, scheduler.header()).await,
             Err(reason) => return reason,
         };
         let responses = match opened {
-            Ok(response) => response.into_inner(),
+            Ok(responses) => responses,
             Err(status) => return status.to_string(),
         };
         self.repeat_latest(router).await;
         // Idle regions report rarely, but a new leader of the scheduler needs all regions.
         let _ = router.send(StoreMsg::ReportRegions);
         self.read_responses(responses, scheduler.members.cluster_id(), router, log).await
+    }
+
+    /// Opens a stream that takes its reports from the queue. A scheduler of the previous release
+    /// gets their heartbeats, without the work.
+    async fn open_stream(
+        &self,
+        channel: Channel,
+        header: Option<RequestHeader>,
+    ) -> Result<Streaming<RegionHeartbeatResponse>, Status> {
+        let reports = || {
+            self.queue.batches().flat_map(stream::iter).map(move |mut report| {
+                report.heartbeat.get_or_insert_default().header = header;
+                report
+            })
+        };
+        let opened = match PlacementClient::new(channel.clone()).report_regions(reports()).await {
+            Err(status) if status.code() == Code::Unimplemented => {
+                let heartbeats = reports().map(|report| report.heartbeat.unwrap_or_default());
+                PdClient::new(channel).region_heartbeat(heartbeats).await
+            }
+            opened => opened,
+        };
+        Ok(opened?.into_inner())
     }
 
     /// Queues the latest heartbeats again, and forgets those of ended leaderships. A new leader of
@@ -159,13 +182,16 @@ impl RegionHeartbeats {
             led.get(&(*id).into()).is_some_and(|now| now.raft.term.0 == heartbeat.term)
         });
         // They are queued under the lock, so that no heartbeat follows a newer one.
-        self.queue.push_all(latest.values().map(|heartbeat| (heartbeat.clone(), 0)));
+        let reports = latest
+            .values()
+            .map(|heartbeat| RegionReport { heartbeat: Some(heartbeat.clone()), work: None });
+        self.queue.push_all(reports.map(|report| (report, 0)));
     }
 
     /// Handles responses until the stream ends. Returns the reason.
     async fn read_responses(
         &self,
-        mut responses: tonic::Streaming<RegionHeartbeatResponse>,
+        mut responses: Streaming<RegionHeartbeatResponse>,
         cluster_id: u64,
         router: &Router,
         log: &slog::Logger,
@@ -214,9 +240,9 @@ impl SchedulerSender for RegionHeartbeats {
         heartbeats.iter().for_each(|heartbeat| add_flow(&mut flow, &heartbeat.flow));
         drop(flow);
         let now = unix_seconds();
-        let heartbeats: Vec<_> = heartbeats.into_iter().map(|one| one.into_request(now)).collect();
+        let reports: Vec<_> = heartbeats.into_iter().map(|one| one.into_report(now)).collect();
         let mut latest = self.latest.lock();
-        for heartbeat in &heartbeats {
+        for heartbeat in reports.iter().flat_map(|report| &report.heartbeat) {
             let id = heartbeat.region.as_ref().map_or(0, |region| region.id);
             let earlier = latest.insert(id, heartbeat.clone());
             if earlier.is_none_or(|earlier| earlier.term != heartbeat.term) {
@@ -224,7 +250,7 @@ impl SchedulerSender for RegionHeartbeats {
             }
         }
         drop(latest);
-        self.queue.push_all(heartbeats.into_iter().map(|heartbeat| (heartbeat, 0)));
+        self.queue.push_all(reports.into_iter().map(|report| (report, 0)));
     }
 
     fn request_split_ids(&self, requests: Vec<SplitRequest>) {

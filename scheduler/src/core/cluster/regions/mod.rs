@@ -24,7 +24,7 @@ use proto::ids::{RegionId, StoreId};
 use proto::limits::REGION_PEERS_MAX;
 use proto::metapb;
 
-use super::region_info::{RegionInfo, before_end};
+use super::region_info::{ExpectedData, RegionInfo, before_end};
 use crate::core::error::Error;
 
 type ByStart = BTreeMap<Bytes, RegionInfo>;
@@ -131,6 +131,11 @@ impl RegionTree {
     /// The load of a store; `None` if it never had any.
     pub(crate) fn load(&self, store: StoreId) -> Option<&StoreLoad> {
         self.loads.of(store)
+    }
+
+    /// Whether any region has work.
+    pub(crate) fn has_work(&self) -> bool {
+        self.loads.by_store.values().any(|load| load.work > 0)
     }
 
     pub(crate) fn stores_with_peers(&self) -> impl Iterator<Item = StoreId> {
@@ -318,6 +323,14 @@ impl RegionTree {
         reset
     }
 
+    /// Counts a region with the data that are about to be written into it.
+    pub(crate) fn expect_data(&mut self, id: RegionId, expected: ExpectedData) {
+        let start = self.starts.get(&id).cloned();
+        if let Some(info) = start.and_then(|start| self.remove_entry(&start)) {
+            self.insert_entry(RegionInfo { expected: Some(expected), ..info });
+        }
+    }
+
     /// Removes a region whose record was deleted.
     pub(crate) fn forget(&mut self, id: RegionId) {
         if let Some(start) = self.starts.remove(&id) {
@@ -361,8 +374,10 @@ pub(crate) struct StoreLoad {
     pub(crate) leader_bytes: u64,
     /// Peers that do not have their region's data yet.
     pub(crate) pending: u64,
-    /// Bytes per second that clients read and write in regions led by the store.
-    pub(crate) flow: u64,
+    /// The work of `regions` on this store.
+    pub(crate) work: u64,
+    /// The regions that have work on this store, by that work.
+    pub(crate) by_work: BTreeSet<(u64, RegionId)>,
 }
 
 #[derive(Debug, Default)]
@@ -382,6 +397,11 @@ impl StoreLoads {
             if load.regions.insert(id) {
                 load.region_bytes += info.approximate_size;
                 load.score += info.score();
+                let work = info.work_on(peer.store_id.into());
+                load.work += work;
+                if work > 0 {
+                    load.by_work.insert((work, id));
+                }
             }
         }
         for peer in &info.pending_peers {
@@ -391,7 +411,6 @@ impl StoreLoads {
             let load = self.by_store.entry(leader.store_id.into()).or_default();
             load.led.insert(id);
             load.leader_bytes += info.approximate_size;
-            load.flow += info.flow.bytes();
         }
     }
 
@@ -403,6 +422,9 @@ impl StoreLoads {
             if load.regions.remove(&id) {
                 load.region_bytes -= info.approximate_size;
                 load.score -= info.score();
+                let work = info.work_on(peer.store_id.into());
+                load.work -= work;
+                load.by_work.remove(&(work, id));
             }
         }
         for peer in &info.pending_peers {
@@ -414,7 +436,6 @@ impl StoreLoads {
         if let Some(load) = leader.and_then(|store| self.by_store.get_mut(&store)) {
             load.led.remove(&id);
             load.leader_bytes -= info.approximate_size;
-            load.flow -= info.flow.bytes();
         }
     }
 }

@@ -4,6 +4,7 @@ mod availability;
 mod clocks;
 mod history;
 mod hosts;
+mod hot_spots;
 mod machines;
 mod memory;
 mod nodes;

@@ -8,6 +8,7 @@ use security::{Opening, PLAINTEXT_REMEDY};
 
 use super::history::open_break_notes;
 use super::hosts::shared_host_notes;
+use super::hot_spots::hot_spot_notes;
 use super::memory::budget_note;
 use crate::backups::backup_lags;
 use crate::facts::{Cluster, Facts, Server};
@@ -27,6 +28,7 @@ pub(crate) fn notes(facts: &Facts) -> Vec<String> {
             .extend(answering.filter_map(|row| returned(row.store.id, cluster.overview.as_ref()?)));
         notes.extend(silence_notes(cluster));
         notes.extend(shared_host_notes(cluster));
+        notes.extend(cluster.overview.iter().flat_map(hot_spot_notes));
         notes.extend(barrier(cluster));
         notes.extend(backup_lags(cluster).iter().map(ToString::to_string));
         notes.extend(open_break_notes(cluster));

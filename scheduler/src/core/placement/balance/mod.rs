@@ -1,0 +1,233 @@
+//! The balancer. It lowers one [`cost`] step by step, and has three motives for a step:
+//!
+//! | motive | name | steps | module |
+//! |---|---|---|---|
+//! | a store has too much work | `balance-hot` | a transfer, else a move, else a split | [`work`] |
+//! | a store has too many data | `balance-region` | a move | [`data`] |
+//! | a store has too many leaders | `balance-leader` | transfers | [`leaders`] |
+//!
+//! **No oscillation.** Whatever its motive, no step raises the cost, so none undoes another. Splits
+//! end at the grain of [`cost::WorkScale`], and merges stay below half of it. [`rest`] keeps the
+//! noise of the reports from causing steps.
+//!
+//! Each round considers a slice of the regions of a store. The more stores there are, the shorter
+//! are the slices, so that a round takes a bounded time.
+
+mod cost;
+mod data;
+mod leaders;
+mod rest;
+mod work;
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use proto::ids::{RegionId, StoreId};
+use proto::metapb::PeerRole;
+
+use self::cost::{Burden, Costs, Shift};
+pub(crate) use self::rest::{Changes, Overloads};
+use self::rest::{WORK_ERROR, WORK_ERROR_AT_REST};
+use super::ClusterView;
+use super::capacity::KeepFree;
+use super::checkers::AllocPeerId;
+use crate::core::cluster::region_info::RegionInfo;
+use crate::core::cluster::store::StoreCondition;
+use crate::core::operator::builder::{self, Goal};
+use crate::core::operator::step::Step;
+use crate::core::operator::{OperatorKind, OperatorPlan};
+
+/// The least and the most regions of one store that one round considers.
+const SLICE_REGIONS_MIN: usize = 8;
+pub(super) const SLICE_REGIONS_MAX: usize = 256;
+/// The combinations of a source, a region and a target that one round considers.
+const ROUND_MOVES: usize = 32_768;
+
+/// Why the balancer looks for a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Motive {
+    Work,
+    Leaders,
+    Data,
+}
+
+impl Motive {
+    /// The order in which the motives get the free slots.
+    pub(super) const ALL: [Motive; 3] = [Motive::Work, Motive::Leaders, Motive::Data];
+
+    /// The name by which it is paused, and the origin of its operators.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Motive::Work => "balance-hot",
+            Motive::Leaders => "balance-leader",
+            Motive::Data => "balance-region",
+        }
+    }
+}
+
+/// What the rounds of one tick share.
+#[derive(Debug, Default)]
+pub(super) struct Search {
+    /// Chooses the slices: those of consecutive numbers follow each other.
+    pub(super) number: u64,
+    /// The stores for which no step was found, so that later rounds do not search them again.
+    pub(super) exhausted: BTreeSet<StoreId>,
+    /// Whether the placement has not changed for a while.
+    pub(super) is_at_rest: bool,
+    /// The prefixes of the gateways.
+    pub(super) gateway_prefixes: Vec<Bytes>,
+}
+
+/// The result of one round.
+#[derive(Debug, Default)]
+pub(super) struct Round {
+    pub(super) plans: Vec<OperatorPlan>,
+    /// The values that were compared, as text for administrators.
+    pub(super) view: String,
+}
+
+/// One round of the balancer.
+struct Balancer<'a> {
+    view: ClusterView<'a>,
+    costs: Costs<'a>,
+    motive: Motive,
+}
+
+impl ClusterView<'_> {
+    /// Plans the next step for a motive.
+    pub(super) fn balance(
+        &self,
+        motive: Motive,
+        overloads: &Overloads,
+        search: &mut Search,
+        alloc_peer: AllocPeerId<'_>,
+    ) -> Round {
+        // Other motives may fill a store up to the level, since a relief ends well above that.
+        let target_error = match motive {
+            Motive::Work => WORK_ERROR,
+            Motive::Leaders | Motive::Data if search.is_at_rest => WORK_ERROR_AT_REST,
+            Motive::Leaders | Motive::Data => 0.0,
+        };
+        let costs = Costs::new(*self, overloads, target_error);
+        let balancer = Balancer { view: *self, costs, motive };
+        match motive {
+            Motive::Work => balancer.relieve_work(search, alloc_peer),
+            Motive::Leaders => balancer.even_out_leaders(search),
+            Motive::Data => balancer.even_out_data(search, alloc_peer),
+        }
+    }
+
+    /// The stores that take part in balancing.
+    pub(super) fn balanced_stores(&self) -> Vec<StoreId> {
+        let up = |id: &StoreId| self.condition(*id) == StoreCondition::Up && self.can_serve(*id);
+        self.stores.iter().map(|store| store.id()).filter(up).collect()
+    }
+}
+
+impl<'a> ClusterView<'a> {
+    /// Those regions of a slice that have no operator.
+    fn free_regions(
+        &self,
+        regions: &BTreeSet<RegionId>,
+        slice_number: u64,
+        length: usize,
+    ) -> Vec<&'a RegionInfo> {
+        let tree = self.tree;
+        let length = length.clamp(SLICE_REGIONS_MIN, SLICE_REGIONS_MAX);
+        let skip = match regions.len() > length {
+            true => (slice_number as usize).wrapping_mul(length) % regions.len(),
+            false => 0,
+        };
+        let in_turn = regions.iter().skip(skip).chain(regions.iter().take(skip));
+        in_turn
+            .take(length)
+            .filter(|region| self.operators.of_region(**region).is_none())
+            .filter_map(|region| tree.by_id(*region))
+            .collect()
+    }
+
+    /// The number of stores that are no tombstones, but at least 1.
+    fn member_count(&self) -> usize {
+        self.stores.iter().filter(|store| !store.is_tombstone()).count().max(1)
+    }
+}
+
+impl Balancer<'_> {
+    fn is_below_limit(&self, kind: OperatorKind, limit: u64) -> bool {
+        self.view.operators.count(kind) < limit
+    }
+
+    fn may_transfer(&self) -> bool {
+        self.is_below_limit(OperatorKind::Leader, self.view.settings.leader_schedule_limit)
+    }
+
+    fn may_move(&self) -> bool {
+        self.is_below_limit(OperatorKind::Region, self.view.settings.region_schedule_limit)
+    }
+
+    /// The number of a store's regions that are considered for a move.
+    fn movable_slice_length(&self) -> usize {
+        ROUND_MOVES / self.view.member_count().pow(2)
+    }
+
+    /// The transfers of a region's leader that are possible now.
+    fn transfers_of(&self, info: &RegionInfo, from: StoreId) -> impl Iterator<Item = Shift> {
+        let is_balanced = |to: &StoreId| self.costs.burdens.contains_key(to);
+        let targets = self.view.leader_targets(info).filter(move |&to| to != from);
+        let work = info.work.of_leader;
+        targets.filter(is_balanced).map(move |to| Shift { from, to, work, data: 0 })
+    }
+
+    /// Whether the peer of a region on `from` can move to `to`. The region must be healthy; only
+    /// that peer may be pending.
+    fn can_move(&self, info: &RegionInfo, from: StoreId, to: StoreId) -> bool {
+        let view = self.view;
+        let peers = &info.meta.peers;
+        i128::from(info.approximate_size) <= view.room_bytes(to, KeepFree::ReserveAndHeadroom)
+            && view.can_replace(info, from, to)
+            && view.is_fully_reachable(info)
+            && info.is_measured()
+            && info.down_peers.is_empty()
+            && info.pending_peers.iter().all(|peer| peer.store_id == from.get())
+            && peers.iter().all(|peer| peer.role() == PeerRole::Voter)
+            && peers.len() == view.target_replicas()
+    }
+
+    fn transfer_plan(&self, info: &RegionInfo, to: StoreId) -> OperatorPlan {
+        let description = format!("transfer leader to store {to}");
+        let steps = vec![Step::TransferLeader { to, leave: None }];
+        OperatorPlan::new(info.id(), OperatorKind::Leader, self.motive.name(), description, steps)
+    }
+
+    /// The plan of a [`move_of`]. Returns `None` if there is no id for the new peer.
+    fn move_plan(
+        &self,
+        info: &RegionInfo,
+        Shift { from, to, .. }: Shift,
+        alloc_peer: AllocPeerId<'_>,
+    ) -> Option<OperatorPlan> {
+        let mut goal = Goal::of(info).without(from).with(to);
+        if info.leader_store() == Some(from) && info.work.of_leader > 0 {
+            goal.leader = Some(to);
+        }
+        let steps = builder::steps(info, &goal, alloc_peer)?;
+        let description = format!("move peer from store {from} to store {to}");
+        let origin = self.motive.name();
+        Some(OperatorPlan::new(info.id(), OperatorKind::Region, origin, description, steps))
+    }
+
+    fn show(&self, what: &str, quantity: fn(&Burden) -> i64) -> String {
+        let values = self.costs.burdens.values().map(|burden| quantity(burden).to_string());
+        format!("{what} {}", values.collect::<Vec<_>>().join(", "))
+    }
+}
+
+/// What the move of a peer shifts. A busy leader stays the leader, so no third store gets work.
+fn move_of(info: &RegionInfo, from: StoreId, to: StoreId) -> Shift {
+    Shift { from, to, work: info.work_on(from), data: info.score() }
+}
+
+/// The round of a motive whose kind of operator is at its limit.
+fn waiting_for_limits() -> Round {
+    Round { view: super::Blocked::Limits.to_string(), ..Round::default() }
+}

@@ -1,0 +1,71 @@
+//! What lets the balancer come to rest although the reported work keeps varying.
+//!
+//! Sooner or later, some step at the edge of a fixed margin would seem to gain. So it takes more to
+//! begin than to go on: the margin for work is wide at rest, and narrow for a while after an event.
+
+use std::collections::BTreeMap;
+
+use proto::ids::StoreId;
+
+use crate::core::placement::ClusterView;
+
+/// The fraction by which a store's work may be off: during a relief, and at rest.
+pub(super) const WORK_ERROR: f64 = 0.07;
+pub(super) const WORK_ERROR_AT_REST: f64 = 0.2;
+/// The time from the last event until the balancer is at rest.
+const REST_MS: u64 = 20_000;
+/// A relief begins once a store has been overloaded for this long. That is more than the time
+/// between two reports of a region, so one unusual report moves nothing.
+const OVERLOAD_MS_MIN: u64 = 15_000;
+
+/// Decides when stores are relieved of work.
+#[derive(Debug, Default)]
+pub(crate) struct Overloads {
+    /// Since when stores have been above the level by the wide margin.
+    since_ms: BTreeMap<StoreId, u64>,
+    relieves_until_ms: u64,
+}
+
+impl Overloads {
+    pub(crate) fn observe(&mut self, view: ClusterView<'_>) {
+        let scale = view.work_scale();
+        let earlier = std::mem::take(&mut self.since_ms);
+        for store in view.balanced_stores() {
+            if scale.is_overload(view.burden(store).work, WORK_ERROR_AT_REST) {
+                self.since_ms.insert(store, earlier.get(&store).copied().unwrap_or(view.now_ms));
+            }
+        }
+    }
+
+    /// Notes a step of a relief. For a while, every store above the level is then relieved too.
+    pub(crate) fn note_relief(&mut self, now_ms: u64) {
+        self.relieves_until_ms = now_ms + REST_MS;
+    }
+
+    pub(super) fn may_relieve(&self, store: StoreId, now_ms: u64) -> bool {
+        let has_waited = |since_ms: &u64| now_ms >= since_ms + OVERLOAD_MS_MIN;
+        now_ms < self.relieves_until_ms || self.since_ms.get(&store).is_some_and(has_waited)
+    }
+}
+
+/// Notices when the placement changes: by the balancer, an election, a split or a new store.
+#[derive(Debug, Default)]
+pub(crate) struct Changes {
+    /// For each balanced store, the numbers of its leaders, its peers and its pending peers.
+    counts: Vec<(StoreId, (usize, usize), u64)>,
+    rests_from_ms: u64,
+}
+
+impl Changes {
+    /// Whether the placement has been the same at all calls for a while.
+    pub(crate) fn is_at_rest(&mut self, view: ClusterView<'_>) -> bool {
+        let pending = |store| view.tree.load(store).map_or(0, |load| load.pending);
+        let count = |store| (store, view.tree.counts(store), pending(store));
+        let counts = Vec::from_iter(view.balanced_stores().into_iter().map(count));
+        if counts != self.counts {
+            self.counts = counts;
+            self.rests_from_ms = view.now_ms + REST_MS;
+        }
+        view.now_ms >= self.rests_from_ms
+    }
+}
