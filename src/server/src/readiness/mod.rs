@@ -9,6 +9,7 @@
 mod copies;
 pub(crate) mod empty_start;
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -72,13 +73,16 @@ async fn survey(scheduler: &SchedulerClient) -> Result<Survey, Box<dyn Error + S
     let client = Client::connect_with(&addresses, settings, &scheduler.security).await?;
     let header = scheduler.header();
 
-    let lacking = regions_lacking_copies(&client, header).await?.into_iter();
-    let lacking = lacking.filter_map(|view| Some((view.region?.id, view.placement))).collect();
-
     let list_stores = |channel| async move {
         OperationsClient::new(channel).list_stores(ListStoresRequest { header, store_id: 0 }).await
     };
     let mut stores = client.scheduler().call_leader(LIST_TIMEOUT, list_stores).await?.stores;
+    let mut lacking = BTreeMap::new();
+    if stores.iter().any(|view| view.lacking_copies_count > 0) {
+        let views = regions_lacking_copies(&client, header).await?.into_iter();
+        lacking.extend(views.filter_map(|view| Some((view.region?.id, view.placement))));
+    }
+
     stores.retain(|view| matches!(view.life(), StoreLife::Up | StoreLife::Disconnected));
     let staying = stores.into_iter().filter_map(|view| Some(view.store?.id)).collect();
 
