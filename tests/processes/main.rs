@@ -41,6 +41,7 @@ mod scheduler_members;
 mod schedulers;
 mod serving;
 mod silence;
+mod spreading;
 mod status_page;
 mod storm;
 mod terminal;

@@ -7,6 +7,8 @@ use super::records::{Record, RecordError};
 
 /// The characters of values. Printable, so that values can be read in a terminal.
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+/// The length of each [`key`].
+pub(super) const KEY_BYTES: u64 = 16;
 
 pub(super) fn records(
     count: u64,

@@ -12,6 +12,7 @@
 //! load.
 
 mod generate;
+mod placement;
 mod progress;
 mod source;
 mod writer;
@@ -21,8 +22,10 @@ use records::{Record, RecordError};
 
 use crate::context::Context;
 use crate::failure::{Failure, is_interrupted};
+use crate::options::GlobalOptions;
 use crate::output::note;
 pub(crate) use generate::split_keys;
+use placement::Preview;
 use progress::Progress;
 use source::Source;
 
@@ -52,10 +55,39 @@ pub(crate) struct Args {
     skip_bad: bool,
 }
 
+/// A smaller load does not even ask the scheduler whether it should place regions.
+const PLACED_BYTES_MIN: u64 = 4 << 20;
+
+impl Args {
+    /// The records a second time, if they are many and can be read twice.
+    fn preview(&self, options: &GlobalOptions) -> Option<Preview> {
+        let value_bytes = self.value_bytes;
+        let preview = match self.generate {
+            Some(count) => Preview {
+                bytes: count.saturating_mul(generate::KEY_BYTES + u64::from(value_bytes)),
+                open: Box::new(move || Some(Box::new(generate::records(count, value_bytes)))),
+            },
+            None => self.input.preview(options)?,
+        };
+        (preview.bytes >= PLACED_BYTES_MIN).then_some(preview)
+    }
+}
+
 /// Loads the records, and reports their number and the throughput.
 pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure> {
     let prefix = context.key(&args.key_prefix)?;
     let db = context.database().await?.with_timeout(context.options.long_timeout());
+    if let Some(preview) = args.preview(&context.options) {
+        let admin = context.admin().await?;
+        let placing = placement::place(&admin, preview, prefix.clone(), context.space(None));
+        let outcome = tokio::select! {
+            outcome = placing => outcome,
+            _ = tokio::signal::ctrl_c() => return Err(Failure::Interrupted),
+        };
+        if let Err(error) = outcome {
+            note(&admin::placement::failure_note(&error));
+        }
+    }
     let Source { progress, records, read_as } = match args.generate {
         Some(count) => Source {
             progress: Progress::for_records(count),

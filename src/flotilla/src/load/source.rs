@@ -6,6 +6,7 @@ use std::io::{BufReader, Read};
 use input::records::{Escapes, InputFormat, OpenError, Options, Records};
 use input::text::TextReader;
 
+use super::placement::Preview;
 use super::progress::Progress;
 use super::{RecordSource, bad_record};
 use crate::failure::Failure;
@@ -67,9 +68,8 @@ impl Args {
         if self.file == "-" { "stdin" } else { &self.file }
     }
 
-    /// Waits for the first line. The records print what was guessed or dropped as they are read.
-    pub(super) async fn open(&self, global: &GlobalOptions) -> Result<Source, Failure> {
-        let options = Options {
+    fn options(&self, global: &GlobalOptions) -> Options {
+        Options {
             format: self.format,
             header: (self.header || global.no_header).then_some(self.header),
             escapes: self.escapes,
@@ -78,7 +78,26 @@ impl Args {
             value_field: self.value_field.clone(),
             whole_records: self.whole_records,
             null: global.null,
+        }
+    }
+
+    /// The records of a regular file, which print nothing as they are read.
+    pub(super) fn preview(&self, global: &GlobalOptions) -> Option<Preview> {
+        let metadata = std::fs::metadata(&self.file).ok();
+        let bytes = metadata.filter(|metadata| metadata.is_file() && self.file != "-")?.len();
+        let options = self.options(global);
+        let path = self.file.clone();
+        let open = move || {
+            let reader = BufReader::new(TextReader::new(File::open(&path).ok()?));
+            let records: RecordSource = Box::new(Records::open(reader, &path, options).ok()?);
+            Some(records)
         };
+        Some(Preview { bytes, open: Box::new(open) })
+    }
+
+    /// Waits for the first line. The records print what was guessed or dropped as they are read.
+    pub(super) async fn open(&self, global: &GlobalOptions) -> Result<Source, Failure> {
+        let options = self.options(global);
         let (input, length) = open(&self.file)?;
         let progress = Progress::for_input(length);
         let reader = BufReader::new(TextReader::new(progress.reader(input)));

@@ -5,6 +5,7 @@
 //! - [`Clock`] gives the time, so that the simulator can replace it.
 //! - [`recover`] brings a cluster back after the loss of a majority, or of its schedulers.
 //! - [`operators`] and [`safe_to_stop`] wait for a change of regions, and until a store may stop.
+//! - [`placement`] prepares the regions for a restore or a load.
 //! - [`upgrade`] shows and finishes an upgrade.
 //! - [`barriers`] reads the marks of restores at the scheduler.
 //! - [`text`] formats numbers, times and keys for messages.
@@ -19,6 +20,7 @@ mod connection;
 mod error;
 pub mod nodes;
 pub mod operators;
+pub mod placement;
 pub mod recover;
 pub mod safe_to_stop;
 mod schedulers;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use admin::placement::Divider;
 use async_trait::async_trait;
 use bytes::Bytes;
 use client::{Change, Entry, RawCf, RawChanges, ScanOptions};
@@ -34,6 +35,16 @@ pub trait Cluster {
 
     /// The first raw key of each region, in ascending order. The list may be out of date.
     async fn region_starts(&self) -> client::Result<Vec<Bytes>>;
+
+    /// How a restore is cut into parts; `None` if their regions need not be placed.
+    async fn divider(&self) -> Result<Option<Divider>, admin::Error> {
+        Ok(None)
+    }
+
+    /// Gives the parts that begin at these boundaries empty regions, spread over the stores.
+    async fn place(&self, _: Divider, _boundaries: &[Bytes]) -> Result<(), admin::Error> {
+        Ok(())
+    }
 
     /// The transactional data at a timestamp.
     fn snapshot(&self, timestamp: u64) -> Box<dyn Snapshot>;

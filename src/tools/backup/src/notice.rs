@@ -50,6 +50,8 @@ pub enum Notice<'a> {
     RestoreResumed(u64),
     /// A restore starts from the beginning, for this reason.
     RestoreRestarted(&'a str),
+    /// The regions of a restore could not be placed before it fills them.
+    NotPlaced(&'a admin::Error),
     /// A restore has failed after it had begun to write.
     RestoreUnfinished,
 
@@ -133,6 +135,7 @@ impl fmt::Display for Notice<'_> {
             ),
             Notice::RestoreResumed(keys) => write!(f, "continuing after {keys} keys"),
             Notice::RestoreRestarted(reason) => write!(f, "{reason}: writing everything again"),
+            Notice::NotPlaced(error) => f.write_str(&admin::placement::failure_note(error)),
             Notice::RestoreUnfinished => {
                 f.write_str("the restore is unfinished: run it again, or continue it with --resume")
             }

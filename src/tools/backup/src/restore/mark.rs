@@ -86,7 +86,7 @@ impl<'a> OwnMark<'a> {
     }
 
     /// Fails if this mark is gone. Returns all marks of the cluster.
-    async fn check(&self) -> Result<Vec<RestoreMark>> {
+    pub(super) async fn check(&self) -> Result<Vec<RestoreMark>> {
         let all = RestoreMark::all(&self.cluster.gc(None).await?);
         if !all.contains(&self.mark) {
             return Err(Error::Superseded);

@@ -4,9 +4,11 @@
 //! get their timestamps from the target, whose clock may therefore be behind that of the source.
 //!
 //! `checks` reads the target before anything is written, and `mark` records the progress in it.
+//! `parts` has the regions placed before they are filled.
 
 mod checks;
 mod mark;
+pub(crate) mod parts;
 
 use std::time::Duration;
 
@@ -17,6 +19,7 @@ use proto::escape::show;
 
 use self::checks::Expected;
 use self::mark::{OwnMark, id_of};
+use self::parts::Turns;
 use crate::breaks;
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
@@ -25,7 +28,6 @@ use crate::host::Host;
 use crate::notice::Notice;
 use crate::verify::{self, Selection, Target, Verified};
 
-const CONCURRENT_BLOCKS: usize = 4;
 /// Interval at which the progress is recorded in the cluster, and the mark is checked.
 const MARK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -89,7 +91,12 @@ impl<'a> Restore<'a> {
     async fn target(self) -> Result<Target> {
         let gateways = breaks::read(self.cluster).await?.registrations.unwrap_or_default().gateways;
         let marks = RestoreMark::all(&self.cluster.gc(None).await?);
+        let divider = self.cluster.divider().await.unwrap_or_else(|error| {
+            self.host.notice(Notice::NotPlaced(&error));
+            None
+        });
         Ok(Target {
+            divider,
             interrupted: marks.iter().map(id_of).collect(),
             gateway_prefixes: gateways.into_iter().map(|gateway| gateway.prefix).collect(),
         })
@@ -186,32 +193,46 @@ impl<'a> Restore<'a> {
     async fn write_blocks(self, backup: &Verified, mark: &mut OwnMark<'_>) -> Result<usize> {
         let skipped = mark.keys();
         let mut blocks = backup.blocks();
-        let writes = std::iter::from_fn(|| {
-            let block = blocks.next_block().transpose()?;
-            Some(self.write_unless_skipped(block, blocks.keys_read(), skipped))
-        });
-        // Results come in the order of the file, so all keys before a result are written.
-        let mut writes = stream::iter(writes).buffered(CONCURRENT_BLOCKS);
-
+        let turns = &Turns::new(&backup.parts);
         let progress = self.host.observer.progress("restoring", backup.summary.keys());
         let mut expired = 0;
         let mut written_keys = skipped;
-        loop {
+        for batch in backup.parts.batches() {
+            if batch.end_keys > skipped {
+                batch.place(self.cluster, self.host, mark).await?;
+            }
+            let writes = std::iter::from_fn(|| {
+                if blocks.keys_read() >= batch.end_keys {
+                    return None;
+                }
+                let block = blocks.next_block().transpose()?;
+                Some(self.write_unless_skipped(block, blocks.keys_read(), skipped, turns))
+            });
+            // Results come in the order of the file, so all keys before a result are written.
+            let mut writes = stream::iter(writes).buffered(backup.parts.blocks_ahead());
             // The mark is also checked while writes wait, and before they go on after this process
             // was suspended.
-            let next_mark = self.host.clock.now() + MARK_INTERVAL;
-            while let Some(next) = self.host.until(next_mark, writes.next()).await {
-                let Some(outcome) = next else { return Ok(expired) };
-                let written =
-                    outcome.inspect_err(|_| self.host.notice(Notice::RestoreUnfinished))?;
-                expired += written.expired;
-                written_keys = written.keys;
-                progress.set(written.keys, written.keys);
-                // Yielding lets the caller cancel the command while blocks are skipped.
-                tokio::task::yield_now().await;
+            let mut next_mark = self.host.clock.now() + MARK_INTERVAL;
+            loop {
+                match self.host.until(next_mark, writes.next()).await {
+                    Some(Some(outcome)) => {
+                        let written =
+                            outcome.inspect_err(|_| self.host.notice(Notice::RestoreUnfinished))?;
+                        expired += written.expired;
+                        written_keys = written.keys;
+                        progress.set(written.keys, written.keys);
+                        // Yielding lets the caller cancel the command while blocks are skipped.
+                        tokio::task::yield_now().await;
+                    }
+                    Some(None) => break,
+                    None => {
+                        mark.advance(written_keys).await?;
+                        next_mark = self.host.clock.now() + MARK_INTERVAL;
+                    }
+                }
             }
-            mark.advance(written_keys).await?;
         }
+        Ok(expired)
     }
 
     /// Writes a block that ends `keys` keys into the backup, unless it lies within the first
@@ -221,8 +242,10 @@ impl<'a> Restore<'a> {
         block: Result<Block>,
         keys: u64,
         skipped: u64,
+        turns: &Turns<'_>,
     ) -> Result<Written> {
         let block = block?;
+        let _turn = turns.take(keys).await;
         let expired = if keys > skipped { self.write_with_retries(&block).await? } else { 0 };
         Ok(Written { keys, expired })
     }

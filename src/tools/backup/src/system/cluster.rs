@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use admin::Admin;
+use admin::placement::{self, Divider};
 use async_trait::async_trait;
 use bytes::Bytes;
 use client::{
@@ -65,6 +66,14 @@ impl Cluster for Connection {
 
     async fn region_starts(&self) -> client::Result<Vec<Bytes>> {
         Ok(self.client.regions().await?.into_iter().map(|(region, _)| region.start_key).collect())
+    }
+
+    async fn divider(&self) -> Result<Option<Divider>, admin::Error> {
+        Divider::for_cluster(&self.admin).await
+    }
+
+    async fn place(&self, divider: Divider, boundaries: &[Bytes]) -> Result<(), admin::Error> {
+        placement::place(&self.admin, divider, boundaries).await
     }
 
     fn snapshot(&self, timestamp: u64) -> Box<dyn Snapshot> {

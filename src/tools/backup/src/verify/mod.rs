@@ -13,6 +13,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use admin::placement::Divider;
 use admin::{TimestampArg, text};
 use bytes::Bytes;
 use client::core::txn::physical_ms;
@@ -29,6 +30,7 @@ use crate::id::BackupId;
 use crate::location;
 use crate::loss;
 use crate::notice::{Loss, Notice};
+use crate::restore::parts::Parts;
 
 /// Where a backup is.
 pub enum Source {
@@ -64,6 +66,7 @@ pub struct Verified {
     pub(crate) gateway_prefixes: BTreeSet<Bytes>,
     /// The logs of gateways that have keys in the backup.
     pub(crate) gateway_logs: BTreeSet<GatewayLog>,
+    pub(crate) parts: Parts,
     /// The files stay open, because a save or a follower may replace them.
     moment: Moment,
     directory: Option<Directory>,
@@ -107,6 +110,7 @@ pub(crate) struct Target {
     pub(crate) interrupted: Vec<BackupId>,
     /// The prefixes that gateways have registered.
     pub(crate) gateway_prefixes: Vec<Bytes>,
+    pub(crate) divider: Option<Divider>,
 }
 
 /// Checks a backup. Unless the selection names a moment, this includes all files of a continuous
@@ -138,9 +142,9 @@ pub(crate) async fn open_for(
     target: Target,
 ) -> Result<Verified> {
     let Selection { source, at, prefix, allow_inexact } = selection;
-    let Target { interrupted, gateway_prefixes } = target;
-    let check =
-        Check { choice: Choice { at, prefix, allow_inexact, interrupted }, gateway_prefixes };
+    let Target { interrupted, gateway_prefixes, divider } = target;
+    let choice = Choice { at, prefix, allow_inexact, interrupted };
+    let check = Check { choice, gateway_prefixes, divider };
     // In the background, the work does not keep the caller from cancelling the command.
     match source {
         Source::Path(path) => host.in_background(move |host| check.of_path(host, &path)).await,
@@ -163,6 +167,7 @@ fn copy_to_temporary(host: &Host, mut stream: Box<dyn Read>) -> Result<Arc<dyn F
 struct Check {
     choice: Choice,
     gateway_prefixes: Vec<Bytes>,
+    divider: Option<Divider>,
 }
 
 impl Check {
@@ -210,7 +215,10 @@ impl Check {
         let mut summary = Summary::new(blocks.moment.header.clone(), blocks.moment.file_bytes);
         let mut gateway_prefixes = BTreeSet::new();
         let mut gateway_logs = BTreeSet::new();
-        while let Some(Block { section, entries }) = blocks.next_block()? {
+        let mut parts = Parts::new(self.divider);
+        while let Some(block) = blocks.next_block()? {
+            parts.add(&block);
+            let Block { section, entries } = block;
             for entry in &entries {
                 summary.add_entry(section, entry).expect("the readers have checked the entry");
                 if section != Section::Transactional {
@@ -235,6 +243,7 @@ impl Check {
             loss: None,
             gateway_prefixes,
             gateway_logs,
+            parts,
             moment: blocks.moment,
             directory: blocks.directory,
         })
