@@ -371,7 +371,7 @@ bench: build ## beside etcd 3.7 and this machine's limits, interleaved in one ru
 	CACHE=$(CACHE) tests/bench/with-etcd $(FLOTILLA) bench $(OPTIONS)
 bench-backup: build ## puts beside a follower, a restore beside a load, and their memory: SIZE=1GB OPTIONS="--parts restore --stores 1"
 	@$(TEST_ENV) tests/bench/backup --size $(SIZE) $(OPTIONS)
-bench-growth: build ## as root: requests with many regions and with uncached data, beside etcd: OPTIONS="--parts regions --regions 3000"
+bench-growth: build ## as root: many regions, uncached data and more stores, beside etcd: OPTIONS="--parts regions --regions 3000"
 	@$(TEST_ENV) tests/bench/growth $(OPTIONS)
 bench-logins: build ## etcd's API with a login beside without, and in JSON beside etcd
 	@$(TEST_ENV) tests/clients/etcd/run --rates

@@ -81,10 +81,10 @@ def etcd_leader(addresses: Sequence[str]) -> str | None:
 
 
 @contextmanager
-def etcd(binary: Path, work: Path, all_members: bool) -> Iterator[Cluster]:
-    """Three members. Clients get the address of the leader, or with `all_members` all three."""
-    addresses = free_addresses(2 * REPLICAS)
-    clients, peers = addresses[:REPLICAS], addresses[REPLICAS:]
+def etcd(binary: Path, work: Path, all_members: bool, count: int = REPLICAS) -> Iterator[Cluster]:
+    """So many members. Clients get the address of the leader, or with `all_members` those of all."""
+    addresses = free_addresses(2 * count)
+    clients, peers = addresses[:count], addresses[count:]
     initial = ",".join(f"m{number}=http://{peer}" for number, peer in enumerate(peers))
     log = work / "etcd.log"
     with log.open("w") as output, ExitStack() as stack:

@@ -5,6 +5,8 @@ from bisect import bisect_right
 from collections import Counter
 from pathlib import Path
 
+import growth_stores
+from cpu_quota import cpu_group
 from growth_elections import Leader, elections_per_lost_leader
 from growth_figures import (
     Load,
@@ -104,3 +106,19 @@ class Figures(unittest.TestCase):
         self.assertEqual(cell(row, [{row: 64}, {row: 30}, {row: 31}], True), "31 (30 to 64), **missed**")
         self.assertEqual(cell(row, [{row: 32}], True), "32, met")
         self.assertEqual(cell(row, [{row: 2}], False), "2")
+
+
+class MoreStores(unittest.TestCase):
+    def test_three_times_the_stores_must_carry_more_than_twice_the_rate(self):
+        measured = {
+            3: growth_stores.Measurement(1000, [0.1] * 3, 4),
+            9: growth_stores.Measurement(2200, [0.1] * 6 + [0.05] * 3, 20),
+        }
+        lines = part_table("", {"raw": [growth_stores.load_figures("get", measured)]}).splitlines()
+        self.assertIn("| get, 9 stores: rate / 3 stores' | 2.20, **missed** | ≥ 2.3 |", lines)
+        self.assertIn("| get, 9 stores: the busiest / the mean | 1.20, met | ≤ 1.5 |", lines)
+
+    def test_the_controller_cpu_is_found_in_both_versions_of_cgroups(self):
+        both = "5:cpuset:/other\n3:cpu,cpuacct:/own\n0::/unified\n"
+        self.assertEqual(cpu_group(both), (Path("/sys/fs/cgroup/cpu/own"), 1))
+        self.assertEqual(cpu_group("0::/user.slice\n"), (Path("/sys/fs/cgroup/user.slice"), 2))
