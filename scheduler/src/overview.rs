@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 pub const PATH: &str = "/api/v1/status";
 /// The addresses of the stores by id, from any member's own records.
 pub const STORE_ADDRESSES_PATH: &str = "/api/v1/store-addresses";
+/// The most segments of the band.
+pub(crate) const SEGMENTS_MAX: usize = 64;
 
 /// The parameters of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -52,7 +52,7 @@ use self::gc::Barriers;
 use self::ids::IdAllocator;
 use self::monotonic_time::MonotonicTime;
 use self::overview::history::History;
-use self::overview::work::WorkHistory;
+use self::overview::work_history::WorkHistory;
 use self::placement::schedule::ScheduleState;
 use self::record::FORMAT_VERSION_CHECKS;
 use self::recovery::checkpoints::StoreReports;

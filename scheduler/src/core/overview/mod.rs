@@ -3,7 +3,8 @@
 //! A region that splits or merges at the position of the walk is missing from this one answer.
 
 pub(super) mod history;
-pub(super) mod work;
+mod hot_spots;
+pub(super) mod work_history;
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ use proto::metapb::Peer;
 use proto::{codec, escape, flotillapb};
 
 use self::history::{RegionEvent, events_between};
-use self::work::WorkHistory;
+use self::work_history::WorkHistory;
 use super::cluster::bootstrap::sentinel;
 use super::cluster::region_info::{RegionInfo, is_down};
 use super::cluster::store::{StoreCondition, StoreInfo, StoreRates, condition_name};
@@ -22,10 +23,9 @@ use super::placement::has_majority;
 use super::walk::{REGIONS_PER_STEP, Walk};
 use super::{Error, Scheduler};
 use crate::overview::{
-    Gateway, KeyLocation, Operator, Overview, RegionTotals, Segment, Selection, Store,
+    Gateway, KeyLocation, Operator, Overview, RegionTotals, SEGMENTS_MAX, Segment, Selection, Store,
 };
 
-const SEGMENTS_MAX: usize = 64;
 const OPERATORS_MAX: usize = 50;
 const KEY_BYTES_MAX: usize = 96;
 const REFRESH_MS_MIN: u64 = 100;

@@ -16,15 +16,14 @@ use std::time::Duration;
 use internal::internalpb::Work;
 use internal::internalpb::work::Focus;
 
+use super::work_sample::WorkSample;
 use super::{Context, Peer};
 use crate::apply::Growth;
 use crate::command::Request;
 use crate::msg::Flow;
 use crate::read_load::ReadLoad;
 use crate::time::Instant;
-use crate::work::{
-    self, SAMPLE_STRIDE, WRITE_REQUEST_AT_LEADER, WRITE_REQUEST_AT_PEER, WorkSample,
-};
+use crate::work::{self, SAMPLE_STRIDE, WRITE_REQUEST_AT_LEADER, WRITE_REQUEST_AT_PEER};
 
 /// Periods of `split_check_ticks` above the threshold before a busy region is split.
 const BUSY_PERIODS: u32 = 10;

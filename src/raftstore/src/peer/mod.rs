@@ -27,7 +27,7 @@
 //! | `removal` | how a peer learns that it was removed |
 //! | `lost_entries` | a disk that was put back from an older copy |
 //! | `full_disks` | peers on stores without space |
-//! | `size`, `load` | estimates, and the splits that they cause |
+//! | `size`, `load`, `work_sample` | estimates, and the splits that they cause |
 //! | `consistency` | comparing the data of the peers; damaged peers |
 //! | `report` | reports to the scheduler and to operators |
 //!
@@ -75,6 +75,7 @@ mod storage;
 mod tick;
 mod transfer;
 mod upkeep;
+mod work_sample;
 mod write;
 
 use proto::metapb;

@@ -8,7 +8,7 @@
 
 mod checks;
 mod mark;
-pub(crate) mod parts;
+mod parts;
 
 use std::time::Duration;
 
@@ -209,7 +209,7 @@ impl<'a> Restore<'a> {
                 Some(self.write_unless_skipped(block, blocks.keys_read(), skipped, turns))
             });
             // Results come in the order of the file, so all keys before a result are written.
-            let mut writes = stream::iter(writes).buffered(backup.parts.blocks_ahead());
+            let mut writes = stream::iter(writes).buffered(turns.blocks_ahead());
             // The mark is also checked while writes wait, and before they go on after this process
             // was suspended.
             let mut next_mark = self.host.clock.now() + MARK_INTERVAL;

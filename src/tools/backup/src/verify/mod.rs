@@ -3,10 +3,11 @@
 //! A moment of a continuous backup and the keys of a prefix are computed while they are read: once
 //! for the check, and again for a restore. Only the input of a pipe is copied to a temporary file.
 //!
-//! `choice` decides which moment is meant, and `blocks` reads it.
+//! `choice` decides which moment is meant, `blocks` reads it, and `parts` divides it for a restore.
 
 mod blocks;
 mod choice;
+pub(crate) mod parts;
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
@@ -21,6 +22,7 @@ use etcd::core::log_around;
 
 pub use self::blocks::Blocks;
 use self::choice::Choice;
+use self::parts::Parts;
 use crate::continuous::{Directory, Moment, Plan};
 use crate::error::{Error, Result};
 use crate::files::{File, Output};
@@ -30,7 +32,6 @@ use crate::id::BackupId;
 use crate::location;
 use crate::loss;
 use crate::notice::{Loss, Notice};
-use crate::restore::parts::Parts;
 
 /// Where a backup is.
 pub enum Source {

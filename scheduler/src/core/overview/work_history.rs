@@ -1,18 +1,13 @@
-//! Shows the work of the cluster: how it was spread over the key space in the last minutes, and
-//! where no placement can spread it. No decision depends on this.
+//! How the work was spread over the key space in the last minutes. No decision depends on it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use internal::internalpb::work::Focus;
 
-use super::{SEGMENTS_MAX, boundary_text};
-use crate::core::Scheduler;
-use crate::core::cluster::region_info::before_end;
+use crate::core::cluster::region_info::{RegionInfo, before_end};
 use crate::core::cluster::regions::RegionTree;
-use crate::core::placement::is_among_keys_of_gateway;
-use crate::overview::{HotSpot, HotSpotKind, WorkRow};
+use crate::overview::{SEGMENTS_MAX, WorkRow};
 
 /// The time from one row to the next, unless a row takes longer. Busy regions report this often.
 const ROW_INTERVAL_MS: u64 = 10_000;
@@ -78,11 +73,13 @@ impl UnfinishedRow {
     /// Adds the next regions. Returns whether more follow.
     fn add_regions(&mut self, tree: &RegionTree) -> bool {
         let cells = &mut self.row.cells;
-        let mut last = None;
+        let mut last: Option<&RegionInfo> = None;
         for info in tree.entries_from(&self.next_key, REGIONS_PER_TICK) {
-            if self.regions_added.is_multiple_of(self.regions_per_cell)
-                && cells.len() < SEGMENTS_MAX
-            {
+            // Until the parts of a split are measured, one of them has the work of all.
+            let continues_split =
+                !info.work.is_measured && last.is_some_and(|last| !last.work.is_measured);
+            let is_due = self.regions_added.is_multiple_of(self.regions_per_cell);
+            if is_due && !continues_split && cells.len() < SEGMENTS_MAX {
                 cells.push((Bytes::copy_from_slice(&info.meta.start_key), 0));
             }
             if let Some((_, work)) = cells.last_mut() {
@@ -112,30 +109,6 @@ impl Row {
             }
         }
         columns
-    }
-}
-
-impl Scheduler {
-    /// The regions that overload their leader's store by themselves, and that no split divides.
-    /// A gateway's keys are left out, because its users cannot choose them.
-    pub(super) fn hot_spots(&self, now_ms: u64) -> Vec<HotSpot> {
-        let level = self.cluster_view(now_ms).work_scale().level;
-        let gateway_prefixes = self.gateway_prefixes();
-        let hot_spot_on = |store| {
-            let &(work, region) = self.regions.load(store)?.by_work.last()?;
-            let info = self.regions.by_id(region)?;
-            let (kind, key) = match info.work.focus.as_deref()? {
-                Focus::HotKey(key) => (HotSpotKind::HotKey, key),
-                Focus::MovingKey(key) => (HotSpotKind::KeysInOrder, key),
-                Focus::HalvingKey(_) => return None,
-            };
-            let is_named = work as f64 > level
-                && info.leader_store() == Some(store)
-                && !is_among_keys_of_gateway(key, &gateway_prefixes);
-            let key = boundary_text(key);
-            is_named.then(|| HotSpot { kind, key, region: region.get(), store: store.get(), work })
-        };
-        self.regions.stores_with_peers().filter_map(hot_spot_on).collect()
     }
 }
 
