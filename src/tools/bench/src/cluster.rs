@@ -52,6 +52,9 @@ pub(crate) struct Cluster {
 pub(crate) struct Leader {
     pub(crate) address: String,
     pub(crate) context: Context,
+    /// The range of its region.
+    pub(crate) start: Bytes,
+    pub(crate) end: Bytes,
 }
 
 impl Cluster {
@@ -80,7 +83,13 @@ impl Cluster {
         let region_id = region.id;
         let region_epoch = region.region_epoch;
         let context = Context { region_id, region_epoch, peer: Some(*peer), ..Default::default() };
-        Ok(Leader { address: store.ok_or_else(missing)?.store.address.clone(), context })
+        let address = store.ok_or_else(missing)?.store.address.clone();
+        Ok(Leader {
+            address,
+            context,
+            start: region.start_key.clone(),
+            end: region.end_key.clone(),
+        })
     }
 
     /// The log syncs of each store so far; `None` if one does not respond.

@@ -12,7 +12,8 @@ use tempfile::TempDir;
 use crate::args::Args;
 use crate::cluster::{CALL_TIMEOUT, Cluster, READY_TIMEOUT, retry};
 use crate::driver::etcd::{self, Etcd};
-use crate::driver::flotilla::{Transactions, Unary};
+use crate::driver::flotilla::Transactions;
+use crate::driver::unary::Unary;
 use crate::driver::{Driver, Drivers};
 use crate::error::{Result, note};
 use crate::load::RETRY_DELAY;
@@ -197,7 +198,7 @@ impl<'a> Fixture<'a> {
         if matches!(scenario.system, System::Unary | System::EchoUnary) {
             let key = self.keys(scenario).key(0);
             let leader = retry(READY_TIMEOUT, async || cluster.leader(&key).await).await?;
-            unary_connections(|| Unary::new(cluster, key.clone(), &leader))
+            unary_connections(|| Unary::new(cluster, &leader))
         } else if scenario.system == System::Plain {
             unary_connections(|| Unary::plain(cluster))
         } else if let Some(options) = scenario.system.txn_options() {

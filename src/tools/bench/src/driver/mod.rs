@@ -3,6 +3,7 @@
 pub(crate) mod etcd;
 pub(crate) mod flotilla;
 pub(crate) mod storage;
+pub(crate) mod unary;
 
 use std::sync::Arc;
 
