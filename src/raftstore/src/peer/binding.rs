@@ -58,10 +58,12 @@ impl Peer {
     }
 
     /// The leader tells that the entry at `index`, of `term`, is committed.
-    pub(crate) fn on_commit_notice(&mut self, index: LogIndex, term: Term) {
+    pub(crate) fn on_commit_notice(&mut self, index: LogIndex, term: Term, context: &Context<'_>) {
         self.raft.commit_if_matches(index, term);
-        // No further entries follow for now, so a larger batch would not form.
-        self.raft.defer_apply(false);
+        // The region had no entry for a heartbeat interval, so no batch would form in less time.
+        if context.deferral_ticks <= context.config.heartbeat_ticks {
+            self.raft.defer_apply(false);
+        }
     }
 
     /// Whether the binding forbids this peer to step a message.

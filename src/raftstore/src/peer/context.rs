@@ -23,6 +23,8 @@ pub(crate) struct Context<'a> {
     pub(crate) tick: u64,
     /// Ticks between the heartbeats of a leader that waits. They grow if many peers wait.
     pub(crate) heartbeat_ticks: u32,
+    /// Ticks for which a follower defers committed entries. They grow if many peers are active.
+    pub(crate) deferral_ticks: u32,
     /// The newest log write that is durable, and with it all before.
     pub(crate) persisted_write: u64,
     /// What keeps this store from serving.

@@ -1,5 +1,6 @@
-//! A follower defers committed entries until the next tick: no client waits for them, and one large
-//! batch costs far less than many small ones. Entries other than plain writes do not wait.
+//! A follower defers committed entries until its next review: no client waits for them, and one
+//! large batch costs far less than many small ones. That is one tick, and up to an election timeout
+//! where many regions are active (`store/visits.rs`). Entries other than plain writes do not wait.
 
 use raft::{Entry, LogIndex};
 

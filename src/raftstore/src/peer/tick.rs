@@ -68,8 +68,10 @@ impl Peer {
             if self.raft.last_index() != self.ticks.awaited_index {
                 self.await_responses(context);
             }
-        } else if self.has_deferred_entries() || self.waits_as_follower(context) {
+        } else if self.waits_as_follower(context) {
             self.review_by(context.tick + 1);
+        } else if self.has_deferred_entries() {
+            self.review_by(context.tick + u64::from(context.deferral_ticks));
         }
         self.ticks.review_tick.min(self.upkeep.due_tick())
     }

@@ -25,6 +25,8 @@ pub(super) struct Environment {
     pub(super) now: Instant,
     /// Ticks between the heartbeats of a leader that waits.
     pub(super) heartbeat_ticks: u32,
+    /// Ticks for which a follower defers committed entries.
+    pub(super) deferral_ticks: u32,
     /// The newest log write that is durable.
     pub(super) persisted_write: u64,
     /// Whether log writes are under way and none has completed for an election timeout.
@@ -54,6 +56,7 @@ impl Environment {
         Environment {
             entry_cache_bytes: config.entry_cache_bytes_max as u64,
             heartbeat_ticks: config.heartbeat_ticks,
+            deferral_ticks: 1,
             support: HeldSupport::new(&config),
             config,
             registry: Arc::default(),
@@ -110,6 +113,7 @@ impl Environment {
             now: self.now,
             tick: self.clock.count(),
             heartbeat_ticks: self.heartbeat_ticks,
+            deferral_ticks: self.deferral_ticks,
             persisted_write: self.persisted_write,
             impairment: self.impairment(),
             apply_full: self.apply_full,

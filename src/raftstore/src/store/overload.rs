@@ -69,7 +69,7 @@ impl Store {
     /// Divides the memory for applied entries among the regions that are not idle.
     pub(super) fn share_entry_cache(&mut self) {
         let config = &self.env.config;
-        let active = self.peers.len() - self.agenda.idle_count();
+        let active = self.active_count();
         let share = config.entry_caches_bytes_max / active.max(1);
         self.env.entry_cache_bytes = share.min(config.entry_cache_bytes_max) as u64;
     }

@@ -105,7 +105,7 @@ impl Store {
                 let is_bound = id == response.support_id && peer.bind(from, term, SupportId(id));
                 response.confirmed.extend(is_bound.then_some(notice));
             }
-            Some(Action::Commit(index)) => peer.on_commit_notice(LogIndex(index), term),
+            Some(Action::Commit(index)) => peer.on_commit_notice(LogIndex(index), term, context),
             None => {}
         });
     }

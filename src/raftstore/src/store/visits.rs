@@ -26,6 +26,15 @@ fn heartbeat_ticks(waiting_peers: u32, config: &Config) -> u32 {
     config.heartbeat_ticks.saturating_mul(intervals).min(config.election_timeout_ticks / 2)
 }
 
+/// For so many active peers, followers defer committed entries for one more tick.
+const ACTIVE_PEERS_PER_DEFERRAL_TICK: usize = 32;
+
+/// The more regions share the writes, the longer each takes to gather a batch for the applier.
+fn deferral_ticks(active_peers: usize, config: &Config) -> u32 {
+    let ticks = 1 + active_peers / ACTIVE_PEERS_PER_DEFERRAL_TICK;
+    ticks.min(config.election_timeout_ticks as usize) as u32
+}
+
 impl Store {
     /// Gives an input to a region's peer, if there is one.
     pub(super) fn with_peer<T>(
@@ -69,9 +78,15 @@ impl Store {
         self.output.outbox = outbox;
         self.counters.peer_ticks += u64::from(ticked);
         self.env.heartbeat_ticks = heartbeat_ticks(ticked, &self.env.config);
+        self.env.deferral_ticks = deferral_ticks(self.active_count(), &self.env.config);
         for region in self.env.registry.take_read_regions() {
             self.visit(region, Peer::note_activity);
         }
+    }
+
+    /// The number of peers that are not idle.
+    pub(super) fn active_count(&self) -> usize {
+        self.peers.len() - self.agenda.idle_count()
     }
 
     /// The regions whose timers are due soon. They include all that wait or have anything in

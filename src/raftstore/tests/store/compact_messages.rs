@@ -160,6 +160,21 @@ fn with_many_regions_followers_apply_at_their_next_visit() {
 }
 
 #[test]
+fn with_hundreds_of_regions_followers_gather_entries_for_an_election_timeout() {
+    let mut cluster = Cluster::of(3, &[], |config| config.hibernate_ticks = 0);
+    cluster.bootstrap_regions(400);
+    cluster.tick(100);
+    put_everywhere(&mut cluster, "a");
+    let is_applied_everywhere =
+        |cluster: &Cluster| (2..=3).all(|store| applied(cluster, store) == applied(cluster, 1));
+    let timeout_ticks = cluster.config.election_timeout_ticks as usize;
+    cluster.tick(timeout_ticks / 2);
+    assert!(!is_applied_everywhere(&cluster), "the commit notices have ended the wait");
+    cluster.tick(timeout_ticks);
+    assert!(is_applied_everywhere(&cluster));
+}
+
+#[test]
 fn a_new_leader_applies_deferred_entries() {
     let mut cluster = active_regions();
     let led: Vec<u64> =
