@@ -18,6 +18,7 @@ use crate::core::error::refused;
 use crate::core::operator::builder::{self, Goal};
 use crate::core::operator::step::Step;
 use crate::core::operator::{Operator, OperatorKind, OperatorPlan};
+use crate::core::placement::scatter::SCATTER_ORIGIN;
 use crate::core::placement::size_checkers::merge_direction;
 use crate::core::{Change, Error, Scheduler};
 
@@ -335,7 +336,7 @@ impl Scheduler {
 
 fn operator_response(operator: &Operator) -> pdpb::GetOperatorResponse {
     let desc = match operator.plan.origin {
-        "scatter" => SCATTER,
+        SCATTER_ORIGIN => SCATTER,
         origin => origin,
     };
     let status = match operator.state {

@@ -207,6 +207,24 @@ fn seven_hundred_regions_are_scattered_completely_and_within_the_store_limit() {
 }
 
 #[test]
+fn a_scatter_does_not_wait_for_a_store_that_has_failed() {
+    let mut model = with_disks(&[8000; 6], 12, 0);
+    model.pause("");
+    model.run(1);
+    model.alive.remove(&6);
+    let scatter = Scatter { region_ids: (1..=12).collect() };
+    let request =
+        AddOperatorRequest { header: None, wish: Some(OperatorRequest::Scatter(scatter)) };
+    let (change, _) = model.core.add_operator(request, model.now_ms).unwrap();
+    model.core.apply(change, model.now_ms);
+    model.run(15);
+    assert_eq!(model.core.schedule.operators.running().count(), 0);
+    let ended = model.finished_operators();
+    assert!(ended.iter().any(|operator| operator.state() == OperatorState::Cancelled));
+    model.assert_replicated(3);
+}
+
+#[test]
 fn scattered_regions_that_are_filled_in_key_order_stay_where_they_are() {
     let mut model = with_disks(&[80_000; 12], 120, 0);
     model.pause("");

@@ -15,7 +15,7 @@ mod blocked_moves;
 mod capacity;
 mod checkers;
 mod repair_queue;
-mod scatter;
+pub(super) mod scatter;
 pub(super) mod schedule;
 pub(super) mod size_checkers;
 mod stuck_work;

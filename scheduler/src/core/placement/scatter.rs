@@ -17,6 +17,8 @@ use crate::core::cluster::region_info::{ExpectedData, RegionInfo, region_stores}
 use crate::core::operator::builder::{self, Goal};
 use crate::core::operator::{OperatorKind, OperatorPlan};
 
+/// The origin of the operators of a scatter.
+pub(crate) const SCATTER_ORIGIN: &str = "scatter";
 /// The time in which the data of a scattered region are expected.
 const FILL_MS: u64 = 600_000;
 
@@ -54,7 +56,7 @@ impl ClusterView<'_> {
             plans.push(OperatorPlan::new(
                 info.id(),
                 OperatorKind::Admin,
-                "scatter",
+                SCATTER_ORIGIN,
                 description,
                 steps,
             ));

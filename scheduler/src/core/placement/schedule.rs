@@ -15,6 +15,7 @@ use super::balance::{Changes, Motive, Overloads, Search};
 use super::blocked_moves::BlockedMoves;
 use super::checkers::AllocPeerId;
 use super::repair_queue::{QueuedRepair, RepairQueue};
+use super::scatter::SCATTER_ORIGIN;
 use super::size_checkers::DueSplits;
 use super::{Blocked, ClusterView};
 use crate::core::Scheduler;
@@ -507,10 +508,11 @@ impl ClusterView<'_> {
         Ok(None)
     }
 
-    /// Why an operator cannot go on; `None` if it can. One that an administrator has requested
-    /// waits for a disconnected store until that is down.
+    /// Why an operator cannot go on; `None` if it can. It waits for a disconnected store only if
+    /// an administrator has chosen that store, and then until it is down.
     fn why_stuck(&self, operator: &Operator) -> Option<String> {
-        let is_automatic = operator.plan.kind != OperatorKind::Admin;
+        let OperatorPlan { kind, origin, .. } = operator.plan;
+        let is_automatic = kind != OperatorKind::Admin || origin == SCATTER_ORIGIN;
         for store in operator.required_stores() {
             if self.is_dead(store) || (is_automatic && self.is_disconnected(store)) {
                 return Some(format!("store {store} is {}", condition_name(self.condition(store))));
