@@ -10,6 +10,8 @@ use super::{Error, RegionInfo, Scheduler};
 
 /// The most regions that one step looks at.
 pub(crate) const REGIONS_PER_STEP: usize = 256;
+/// The doubtful regions in one step of a list of stores. Each may need a search of all stores.
+pub(crate) const DOUBTFUL_PER_STEP: usize = 32;
 
 /// A read that is under way.
 pub(crate) trait Walk {
@@ -79,6 +81,15 @@ impl<T: HasRange> RangeScan<T> {
         self.next_key = regions.last().map(|last| last.range().1).unwrap_or_default();
         self.found.append(&mut regions);
         Ok(is_full && self.found.len() < self.limit && !self.next_key.is_empty())
+    }
+
+    /// Makes room for a number of regions. Otherwise a later step would copy all that were found.
+    pub(crate) fn reserve(&mut self, count: usize) {
+        if self.found.capacity() < count.min(self.limit) {
+            // Regions may split during the scan.
+            let total = (count + count / 8).min(self.limit);
+            self.found.reserve_exact(total - self.found.len());
+        }
     }
 
     pub(crate) fn finish(self) -> Vec<T> {

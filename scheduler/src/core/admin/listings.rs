@@ -17,7 +17,7 @@ use crate::core::cluster::regions::StoreLoad;
 use crate::core::cluster::store::StoreInfo;
 use crate::core::operator::controller::OperatorController;
 use crate::core::placement::{Blocked, ClusterView};
-use crate::core::walk::{REGIONS_PER_STEP, RangeScan, Walk};
+use crate::core::walk::{DOUBTFUL_PER_STEP, REGIONS_PER_STEP, RangeScan, Walk};
 use crate::core::{Error, Scheduler};
 
 /// A store's view lists at most this many drain blockers, and as many regions that lack copies.
@@ -234,12 +234,12 @@ impl Walk for StoreListing {
     fn step(&mut self, core: &Scheduler, unix_ms: u64) -> Result<bool, Error> {
         let now_ms = core.time.at(unix_ms);
         let doubtful =
-            core.cluster_view(now_ms).doubtful_regions(self.next_id, REGIONS_PER_STEP + 1);
-        for &region in doubtful.iter().take(REGIONS_PER_STEP) {
+            core.cluster_view(now_ms).doubtful_regions(self.next_id, DOUBTFUL_PER_STEP + 1);
+        for &region in doubtful.iter().take(DOUBTFUL_PER_STEP) {
             let info = core.regions.by_id(region).ok_or(Error::RegionUnknown(region))?;
             self.add_problems(core, info, now_ms);
         }
-        let Some(&following) = doubtful.get(REGIONS_PER_STEP) else { return Ok(false) };
+        let Some(&following) = doubtful.get(DOUBTFUL_PER_STEP) else { return Ok(false) };
         self.next_id = following;
         Ok(true)
     }

@@ -30,7 +30,7 @@ const PATROL_REGIONS: usize = 64;
 /// A tick stops reading the repair queue after this many regions whose target stores are busy.
 const DEFERRED_REPAIRS_MAX: usize = 32;
 /// Most regions that one tick takes from the repair queue; bounds the time of a tick.
-const QUEUED_REPAIRS_MAX: usize = 256;
+const QUEUED_REPAIRS_MAX: usize = 64;
 /// Most rounds for one motive in one tick; bounds the time of a tick.
 const ROUNDS_MAX: usize = 64;
 /// The time between two searches for a motive that has running operators.

@@ -83,7 +83,11 @@ impl<F: ReadRegions> Walk for Lookup<F> {
     type Output = Vec<RegionInfo>;
 
     fn step(&mut self, core: &Scheduler, _: u64) -> Result<bool, core::Error> {
-        self.scan.step(|from, count| (self.read)(core, from, count))
+        let has_more = self.scan.step(|from, count| (self.read)(core, from, count))?;
+        if has_more {
+            self.scan.reserve(core.region_count());
+        }
+        Ok(has_more)
     }
 
     fn finish(self) -> Vec<RegionInfo> {

@@ -11,21 +11,23 @@ use crate::core::operator::OperatorPlan;
 
 /// The leaders that one round considers, on all stores together.
 const ROUND_LEADERS: usize = 2048;
+/// No further round of a tick begins once so many leaders were considered.
+const SEARCH_LEADERS: usize = 3 * ROUND_LEADERS;
 
 /// For pairs of stores, a region whose leader could move from the first to the second.
 type Transfers<'a> = BTreeMap<(StoreId, StoreId), &'a RegionInfo>;
 
 impl<'a> Balancer<'a> {
-    pub(super) fn even_out_leaders(&self, search: &Search) -> Round {
-        if !self.may_transfer() {
+    pub(super) fn even_out_leaders(&self, search: &mut Search) -> Round {
+        if !self.may_transfer() || search.considered_leaders >= SEARCH_LEADERS {
             return waiting_for_limits();
         }
-        let plans = self.plan_leader_transfers(search.number).unwrap_or_default();
+        let plans = self.plan_leader_transfers(search).unwrap_or_default();
         Round { plans, view: self.show("leader counts", |burden| burden.leaders) }
     }
 
     /// The transfers that make the leader counts more even; `None` if they are even already.
-    fn plan_leader_transfers(&self, slice_number: u64) -> Option<Vec<OperatorPlan>> {
+    fn plan_leader_transfers(&self, search: &mut Search) -> Option<Vec<OperatorPlan>> {
         let count = |store: StoreId| self.costs.burdens[&store].leaders;
         let mut sources: Vec<StoreId> = self.costs.burdens.keys().copied().collect();
         sources.sort_by_key(|&store| Reverse((count(store), store)));
@@ -41,7 +43,7 @@ impl<'a> Balancer<'a> {
             if best_direct.is_some_and(|(gap, source, _)| (gap, source) > best_possible) {
                 break;
             }
-            self.add_transfers(&mut edges, from, slice_number);
+            self.add_transfers(&mut edges, from, search);
             let direct = targets_of(&edges, from).map(|to| (count(from) - count(to), from, to));
             best_direct = best_direct.max(direct.filter(|(gap, ..)| *gap >= 2).max());
         }
@@ -62,10 +64,12 @@ impl<'a> Balancer<'a> {
     }
 
     /// Adds, for each other store, one region whose leader could move there from `from`.
-    fn add_transfers(&self, found: &mut Transfers<'a>, from: StoreId, slice_number: u64) {
+    fn add_transfers(&self, found: &mut Transfers<'a>, from: StoreId, search: &mut Search) {
         let Some(load) = self.view.tree.load(from) else { return };
         let length = ROUND_LEADERS / self.view.member_count();
-        for info in self.view.free_regions(&load.led, slice_number, length) {
+        let slice = self.view.free_regions(&load.led, search.number, length);
+        search.considered_leaders += slice.len();
+        for info in slice {
             for shift in self.transfers_of(info, from) {
                 if !found.contains_key(&(from, shift.to))
                     && self.costs.gain(shift).total() >= 0.0

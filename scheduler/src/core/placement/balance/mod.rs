@@ -72,6 +72,8 @@ pub(super) struct Search {
     pub(super) number: u64,
     /// The stores for which no step was found, so that later rounds do not search them again.
     pub(super) exhausted: BTreeSet<StoreId>,
+    /// The leaders whose transfers the rounds have considered to even out their numbers.
+    pub(super) considered_leaders: usize,
     /// Whether the placement has not changed for a while.
     pub(super) is_at_rest: bool,
     /// The prefixes of the gateways.
