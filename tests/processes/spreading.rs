@@ -53,7 +53,8 @@ fn keep_reading(client: &Client, keys: u64) -> JoinSet<()> {
             for number in first.. {
                 let key = format!("key-{:04}", (number * 617 + first * 131) % keys);
                 client.get(key).await.expect("a read succeeds during splits and moves");
-                tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+                // So few requests spread even if other tests fill the machine.
+                tokio::time::sleep(std::time::Duration::from_millis(8)).await;
             }
         });
     }

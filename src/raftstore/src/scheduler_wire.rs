@@ -34,7 +34,7 @@ impl RegionHeartbeat {
             interval: Some(TimeInterval { start_timestamp, end_timestamp: unix_seconds }),
             ..RegionHeartbeatRequest::default()
         };
-        RegionReport { heartbeat: Some(heartbeat), work: self.work }
+        RegionReport { heartbeat: Some(heartbeat), work: self.work, machine: None }
     }
 }
 

@@ -3,6 +3,7 @@
 //!
 //! - [`store`] is one store and [`stores`] the registry. [`directory_check`] decides whether a
 //!   store may start from its data directory, and [`hosts`] which stores share a machine.
+//!   [`machine_use`] tells whether the processors of a machine are all in use.
 //! - [`region_info`] is one region, [`region_work`] the cost of its requests, and [`regions`] the
 //!   tree of all. [`region_lookup`] shows them to clients.
 //! - [`bootstrap`] plans the first regions.
@@ -10,6 +11,7 @@
 pub(super) mod bootstrap;
 mod directory_check;
 pub(super) mod hosts;
+pub(super) mod machine_use;
 pub(super) mod region_info;
 pub(super) mod region_lookup;
 pub(super) mod region_work;
@@ -17,6 +19,7 @@ pub(super) mod regions;
 pub(super) mod store;
 pub(super) mod stores;
 
+use internal::internalpb::Machine;
 use internal::version::Version;
 use proto::boundary::View;
 use proto::ids::{RegionId, StoreId};
@@ -88,6 +91,12 @@ impl Scheduler {
     ) -> Result<metapb::NodeState, Error> {
         let now_ms = self.time.observe(unix_ms);
         self.stores.heartbeat(stats, now_ms)
+    }
+
+    /// Notes how the processors of a store's machine are used. An unknown store is ignored.
+    pub fn report_machine(&mut self, report: Machine, unix_ms: u64) {
+        let now_ms = self.time.observe(unix_ms);
+        self.stores.report_machine(report, now_ms);
     }
 
     /// A store by its id, in whatever state.

@@ -5,6 +5,7 @@ use proto::ids::StoreId;
 use proto::metapb::{self, NodeState, StoreState};
 use proto::pdpb::{StoreActivity, StoreStats, Timings};
 
+use super::machine_use::MachineUse;
 use crate::core::settings::Settings;
 use crate::overview::{Rate, Sample};
 
@@ -31,6 +32,7 @@ pub struct StoreInfo {
     /// does not use the registered one any more.
     pub(crate) is_moving: bool,
     pub(crate) waiting_copy: Option<WaitingCopy>,
+    pub(crate) machine: MachineUse,
 }
 
 impl StoreInfo {

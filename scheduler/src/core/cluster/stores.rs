@@ -16,11 +16,13 @@
 
 use std::collections::BTreeMap;
 
+use internal::internalpb::Machine;
 use proto::ids::StoreId;
 use proto::limits::{ADDRESS_BYTES_MAX, STORE_LABELS_MAX};
 use proto::metapb::{self, NodeState, StoreState};
 use proto::pdpb;
 
+use super::machine_use::MachineUse;
 use super::store::{StateChange, StoreInfo, with_state};
 use crate::core::error::Error;
 
@@ -46,6 +48,7 @@ impl Stores {
                     known_since_ms: now_ms,
                     is_moving: false,
                     waiting_copy: None,
+                    machine: MachineUse::default(),
                 };
                 self.by_id.insert(id, store);
             }
@@ -237,6 +240,14 @@ impl Stores {
         store.last_heartbeat_ms = now_ms;
         store.stats = Some(stats);
         Ok(store.meta.node_state())
+    }
+
+    pub(crate) fn report_machine(&mut self, report: Machine, now_ms: u64) {
+        if let Some(store) = self.by_id.get_mut(&StoreId::new(report.store_id)) {
+            let rates = store.rates();
+            let requests = rates.reads.per_second.saturating_add(rates.writes.per_second);
+            store.machine.observe(report, requests, now_ms);
+        }
     }
 }
 

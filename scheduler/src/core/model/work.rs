@@ -2,7 +2,9 @@
 
 use std::ops::Range;
 
+use internal::internalpb::Machine;
 use proto::flotillapb::GatewayRegistration;
+use proto::pdpb::{StoreActivity, StoreStats, Timings};
 
 use super::Model;
 use super::workload::{GET, KEYS_PER_REGION, PUT, Workload};
@@ -122,6 +124,68 @@ fn neither_little_work_nor_a_short_burst_moves_anything() {
     model.workload = Workload::default();
     model.run(120);
     assert_eq!(model.changes, changes);
+}
+
+/// How one store's requests use a machine of two cores.
+#[derive(Clone, Copy, Debug)]
+struct Usage {
+    requests: u64,
+    own_millicores: u32,
+    idle_millicores: u32,
+}
+
+const SATURATED: Usage = Usage { requests: 20_000, own_millicores: 900, idle_millicores: 200 };
+
+/// Runs for a time, while each store reports this usage of the machine with the given id.
+fn run_on_machines(model: &mut Model, seconds: u64, machine_ids: &[u64], usage: Usage) {
+    let Usage { requests, own_millicores, idle_millicores } = usage;
+    let reads = Some(Timings { count: requests, ..Timings::default() });
+    let activity = StoreActivity { interval_ms: 1000, reads, ..StoreActivity::default() };
+    for _ in 0..seconds / 5 {
+        for (store_id, &id) in (1..).zip(machine_ids) {
+            let activity = Some(Box::new(activity));
+            let stats = StoreStats { activity, ..model.store_stats(store_id) };
+            model.core.store_heartbeat(stats, model.now_ms).unwrap();
+            let machine =
+                Machine { store_id, id, all_millicores: 2000, idle_millicores, own_millicores };
+            model.core.report_machine(machine, model.now_ms);
+        }
+        model.run(5);
+    }
+}
+
+fn cluster_with_one_busy_region() -> Model {
+    let mut model = cluster(3, 2);
+    model.workload = uniform(GET, 0..KEYS_PER_REGION, 20);
+    model
+}
+
+#[test]
+fn the_stores_of_a_full_machine_share_no_work_until_it_has_room() {
+    let mut model = cluster_with_one_busy_region();
+    let with_room = Usage { idle_millicores: 1000, ..SATURATED };
+    run_on_machines(&mut model, 60, &[7, 7, 7], SATURATED);
+    run_on_machines(&mut model, 15, &[7, 7, 7], with_room);
+    run_on_machines(&mut model, 60, &[7, 7, 7], SATURATED);
+    assert_eq!(made(&model), 0);
+
+    run_on_machines(&mut model, 120, &[7, 7, 7], with_room);
+    assert!(model.busiest_over_mean() <= EVEN, "{}", model.busiest_over_mean());
+}
+
+#[test]
+fn work_spreads_to_other_machines_and_where_that_costs_little() {
+    let without_idle_time = Usage { idle_millicores: 0, ..SATURATED };
+    let cases = [
+        ("separate machines", [7, 8, 9], without_idle_time),
+        ("few large requests", [7, 7, 7], Usage { requests: 1000, ..without_idle_time }),
+        ("a small quota", [7, 7, 7], Usage { own_millicores: 120, ..without_idle_time }),
+    ];
+    for (name, machine_ids, usage) in cases {
+        let mut model = cluster_with_one_busy_region();
+        run_on_machines(&mut model, 90, &machine_ids, usage);
+        assert!(model.busiest_over_mean() <= EVEN, "{name}: {}", model.busiest_over_mean());
+    }
 }
 
 #[test]

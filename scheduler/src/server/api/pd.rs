@@ -157,7 +157,8 @@ impl Pd for Service {
         request: Request<Streaming<pdpb::RegionHeartbeatRequest>>,
     ) -> Result<Response<Self::RegionHeartbeatStream>, Status> {
         let driver = Arc::clone(&self.driver);
-        let without_work = |heartbeat| RegionReport { heartbeat: Some(heartbeat), work: None };
+        let without_work =
+            |heartbeat| RegionReport { heartbeat: Some(heartbeat), ..RegionReport::default() };
         Ok(Response::new(streams::region_heartbeats(driver, request.into_inner(), without_work)?))
     }
 

@@ -181,9 +181,17 @@ async fn take_heartbeats<T>(
     answers: &InstructionStream,
 ) -> Result<(), Status> {
     let mut from = StoreId::default();
-    while let Some(RegionReport { heartbeat, work }) = incoming.next().await?.map(into_report) {
+    while let Some(report) = incoming.next().await?.map(into_report) {
+        let RegionReport { heartbeat, work, machine } = report;
         let request = heartbeat.unwrap_or_default();
         let driver = &incoming.driver;
+        if let Some(machine) = machine {
+            if check_cluster(driver, request.header.as_ref()).is_ok() {
+                // A scheduler that cannot take this report does without it until the next one.
+                let _ = driver.with_core(|core, now_ms| core.report_machine(machine, now_ms)).await;
+            }
+            continue;
+        }
         driver.metrics.region_heartbeats.increment();
         let store = StoreId::new(request.leader.as_ref().map_or(0, |leader| leader.store_id));
         // A store of another cluster may have the id of one of ours.

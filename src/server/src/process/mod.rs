@@ -10,8 +10,8 @@
 //!
 //! # Communication with the scheduler
 //! - `region_heartbeats`: the regions led here, and the instructions that come back.
-//! - `store_heartbeat`: liveness, disk space, load. `scheduler_requests`: ids for splits, region
-//!   lookups.
+//! - `store_heartbeat`: liveness, disk space, load. `processors`: how full the machine is.
+//! - `scheduler_requests`: ids for splits, region lookups.
 //! - `gc`: how far old versions may be removed.
 //! - `checkpoints`: what a restored or lost scheduler needs to know.
 //!
@@ -38,6 +38,7 @@ mod incarnations;
 mod join;
 mod pace;
 pub(crate) mod port;
+mod processors;
 mod recovery;
 mod region_heartbeats;
 mod reserve_inquiries;

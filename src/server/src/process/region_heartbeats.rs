@@ -14,14 +14,15 @@
 //! decides again.
 
 use std::collections::BTreeMap;
+use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use client::scheduler::Connection;
-use futures::{StreamExt, stream};
-use internal::internalpb::RegionReport;
+use futures::{StreamExt, future, stream};
 use internal::internalpb::placement_client::PlacementClient;
+use internal::internalpb::{Machine, RegionReport};
 use parking_lot::Mutex;
 use proto::metapb;
 use proto::pdpb::pd_client::PdClient;
@@ -80,6 +81,12 @@ impl RegionHeartbeats {
     /// Returns the reads and writes since the last call.
     pub(crate) fn take_flow(&self) -> Flow {
         std::mem::take(&mut *self.flow.lock())
+    }
+
+    /// Sends a report about this store's machine along with those of the regions.
+    pub(crate) fn report_machine(&self, machine: Machine) {
+        let report = RegionReport { machine: Some(machine), ..RegionReport::default() };
+        self.queue.push_all(iter::once((report, 0)));
     }
 
     /// Has all regions report again if the scheduler did not know this store. Idle regions
@@ -151,7 +158,7 @@ impl RegionHeartbeats {
     }
 
     /// Opens a stream that takes its reports from the queue. A scheduler of the previous release
-    /// gets their heartbeats, without the work.
+    /// gets only the heartbeats of the regions.
     async fn open_stream(
         &self,
         channel: Channel,
@@ -165,7 +172,8 @@ impl RegionHeartbeats {
         };
         let opened = match PlacementClient::new(channel.clone()).report_regions(reports()).await {
             Err(status) if status.code() == Code::Unimplemented => {
-                let heartbeats = reports().map(|report| report.heartbeat.unwrap_or_default());
+                let of_regions = reports().filter(|report| future::ready(report.machine.is_none()));
+                let heartbeats = of_regions.map(|report| report.heartbeat.unwrap_or_default());
                 PdClient::new(channel).region_heartbeat(heartbeats).await
             }
             opened => opened,
@@ -182,9 +190,10 @@ impl RegionHeartbeats {
             led.get(&(*id).into()).is_some_and(|now| now.raft.term.0 == heartbeat.term)
         });
         // They are queued under the lock, so that no heartbeat follows a newer one.
-        let reports = latest
-            .values()
-            .map(|heartbeat| RegionReport { heartbeat: Some(heartbeat.clone()), work: None });
+        let reports = latest.values().map(|heartbeat| RegionReport {
+            heartbeat: Some(heartbeat.clone()),
+            ..RegionReport::default()
+        });
         self.queue.push_all(reports.map(|report| (report, 0)));
     }
 

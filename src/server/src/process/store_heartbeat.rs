@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use transport::Slots;
 
 use super::disk_reserve::{self, FileSystem};
+use super::processors::ProcessorTimes;
 use super::region_heartbeats::RegionHeartbeats;
 use crate::counters::Class;
 use crate::diagnostics::DiagnosticsService;
@@ -24,8 +25,8 @@ use crate::kv::service::METHODS;
 use crate::scheduler_client::{SchedulerClient, SchedulerError};
 use crate::wall_clock::unix_seconds;
 
-/// Interval between reads of the disk space.
-const DISK_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between reads of the disk space and of the use of the processors.
+const MACHINE_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between queries of the store's status, which interrupt the store loop.
 const STATUS_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -56,7 +57,8 @@ pub(super) async fn heartbeats(
     let StatsSource { store_id, incarnation, .. } = *source;
     let mut stats = StoreStats { store_id, incarnation, start_time, ..StoreStats::default() };
     stats.boundary_format = proto::boundary::FORMAT_ANY_BYTES;
-    let mut disk_read: Option<Instant> = None;
+    let mut machine_read: Option<Instant> = None;
+    let mut processor_times = None;
     let mut status_read: Option<Instant> = None;
     let is_old = |read: Option<Instant>, age| read.is_none_or(|at| at.elapsed() >= age);
     let mut last_sent = unix_seconds();
@@ -68,9 +70,10 @@ pub(super) async fn heartbeats(
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        if is_old(disk_read, DISK_INTERVAL) {
+        if is_old(machine_read, MACHINE_INTERVAL) {
             source.read_disk_space(&mut stats).await;
-            disk_read = Some(Instant::now());
+            processor_times = source.report_processors(processor_times);
+            machine_read = Some(Instant::now());
         }
         // The scheduler removes a store that reports to be empty, so that report is never cached.
         if stats.region_count == 0 || is_old(status_read, STATUS_INTERVAL) {
@@ -150,6 +153,15 @@ impl StatsSource {
             stats.damaged_peers =
                 store.regions.iter().filter_map(RegionStatus::damaged_peer).collect();
         }
+    }
+
+    /// Reports the use of the processors since an earlier reading. Returns the new reading.
+    fn report_processors(&self, earlier: Option<ProcessorTimes>) -> Option<ProcessorTimes> {
+        let times = ProcessorTimes::read()?;
+        if let Some(machine) = earlier.and_then(|earlier| times.since(&earlier, self.store_id)) {
+            self.region_heartbeats.report_machine(machine);
+        }
+        Some(times)
     }
 
     async fn read_disk_space(&self, stats: &mut StoreStats) {

@@ -5,6 +5,8 @@
 //! cluster is balanced by its data alone. Between placements of equal cost, the numbers of leaders
 //! decide.
 //!
+//! Work that goes to another store of the same full machine relieves nobody, so it gains nothing.
+//!
 //! Sizes and work are estimates. So a gain is computed with the source a little emptier and the
 //! target a little fuller than reported, and with all running operators counted as finished.
 
@@ -13,6 +15,7 @@ use std::collections::BTreeMap;
 use proto::ids::StoreId;
 
 use super::rest::{Overloads, WORK_ERROR};
+use crate::core::cluster::machine_use::MachineUse;
 use crate::core::placement::ClusterView;
 use crate::core::placement::capacity::Capacities;
 
@@ -35,6 +38,7 @@ pub(super) struct Burden {
     /// The sum of the scores of its regions.
     pub(super) data: i64,
     pub(super) leaders: i64,
+    pub(super) machine: MachineUse,
 }
 
 /// How much work is much in this cluster.
@@ -127,11 +131,14 @@ impl<'a> Costs<'a> {
             let cost = |work: f64| self.scale.cost(work * (1.0 + error));
             cost(before as f64) - cost(before as f64 + change)
         };
-        let at_source = match self.needs_relief(from) {
-            true => fall_in_cost(self.burdens[&from].work, -(work as f64), -WORK_ERROR),
+        let source = &self.burdens[&from];
+        let target = &self.burdens[&to];
+        let is_in_vain = source.machine.competes_with(&target.machine, self.now_ms);
+        let at_source = match self.needs_relief(from) && !is_in_vain {
+            true => fall_in_cost(source.work, -(work as f64), -WORK_ERROR),
             false => 0.0,
         };
-        at_source + fall_in_cost(self.burdens[&to].work, work as f64, self.target_error)
+        at_source + fall_in_cost(target.work, work as f64, self.target_error)
     }
 
     /// By how many bytes `from` is fuller than `to`, on a disk of the mean size, beyond what the
@@ -162,6 +169,7 @@ impl ClusterView<'_> {
             work: load.map_or(0, |load| load.work as i64) + coming.work,
             data: self.region_score(store),
             leaders: load.map_or(0, |load| load.led.len() as i64) + coming.leaders,
+            machine: self.stores.get(store).map(|store| store.machine).unwrap_or_default(),
         }
     }
 

@@ -28,8 +28,7 @@ struct Relief<'a> {
 
 impl<'a> Balancer<'a> {
     pub(super) fn relieve_work(&self, search: &mut Search, alloc_peer: AllocPeerId<'_>) -> Round {
-        let view = self.show("work per second", |burden| burden.work);
-        let mut round = Round { view, ..Round::default() };
+        let mut round = Round { view: self.show_work(), ..Round::default() };
         let mut stores: Vec<StoreId> = self.costs.burdens.keys().copied().collect();
         stores.sort_by_key(|store| (self.costs.burdens[store].work, *store));
         // The busiest store comes first, and its targets are the stores that remain.
@@ -57,6 +56,16 @@ impl<'a> Balancer<'a> {
             }
         }
         round
+    }
+
+    fn show_work(&self) -> String {
+        let mut view = self.show("work per second", |burden| burden.work);
+        for (store, burden) in &self.costs.burdens {
+            if burden.machine.is_full(self.view.now_ms) {
+                view += &format!("; the machine of store {store} is full");
+            }
+        }
+        view
     }
 
     /// The regions with the most work on a store, in descending order.

@@ -1,0 +1,46 @@
+//! Whether a store would gain anything by giving work to another store on its own machine.
+//!
+//! Requests to one store share its system calls and the wake-ups of its threads. Once they are
+//! spread, each store has smaller batches, and all together need more processor time. That pays if
+//! it brings further processors into use. On a machine whose processors are all in use, it only
+//! lowers the rate.
+
+use internal::internalpb::Machine;
+
+/// The processor time that spreading adds to a request, at most.
+const ADDED_MICROSECONDS: u64 = 50;
+/// Beyond the idle processors, spreading may take this fraction (1/n) of the machine.
+const TOLERATED_SHARE: u64 = 10;
+/// A machine counts as full for so long after such a report. The work of the regions is reported
+/// later than the use of the processors, so a pause of the load must not begin a relief.
+const FULL_MS: u64 = 30_000;
+
+/// What the scheduler knows about the machine of a store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct MachineUse {
+    id: Option<u64>,
+    full_until_ms: u64,
+}
+
+impl MachineUse {
+    pub(super) fn observe(&mut self, report: Machine, requests_per_second: u64, now_ms: u64) {
+        self.id = Some(report.id);
+        // Spreading at most doubles what the requests cost now.
+        let added_millicores = (requests_per_second.saturating_mul(ADDED_MICROSECONDS) / 1000)
+            .min(report.own_millicores.into());
+        let tolerated_millicores = u64::from(report.all_millicores) / TOLERATED_SHARE;
+        if added_millicores > u64::from(report.idle_millicores) + tolerated_millicores {
+            self.full_until_ms = now_ms + FULL_MS;
+        }
+    }
+
+    /// Whether the machine lacks the processor time that spreading this store's work would add.
+    pub(crate) fn is_full(&self, now_ms: u64) -> bool {
+        now_ms < self.full_until_ms
+    }
+
+    /// Whether the two stores compete for a machine that is full.
+    pub(crate) fn competes_with(&self, other: &MachineUse, now_ms: u64) -> bool {
+        self.is_full(now_ms) && self.id == other.id
+    }
+}
