@@ -1,13 +1,15 @@
 //! Administrators' changes of stores: drain, remove, replace, label, restore, exclude.
 
+use bytes::Bytes;
 use proto::flotillapb::change_store_request::{
     Change as StoreChange, Drain, Label, Remove, Replace,
 };
 use proto::flotillapb::{ChangeStoreRequest, ChangeStoreResponse};
-use proto::ids::StoreId;
+use proto::ids::{RegionId, StoreId};
 use proto::limits::STORE_LABELS_MAX;
 use proto::metapb;
 
+use crate::core::cluster::region_info::RegionInfo;
 use crate::core::cluster::store::{
     StateChange, StoreCondition, StoreInfo, condition_name, with_state,
 };
@@ -17,6 +19,8 @@ use crate::core::{Change, Error, Scheduler};
 
 /// Largest size of a label's key, and of its value.
 const LABEL_BYTES_MAX: usize = 64;
+/// The regions that one step of a restore looks at. Each step is one write.
+const FORGOTTEN_REGIONS_PER_STEP: usize = 1024;
 
 impl Scheduler {
     pub fn change_store(
@@ -26,10 +30,7 @@ impl Scheduler {
     ) -> Result<(Change, ChangeStoreResponse), Error> {
         let now_ms = self.time.observe(unix_ms);
         let id = StoreId::new(request.store_id);
-        let store = self.stores.get(id).ok_or(Error::StoreUnknown(id))?.clone();
-        if store.is_tombstone() {
-            return Err(Error::StoreTombstone(id));
-        }
+        let store = self.member_store(id)?.clone();
         let mut change = Change::default();
         let records = match request.change {
             Some(StoreChange::Drain(request)) => vec![self.drain(&store, request, now_ms)?],
@@ -40,11 +41,11 @@ impl Scheduler {
                 self.check_disconnected(&store, now_ms)?;
                 vec![with_state(store.meta.clone(), StateChange::Remove)]
             }
-            // The incarnation is cleared; the store's next start registers a new one.
+            // The incarnation is cleared; the store's next start registers a new one. The caller
+            // has taken all steps of `forget_epochs` before.
             Some(StoreChange::Restore(_)) => {
                 // The writes since the copy may be lost.
                 self.open_break_of_copy(id, &mut change)?;
-                self.forget_epochs(id, &mut change, now_ms);
                 vec![metapb::Store { incarnation: 0, ..store.meta.clone() }]
             }
             None => return Err(Error::invalid("change", "must be set")),
@@ -57,19 +58,52 @@ impl Scheduler {
         Ok((change, ChangeStoreResponse { header: None, store }))
     }
 
+    fn member_store(&self, id: StoreId) -> Result<&StoreInfo, Error> {
+        let store = self.stores.get(id).ok_or(Error::StoreUnknown(id))?;
+        if store.is_tombstone() {
+            return Err(Error::StoreTombstone(id));
+        }
+        Ok(store)
+    }
+
+    /// Prepares the restore of a store, for some regions from a key on. Returns the key for the
+    /// next step, if one is needed.
+    ///
     /// Restored stores have older epochs and terms: their reports would be rejected, and peers that
     /// were moved since would destroy themselves. So all regions are learned anew, except those
-    /// that another running store leads.
-    fn forget_epochs(&mut self, restored: StoreId, change: &mut Change, now_ms: u64) {
-        let reset = self.regions.reset_epochs(|info| {
-            let Some(leader) = info.leader_store() else { return true };
-            let Some(store) = self.stores.get(leader) else { return true };
-            store.id() == restored
-                || store.is_disconnected(&self.settings, now_ms)
-                || !store.is_described_by(info)
-        });
-        self.unsaved.extend(reset.into_iter().map(|meta| (meta.id.into(), Some(meta))));
-        self.save_regions(change);
+    /// that another running store leads. If the steps break off, the next reports undo them.
+    pub fn forget_epochs(
+        &mut self,
+        restored: StoreId,
+        from: &[u8],
+        unix_ms: u64,
+    ) -> Result<(Change, Option<Bytes>), Error> {
+        let now_ms = self.time.observe(unix_ms);
+        self.member_store(restored)?;
+        let (slice, next_key) = self.regions.slice_from(from, FORGOTTEN_REGIONS_PER_STEP);
+        let outdated = slice.into_iter().filter(|info| self.is_outdated(info, restored, now_ms));
+        let outdated: Vec<RegionId> = outdated.map(RegionInfo::id).collect();
+
+        let mut change = Change::default();
+        for meta in self.regions.reset_epochs(&outdated) {
+            // A new range is saved only together with those of its neighbours.
+            match self.unsaved.get_mut(&RegionId::from(meta.id)) {
+                Some(unsaved) => *unsaved = Some(meta),
+                None => change.put(Record::Region(meta)),
+            }
+        }
+        Ok((change, next_key))
+    }
+
+    /// Whether something is known of a region that the restore of a store may contradict.
+    fn is_outdated(&self, info: &RegionInfo, restored: StoreId, now_ms: u64) -> bool {
+        let Some(leader) = info.leader_store() else {
+            return info.epoch() != metapb::RegionEpoch::default();
+        };
+        let Some(store) = self.stores.get(leader) else { return true };
+        store.id() == restored
+            || store.is_disconnected(&self.settings, now_ms)
+            || !store.is_described_by(info)
     }
 
     fn drain(

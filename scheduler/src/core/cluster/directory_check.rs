@@ -27,6 +27,8 @@ use crate::core::{Change, Error, Scheduler};
 /// The longest time that a heartbeat is assumed to be in transit. One that arrives later than this
 /// after a copy's first request proves that the store runs beside the copy.
 const HEARTBEAT_DELAY_MS: u64 = 1000;
+/// The regions that are checked for one request of a copy, which asks five times a second.
+const CHECKED_REGIONS_PER_REQUEST: usize = 8192;
 
 impl StoreInfo {
     /// Whether a directory with these incarnations is the one that the store used last.
@@ -49,23 +51,13 @@ impl StoreInfo {
             && !self.waiting_copy.as_ref().is_some_and(is_replaced)
     }
 
-    /// Notes that a copy asks to start. Returns when it first asked.
-    fn note_copy(&mut self, now_ms: u64, recent_ms: u64) -> u64 {
+    /// Notes that a copy asks to start. Returns what is known of its wait.
+    fn note_copy(&mut self, now_ms: u64, recent_ms: u64) -> WaitingCopy {
         let known = self.waiting_copy.take();
         let known = known.filter(|copy| now_ms.saturating_sub(copy.last_ms) < recent_ms);
-        let since_ms = known.map_or(now_ms, |copy| copy.since_ms);
-        self.waiting_copy = Some(WaitingCopy { since_ms, last_ms: now_ms, reason: String::new() });
-        since_ms
-    }
-
-    /// Notes the answer that the waiting copy gets.
-    fn note_verdict(&mut self, verdict: Verdict, reason: &str) {
-        if verdict == Verdict::End {
-            // This copy exits, so forget its wait: the next copy is checked from the start.
-            self.waiting_copy = None;
-        } else if let Some(copy) = &mut self.waiting_copy {
-            reason.clone_into(&mut copy.reason);
-        }
+        let first = WaitingCopy { since_ms: now_ms, ..WaitingCopy::default() };
+        let copy = WaitingCopy { last_ms: now_ms, ..known.unwrap_or(first) };
+        self.waiting_copy.insert(copy).clone()
     }
 }
 
@@ -92,9 +84,9 @@ impl Scheduler {
             store.waiting_copy = None;
             return Ok(Default::default());
         }
-        let first_asked_ms = store.note_copy(now_ms, silence_ms);
+        let mut waiting = store.note_copy(now_ms, silence_ms);
         let store = store.clone();
-        let (verdict, reason) = self.judge_copy(&store, first_asked_ms, now_ms);
+        let (verdict, reason) = self.judge_copy(&store, &mut waiting, now_ms);
         if verdict == Verdict::Erase && !store.is_lost() {
             // The right directory may still exist and return, unless the store was leaving.
             let state =
@@ -102,14 +94,24 @@ impl Scheduler {
             change.put(Record::Store(with_state(store.meta, state)));
         }
         if let Some(store) = self.stores.get_mut(id) {
-            store.note_verdict(verdict, &reason);
+            // A copy that exits is forgotten, so the next one is checked from the start.
+            let waiting = WaitingCopy { reason: reason.clone(), ..waiting };
+            store.waiting_copy = (verdict != Verdict::End).then_some(waiting);
         }
         Ok((change, CheckDirectoryResponse { header: None, verdict: verdict.into(), reason }))
     }
 
     /// The verdict on an older copy of a store's directory, and the reason for the user.
-    fn judge_copy(&self, store: &StoreInfo, first_asked_ms: u64, now_ms: u64) -> (Verdict, String) {
+    fn judge_copy(
+        &self,
+        store: &StoreInfo,
+        waiting: &mut WaitingCopy,
+        now_ms: u64,
+    ) -> (Verdict, String) {
         let id = store.id();
+        let first_asked_ms = waiting.since_ms;
+        // Unless this slice passes too, the next check begins with the first region again.
+        let from = std::mem::take(&mut waiting.checked_until);
         let copy = format!("this data directory is an older copy of the one of store {id}");
         if store.last_heartbeat_ms > first_asked_ms + HEARTBEAT_DELAY_MS {
             let reason = format!(
@@ -126,13 +128,18 @@ impl Scheduler {
             return (Verdict::Wait, format!("{copy}: waiting to see which stores are up"));
         }
 
-        if let Some(region) = self.region_that_needs(id, wait_end_ms) {
+        let (slice, next_key) = self.regions.slice_from(&from, CHECKED_REGIONS_PER_REQUEST);
+        if let Some(region) = self.region_that_needs(id, &slice, wait_end_ms) {
             let reason = format!(
                 "{copy}, and without this store region {region} has no majority, as far as is \
                  known. Start the other stores. If all of them were put back from one backup, let \
                  each of them start: flotilla store restore {id}"
             );
             return (Verdict::Wait, reason);
+        }
+        if let Some(next_key) = next_key {
+            waiting.checked_until = next_key;
+            return (Verdict::Wait, format!("{copy}: checking whether any region needs it"));
         }
 
         let reason = format!(
@@ -142,15 +149,21 @@ impl Scheduler {
         (Verdict::Erase, reason)
     }
 
-    /// The id of a region that may be unable to serve without the store `absent`, if there is one.
-    fn region_that_needs(&self, absent: StoreId, since_ms: u64) -> Option<u64> {
+    /// The id of a region that may be unable to serve without the store `absent`, if there is one
+    /// among the remnants or in the slice.
+    fn region_that_needs(
+        &self,
+        absent: StoreId,
+        slice: &[&RegionInfo],
+        since_ms: u64,
+    ) -> Option<u64> {
         // A region that has not reported yet may have its peers on any store.
-        if let Some(unreported) = self.regions.unreported().next() {
-            return Some(unreported.meta.id);
-        }
-        let mut regions = self.regions.entries_from(&[], usize::MAX);
-        let dependent = regions.find(|region| !self.serves_without(region, absent, since_ms))?;
-        Some(dependent.meta.id)
+        let may_need = |region: &&RegionInfo| {
+            region.last_heartbeat_ms == 0 || !self.serves_without(region, absent, since_ms)
+        };
+        let dependent =
+            self.regions.first_remnant().or_else(|| slice.iter().copied().find(may_need));
+        dependent.map(|region| region.meta.id)
     }
 
     /// Whether the region keeps its leader and a majority without the store `absent`.

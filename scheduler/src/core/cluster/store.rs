@@ -1,5 +1,6 @@
 //! One store: its record, its condition, its load, and the changes of its persisted state.
 
+use bytes::Bytes;
 use internal::version::{UNREPORTED, Version};
 use proto::ids::StoreId;
 use proto::metapb::{self, NodeState, StoreState};
@@ -168,13 +169,15 @@ pub(crate) struct StoreRates {
 }
 
 /// A copy of a store's data directory that waits to be started.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct WaitingCopy {
     /// When the copy first asked, and when it asked last.
     pub(crate) since_ms: u64,
     pub(crate) last_ms: u64,
     /// Why the copy has to wait.
     pub(crate) reason: String,
+    /// The regions before this key were found to serve without the store.
+    pub(crate) checked_until: Bytes,
 }
 
 /// A change of a store's state.

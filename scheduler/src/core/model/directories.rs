@@ -1,5 +1,6 @@
 //! Stores that are started from copies of their data directories.
 
+use bytes::Bytes;
 use proto::flotillapb::change_store_request::{Change, Exclude, Restore};
 use proto::flotillapb::check_directory_response::Verdict;
 use proto::flotillapb::{ChangeStoreRequest, CheckDirectoryRequest, StoreLife};
@@ -10,8 +11,13 @@ use crate::core::Error;
 
 /// Three stores that have started twice each: store `n` drew `10 n` and then `10 n + 1`.
 fn started_twice() -> Model {
+    started_twice_with(30)
+}
+
+fn started_twice_with(regions: u64) -> Model {
     let mut model = Model::new(3);
-    model.create_regions(&vec![vec![1, 2, 3]; 30], 20 << 20);
+    let rotated = |first: u64| (first..first + 3).map(|place| place % 3 + 1).collect();
+    model.create_regions(&Vec::from_iter((0..regions).map(rotated)), 20 << 20);
     for start in [0, 1] {
         (1..=3).for_each(|id| model.start(id, 10 * id + start));
     }
@@ -29,6 +35,20 @@ impl Model {
             ..Default::default()
         };
         self.put_store(store);
+    }
+
+    /// Does what `store restore` does. Returns the most records that one of its changes wrote.
+    fn restore_store(&mut self, id: u64) -> usize {
+        let mut records_max = 0;
+        let mut next_key = Some(Bytes::new());
+        while let Some(from) = next_key {
+            let (change, next) = self.core.forget_epochs(id.into(), &from, self.now_ms).unwrap();
+            records_max = records_max.max(change.puts.len());
+            self.core.apply(change, self.now_ms);
+            next_key = next;
+        }
+        self.change_store(id, Change::Restore(Restore {}));
+        records_max
     }
 
     /// Asks for a store with a directory that knows only the first start.
@@ -175,7 +195,7 @@ fn stores_put_back_from_one_backup_are_never_erased() {
     for (store, (verdict, reason)) in (1..).zip(answers) {
         assert_eq!(verdict, Verdict::Wait);
         assert!(reason.contains(&format!("flotilla store restore {store}")), "{reason}");
-        model.change_store(store, Change::Restore(Restore {}));
+        model.restore_store(store);
         assert_eq!(model.check_copy(store).0, Verdict::Start);
         model.start(store, 10 * store + 1);
     }
@@ -249,10 +269,36 @@ fn a_restore_learns_the_regions_from_before_a_split() {
     model.wait_with_copies(&[1, 2, 3], 2);
     model.regions = backup;
     for store in 1..=3 {
-        model.change_store(store, Change::Restore(Restore {}));
+        model.restore_store(store);
         model.start(store, 10 * store + 1);
         model.run(2);
     }
     let known = model.core.scan_regions(b"", b"", 99).into_iter().map(|info| &info.meta);
     assert!(known.eq(model.regions.values().map(|region| &region.meta)));
+}
+
+#[test]
+fn many_regions_are_checked_and_restored_in_slices() {
+    let mut model = started_twice_with(9000);
+    model.alive.remove(&2);
+    // Only the last region needs the copy.
+    let last = model.regions.get_mut(&9000).unwrap();
+    let peer_on = |store| last.meta.peers.iter().find(|peer| peer.store_id == store).unwrap().id;
+    let leader = peer_on(1);
+    let pending = peer_on(3);
+    (last.leader, last.term) = (leader, last.term + 1);
+    last.pending.insert(pending, u64::MAX);
+    model.wait_with_copies(&[2], 15);
+    let answers = [model.check_copy(2), model.check_copy(2)];
+    assert!(answers.iter().all(|(verdict, _)| *verdict == Verdict::Wait), "{answers:?}");
+    for expected in ["checking whether any region needs it", "region 9000 has no majority"] {
+        assert!(answers.iter().any(|(_, reason)| reason.contains(expected)), "{answers:?}");
+    }
+
+    model.alive.clear();
+    model.run(12);
+    assert_eq!(model.restore_store(1), 1024);
+    let known = model.core.scan_regions(b"", b"", usize::MAX);
+    assert!(known.iter().all(|info| info.epoch().version == 0));
+    assert_eq!(model.restore_store(2), 0, "the regions are written only once");
 }

@@ -1,6 +1,8 @@
 //! The service `flotilla.Operations`: requests of administrators.
 
+use bytes::Bytes;
 use internal::version::{Version, VersionReport};
+use proto::flotillapb::change_store_request::Change as StoreChange;
 use proto::flotillapb::operations_server::Operations;
 use proto::flotillapb::{
     AddOperatorRequest, AddOperatorResponse, BalanceRequest, BalanceResponse,
@@ -10,6 +12,7 @@ use proto::flotillapb::{
     ListStoresRequest, ListStoresResponse, RecoverSchedulerRequest, RecoverSchedulerResponse,
     RemoveMemberRequest, RemoveMemberResponse,
 };
+use proto::ids::StoreId;
 use proto::version::CLUSTER_VERSION_KEY;
 use tonic::{Request, Response, Status};
 
@@ -19,6 +22,17 @@ use crate::server::error_map::header_error;
 use crate::server::middleware::access::restricted_prefix;
 
 impl Service {
+    /// Takes all steps of [`Scheduler::forget_epochs`].
+    async fn forget_epochs(&self, restored: StoreId) -> Result<(), ResponseError> {
+        let mut next_key = Some(Bytes::new());
+        while let Some(from) = next_key {
+            let step =
+                move |core: &mut Scheduler, now_ms| core.forget_epochs(restored, &from, now_ms);
+            next_key = self.driver.change(step).await?;
+        }
+        Ok(())
+    }
+
     /// Returns the records and the cluster's version. The report of a running gateway also tells
     /// its version.
     async fn history_for(
@@ -118,9 +132,14 @@ impl Operations for Service {
     ) -> Result<Response<ChangeStoreResponse>, Status> {
         let request = request.into_inner();
         let store = request.store_id.into();
-        let mut response = self
-            .change(request.header, move |core, now_ms| core.change_store(request, now_ms))
-            .await?;
+        let header = request.header;
+        let work = async {
+            if matches!(request.change, Some(StoreChange::Restore(_))) {
+                self.forget_epochs(store).await?;
+            }
+            Ok(self.driver.change(move |core, now_ms| core.change_store(request, now_ms)).await?)
+        };
+        let mut response = self.respond(header.as_ref(), work).await?;
         // The change is made, so it is confirmed even if the regions cannot be listed any more.
         if let Some(view) = &mut response.get_mut().store
             && let Ok(mut listed) =

@@ -166,11 +166,15 @@ impl RegionTree {
         self.led
     }
 
-    /// Regions whose peers may have changed: those that have not reported since the scheduler
-    /// started, and remnants.
-    pub(super) fn unreported(&self) -> impl Iterator<Item = &RegionInfo> {
-        let silent = self.entries.values().filter(|info| info.last_heartbeat_ms == 0);
-        self.remnants.values().chain(silent)
+    pub(super) fn first_remnant(&self) -> Option<&RegionInfo> {
+        self.remnants.values().next()
+    }
+
+    /// Up to `limit` entries from `key` on, and the start of the next entry, if there is one.
+    pub(crate) fn slice_from(&self, key: &[u8], limit: usize) -> (Vec<&RegionInfo>, Option<Bytes>) {
+        let mut entries = self.entries_from(key, usize::MAX);
+        let slice = entries.by_ref().take(limit).collect();
+        (slice, entries.next().map(|next| next.meta.start_key.clone()))
     }
 
     /// Up to `limit` entries from `key` on, whether or not they have reported since the start.
@@ -305,15 +309,12 @@ impl RegionTree {
         }
     }
 
-    /// Sets the epochs of the remnants and of the chosen regions to 0 and forgets their reports, so
-    /// that any report replaces them. Returns the new metadata of the chosen regions.
-    pub(crate) fn reset_epochs(
-        &mut self,
-        is_chosen: impl Fn(&RegionInfo) -> bool,
-    ) -> Vec<metapb::Region> {
+    /// Sets the epochs of the remnants and of these regions to 0 and forgets their reports, so that
+    /// any report replaces them. Returns the new metadata of the regions.
+    pub(crate) fn reset_epochs(&mut self, regions: &[RegionId]) -> Vec<metapb::Region> {
         let region_epoch = Some(metapb::RegionEpoch::default());
         self.remnants.values_mut().for_each(|info| info.meta.region_epoch = region_epoch);
-        let chosen = self.entries.values().filter(|info| is_chosen(info));
+        let chosen = regions.iter().filter_map(|&id| self.by_id(id));
         let reset: Vec<_> =
             chosen.map(|info| metapb::Region { region_epoch, ..info.meta.clone() }).collect();
         for meta in &reset {
