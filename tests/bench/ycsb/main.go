@@ -14,6 +14,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"os"
@@ -72,7 +73,13 @@ func (db *checkedDB) Insert(ctx context.Context, table, key string, values recor
 	return nil
 }
 
-// Update repeats a transaction that has lost a write conflict, as an application does.
+// hasLostConflict is also true if a transaction was so slow that another has rolled back its lock.
+func hasLostConflict(err error) bool {
+	var rolledBack *tikverr.ErrRetryable
+	return tikverr.IsErrWriteConflict(err) || errors.As(err, &rolledBack)
+}
+
+// Update repeats a transaction that has lost a conflict, as an application does.
 func (db *checkedDB) Update(ctx context.Context, table, key string, values record) error {
 	update := db.DB.Update
 	if db.isBlind {
@@ -86,7 +93,7 @@ func (db *checkedDB) Update(ctx context.Context, table, key string, values recor
 		return db.Insert(ctx, table, key, merged)
 	}
 	err := update(ctx, table, key, values)
-	for tikverr.IsErrWriteConflict(err) {
+	for hasLostConflict(err) {
 		db.conflicts.Add(1)
 		err = update(ctx, table, key, values)
 	}
