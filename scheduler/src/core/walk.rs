@@ -10,8 +10,6 @@ use super::{Error, RegionInfo, Scheduler};
 
 /// The most regions that one step looks at.
 pub(crate) const REGIONS_PER_STEP: usize = 256;
-/// The doubtful regions in one step of a list of stores. Each may need a search of all stores.
-pub(crate) const DOUBTFUL_PER_STEP: usize = 32;
 
 /// A read that is under way.
 pub(crate) trait Walk {

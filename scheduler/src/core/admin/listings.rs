@@ -3,6 +3,8 @@
 //! The list of stores looks only at the regions that may have a problem, so in a healthy cluster it
 //! takes one step.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use proto::errorpb::Cause;
 use proto::flotillapb::{
@@ -17,11 +19,16 @@ use crate::core::cluster::regions::StoreLoad;
 use crate::core::cluster::store::StoreInfo;
 use crate::core::operator::controller::OperatorController;
 use crate::core::placement::{Blocked, ClusterView};
-use crate::core::walk::{DOUBTFUL_PER_STEP, REGIONS_PER_STEP, RangeScan, Walk};
+use crate::core::walk::{REGIONS_PER_STEP, RangeScan, Walk};
 use crate::core::{Error, Scheduler};
 
 /// A store's view lists at most this many drain blockers, and as many regions that lack copies.
 const PROBLEMS_MAX: usize = 32;
+/// Only so many regions of a draining store are examined for blockers, since each needs a search
+/// for a target. Later regions get their turn when earlier ones have left.
+const EXAMINED_MAX: u64 = 256;
+/// A step ends once it has searched the cause of a problem for so many regions.
+const EXPLAINED_PER_STEP: usize = 16;
 
 /// A list of regions that is being made.
 pub(crate) enum RegionListing {
@@ -44,6 +51,8 @@ pub(crate) enum RegionListing {
 pub(crate) struct StoreListing {
     response: ListStoresResponse,
     next_id: RegionId,
+    /// For each leaving store, the number of its regions so far.
+    leaving_regions: BTreeMap<StoreId, u64>,
 }
 
 impl Scheduler {
@@ -105,7 +114,11 @@ impl Scheduler {
             let store = self.stores.get(id).ok_or(Error::StoreUnknown(id))?;
             response.stores.push(self.store_view(store, now_ms));
         }
-        Ok(StoreListing { response, next_id: RegionId::default() })
+        Ok(StoreListing {
+            response,
+            next_id: RegionId::default(),
+            leaving_regions: BTreeMap::new(),
+        })
     }
 
     fn region_view(&self, info: &RegionInfo, now_ms: u64) -> RegionView {
@@ -233,15 +246,18 @@ impl Walk for StoreListing {
 
     fn step(&mut self, core: &Scheduler, unix_ms: u64) -> Result<bool, Error> {
         let now_ms = core.time.at(unix_ms);
-        let doubtful =
-            core.cluster_view(now_ms).doubtful_regions(self.next_id, DOUBTFUL_PER_STEP + 1);
-        for &region in doubtful.iter().take(DOUBTFUL_PER_STEP) {
+        let cluster = core.cluster_view(now_ms);
+        let doubtful = cluster.doubtful_regions(self.next_id, REGIONS_PER_STEP + 1);
+        let mut explained = 0;
+        for (counted, region) in doubtful.into_iter().enumerate() {
+            if counted == REGIONS_PER_STEP || explained == EXPLAINED_PER_STEP {
+                self.next_id = region;
+                return Ok(true);
+            }
             let info = core.regions.by_id(region).ok_or(Error::RegionUnknown(region))?;
-            self.add_problems(core, info, now_ms);
+            explained += usize::from(self.add_problems(core, info, now_ms));
         }
-        let Some(&following) = doubtful.get(DOUBTFUL_PER_STEP) else { return Ok(false) };
-        self.next_id = following;
-        Ok(true)
+        Ok(false)
     }
 
     fn finish(self) -> ListStoresResponse {
@@ -250,23 +266,39 @@ impl Walk for StoreListing {
 }
 
 impl StoreListing {
-    /// Adds the problems of a region to the views of its stores.
-    fn add_problems(&mut self, core: &Scheduler, info: &RegionInfo, now_ms: u64) {
+    /// Adds the problems of a region to the views of its stores. Returns whether it has searched
+    /// for their cause, which takes far longer than counting them.
+    fn add_problems(&mut self, core: &Scheduler, info: &RegionInfo, now_ms: u64) -> bool {
         let cluster = core.cluster_view(now_ms);
         let known = cluster.with_store_reports(info);
         let lacks_copies = cluster.live_copies(&known) < cluster.target_replicas();
+        let mut reason = None;
+        let mut is_examined = false;
         for store in region_stores(&info.meta) {
+            let may_block = self.is_examined_for_blockers(core, store);
             let Some(view) = self.view_of(store) else { continue };
             view.lacking_copies_count += u64::from(lacks_copies);
             if lacks_copies && view.lacking_copies.len() < PROBLEMS_MAX {
-                let reason = describe_placement(cluster, &known);
+                let reason = reason.get_or_insert_with(|| describe_placement(cluster, &known));
+                let reason = reason.clone();
                 view.lacking_copies.push(RegionProblem { region_id: info.meta.id, reason });
             }
-            let is_leaving = core.stores.get(store).is_some_and(StoreInfo::is_leaving);
-            if is_leaving && view.blockers.len() < PROBLEMS_MAX {
+            if may_block && view.blockers.len() < PROBLEMS_MAX {
                 view.blockers.extend(core.drain_blocker(info, now_ms));
+                is_examined = true;
             }
         }
+        is_examined || reason.is_some()
+    }
+
+    /// Counts a region of a store, and returns whether it is among the first of a leaving one.
+    fn is_examined_for_blockers(&mut self, core: &Scheduler, store: StoreId) -> bool {
+        if !core.stores.get(store).is_some_and(StoreInfo::is_leaving) {
+            return false;
+        }
+        let count = self.leaving_regions.entry(store).or_default();
+        *count += 1;
+        *count <= EXAMINED_MAX
     }
 
     fn view_of(&mut self, store: StoreId) -> Option<&mut StoreView> {

@@ -4,7 +4,7 @@ use proto::flotillapb::{ListRegionsRequest, RegionView};
 use proto::ids::StoreId;
 
 use super::*;
-use crate::core::walk::{DOUBTFUL_PER_STEP, HasRange, REGIONS_PER_STEP, Walk};
+use crate::core::walk::{HasRange, REGIONS_PER_STEP, Walk};
 
 const REGIONS: u64 = 3 * REGIONS_PER_STEP as u64;
 
@@ -72,12 +72,9 @@ fn a_list_of_stores_looks_only_at_the_regions_of_troubled_stores() {
     model.alive.remove(&1);
     model.regions.values_mut().for_each(|region| region.cut_off = true);
     model.run(11);
-    let steps = REGIONS / DOUBTFUL_PER_STEP as u64;
-    assert_eq!(
-        steps_of_store_listing(&model) as u64,
-        steps,
-        "half of the regions have a peer on store 1"
-    );
+    let view = model.core.cluster_view(model.now_ms);
+    let doubtful = view.doubtful_regions(0.into(), usize::MAX);
+    assert_eq!(doubtful.len() as u64, REGIONS, "half of the regions have a peer on store 1");
     let lacking = [1, 2, 3, 4].map(|store| model.store_view(store).lacking_copies_count);
     assert_eq!(lacking, [REGIONS, REGIONS * 2 / 3, REGIONS / 3, 0]);
 }
@@ -87,6 +84,8 @@ fn a_list_of_stores_finds_regions_with_too_few_voters() {
     let mut model = reported(6, 2 * REGIONS);
     model.set("max_replicas", "5");
     assert_eq!(model.store_view(4).lacking_copies_count, REGIONS);
+    // Four steps explain the first regions of all stores, and six count the others.
+    assert!(steps_of_store_listing(&model) <= 11, "{}", steps_of_store_listing(&model));
 }
 
 #[test]
