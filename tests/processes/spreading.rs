@@ -44,6 +44,36 @@ async fn a_load_and_a_restore_write_their_data_where_they_stay() {
     assert_eq!(target.json(&["backup", "save", &path("again")])["raw"], saved["raw"]);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_load_behind_earlier_data_of_its_region_is_written_where_it_stays() {
+    let cluster = six_stores_with_small_regions().await;
+    cluster.load("earlier/", 1000);
+    wait_for("the report of the earlier data", || {
+        let region = cluster.json(&["region", "of-key", "later/"]);
+        text(&region["bytes"]).parse::<u64>().ok().filter(|&bytes| bytes > 600_000)
+    });
+    cluster.load("later/", RECORDS);
+    assert_written_in_place(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_load_is_placed_on_the_other_stores_if_one_has_just_failed() {
+    let mut cluster = six_stores_with_small_regions().await;
+    cluster.ok(&["balance", "pause", "balance-region"]);
+    let client = cluster.client(patient()).await;
+    let store_ids = cluster.store_ids(&client).await;
+    let holders = async || -> BTreeSet<u64> {
+        let regions = client.regions().await.expect("it answers");
+        regions.iter().flat_map(|(meta, _)| &meta.peers).map(|peer| peer.store_id).collect()
+    };
+    let first_holders = holders().await;
+    let empty = store_ids.iter().position(|id| !first_holders.contains(id));
+    cluster.stores[empty.expect("two regions leave a store empty")].kill();
+
+    cluster.load("loaded/", RECORDS);
+    assert_eq!(holders().await.len(), 5, "{}", cluster.logs());
+}
+
 /// Reads the keys in turn until the result is dropped.
 fn keep_reading(client: &Client, keys: u64) -> JoinSet<()> {
     let mut readers = JoinSet::new();

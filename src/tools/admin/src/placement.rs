@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::flotillapb::add_operator_request::{Scatter, Split, Wish as OperatorRequest};
-use proto::flotillapb::{ListRegionsRequest, Operator, StoreLife};
+use proto::flotillapb::{ListRegionsRequest, Operator, OperatorState, StoreLife};
+use proto::metapb::PeerRole;
 pub use raftstore::scan::boundary_between;
 
 use crate::clock::{Deadline, SystemClock};
@@ -92,7 +93,8 @@ impl Divider {
 }
 
 /// Splits at up to [`PARTS_PER_BATCH`] and one boundaries, and scatters the regions that begin at
-/// them. A region that has more than half a part of data already stays as it is.
+/// them. A region stays as it is unless the new parts would have twice the data that it has: a
+/// scatter may copy those.
 pub async fn place(admin: &Admin, divider: Divider, boundaries: &[Bytes]) -> Result<(), Error> {
     let mut boundaries = boundaries.to_vec();
     boundaries.sort_unstable();
@@ -102,11 +104,11 @@ pub async fn place(admin: &Admin, divider: Divider, boundaries: &[Bytes]) -> Res
     let mut splitting = Vec::new();
     for view in admin.regions(range_of(&boundaries)).await? {
         let region = view.region.unwrap_or_default();
-        if view.approximate_bytes > divider.part_bytes / 2 {
-            continue;
-        }
         let mut keys =
             Vec::from_iter(boundaries.iter().filter(|key| region.contains(key)).cloned());
+        if view.approximate_bytes > keys.len() as u64 * (divider.part_bytes / 2) {
+            continue;
+        }
         starts.extend_from_slice(&keys);
         keys.retain(|key| *key != region.start_key);
         if !keys.is_empty() {
@@ -116,22 +118,39 @@ pub async fn place(admin: &Admin, divider: Divider, boundaries: &[Bytes]) -> Res
     }
     wait(admin, splitting).await?;
 
-    let region_ids = led_regions_at(admin, &starts).await?;
-    if region_ids.is_empty() {
-        return Ok(());
+    // A store that fails ends all moves to it. The second scatter goes to the other stores.
+    if scatter(admin, &starts).await?.is_some()
+        && let Some(Operator { region_id, reason, .. }) = scatter(admin, &starts).await?
+    {
+        return Err(Error::Unhealthy(format!("region {region_id} was not moved: {reason}")));
     }
-    wait(admin, admin.add_operator(OperatorRequest::Scatter(Scatter { region_ids })).await?).await
+    Ok(())
 }
 
-/// The regions that begin at these ascending keys and have a leader. The scheduler may learn of new
-/// regions a moment after their split, so this waits briefly for all of them.
-async fn led_regions_at(admin: &Admin, starts: &[Bytes]) -> Result<Vec<u64>, Error> {
+/// Scatters the regions that begin at these ascending keys. Returns an operator that has failed.
+async fn scatter(admin: &Admin, starts: &[Bytes]) -> Result<Option<Operator>, Error> {
+    let region_ids = movable_regions_at(admin, starts).await?;
+    if region_ids.is_empty() {
+        return Ok(None);
+    }
+    let started = admin.add_operator(OperatorRequest::Scatter(Scatter { region_ids })).await?;
+    let ended = wait(admin, started).await?;
+    Ok(ended.into_iter().find(|operator| operator.state() != OperatorState::Finished))
+}
+
+/// The regions that begin at these ascending keys, and have a leader and only voters. This waits
+/// briefly for all of them: the scheduler may learn of new regions a moment after their split, and
+/// has to remove the learners of a failed move.
+async fn movable_regions_at(admin: &Admin, starts: &[Bytes]) -> Result<Vec<u64>, Error> {
     let deadline = Deadline::after(&SystemClock, REPORT_TIMEOUT);
     loop {
         let mut views = admin.regions(range_of(starts)).await?;
         views.retain(|view| view.leader.is_some());
         let regions = views.into_iter().filter_map(|view| view.region);
-        let found = regions.filter(|region| starts.contains(&region.start_key));
+        let found = regions.filter(|region| {
+            starts.contains(&region.start_key)
+                && region.peers.iter().all(|peer| peer.role() == PeerRole::Voter)
+        });
         let ids = Vec::from_iter(found.map(|region| region.id));
         if ids.len() == starts.len() || deadline.next_poll(String::new).await.is_err() {
             return Ok(ids);
@@ -153,9 +172,9 @@ fn range_of(keys: &[Bytes]) -> ListRegionsRequest {
     }
 }
 
-async fn wait(admin: &Admin, operators: Vec<Operator>) -> Result<(), Error> {
+async fn wait(admin: &Admin, operators: Vec<Operator>) -> Result<Vec<Operator>, Error> {
     let deadline = Deadline::after(&SystemClock, STEP_TIMEOUT);
-    wait_for_end(admin, operators, deadline, &|_| {}).await.map(drop)
+    wait_for_end(admin, operators, deadline, &|_| {}).await
 }
 
 #[cfg(test)]
