@@ -79,7 +79,8 @@ func hasLostConflict(err error) bool {
 	return tikverr.IsErrWriteConflict(err) || errors.As(err, &rolledBack)
 }
 
-// Update repeats a transaction that has lost a conflict, as an application does.
+// Update repeats a transaction that has lost a conflict, as an application does. A blind update may
+// also be repeated if its outcome is unknown.
 func (db *checkedDB) Update(ctx context.Context, table, key string, values record) error {
 	update := db.DB.Update
 	if db.isBlind {
@@ -93,8 +94,14 @@ func (db *checkedDB) Update(ctx context.Context, table, key string, values recor
 		return db.Insert(ctx, table, key, merged)
 	}
 	err := update(ctx, table, key, values)
-	for hasLostConflict(err) {
-		db.conflicts.Add(1)
+	for err != nil {
+		if hasLostConflict(err) {
+			db.conflicts.Add(1)
+		} else if db.isBlind && tikverr.IsErrorUndetermined(err) {
+			fmt.Println("an update with an unknown outcome is repeated")
+		} else {
+			break
+		}
 		err = update(ctx, table, key, values)
 	}
 	check("an update", err)
