@@ -7,7 +7,7 @@ use proto::flotillapb::GatewayRegistration;
 use proto::pdpb::{StoreActivity, StoreStats, Timings};
 
 use super::Model;
-use super::workload::{GET, KEYS_PER_REGION, PUT, Workload};
+use super::workload::{GET, KEYS_PER_REGION, PUT, Workload, key};
 use crate::overview::{HotSpotKind, Selection};
 
 const MIB: u64 = 1 << 20;
@@ -240,11 +240,28 @@ fn the_keys_of_a_gateway_are_not_split_for_load_but_those_of_a_less_busy_region_
     let mut model = cluster(3, 2);
     let gateway = GatewayRegistration { prefix: "000000".into(), ..Default::default() };
     model.core.registrations.gateways.push(gateway);
-    let end_of_gateway = model.regions[&1].meta.end_key.clone();
     model.workload = uniform(GET, 0..1000, 20).with(GET, (1000..2000).zip([19; 1000]));
     model.run(120);
-    assert_eq!(model.regions[&1].meta.end_key, end_of_gateway);
-    assert!(model.regions.len() > 2);
+    assert_eq!(region_of_key(&model, 0), region_of_key(&model, 999));
+    assert_ne!(region_of_key(&model, 1000), region_of_key(&model, 1999));
+}
+
+fn region_of_key(model: &Model, number: u64) -> u64 {
+    model.regions.values().find(|region| region.meta.contains(&key(number))).unwrap().meta.id
+}
+
+#[test]
+fn a_busy_gateway_is_parted_from_less_busy_keys_of_its_region() {
+    let mut model = cluster(6, 1);
+    let gateway = GatewayRegistration { prefix: "000001".into(), ..Default::default() };
+    model.core.registrations.gateways.push(gateway);
+    model.workload = uniform(GET, 0..3000, 5).with(GET, (1000..2000).zip([15; 1000]));
+    model.run(180);
+    let [before, first, last, behind] = [999, 1000, 1999, 2000].map(|at| region_of_key(&model, at));
+    assert!(before != first && first == last && last != behind);
+    let changes = model.changes;
+    model.run(900);
+    assert_eq!(model.changes, changes);
 }
 
 #[test]
@@ -303,4 +320,14 @@ fn all_new_stores_of_a_doubled_cluster_are_filled_at_once() {
     model.run(8);
     let counts = model.counts();
     assert!((49..=96).all(|store| counts[&store].1 >= 2), "{counts:?}");
+}
+
+#[test]
+fn nearly_idle_regions_stay_on_a_busy_store() {
+    let mut model = cluster(6, 120);
+    let rare_reads = (1..120).map(|region| (region * KEYS_PER_REGION, 1));
+    model.workload = uniform(GET, 7..8, 20_000).with(GET, rare_reads);
+    let changes = model.changes;
+    model.run(120);
+    assert_eq!(model.changes, changes, "{:?}", model.finished_operators().first());
 }

@@ -12,7 +12,7 @@ use proto::flotillapb::stuck_work::Kind;
 use proto::ids::{RegionId, StoreId};
 
 use super::ClusterView;
-use super::balance::{Motive, Overloads, SLICE_REGIONS_MAX, Search};
+use super::balance::{Motive, Overloads, SLICE_REGIONS_MAX, Search, Slices};
 use super::capacity::KeepFree;
 use super::checkers::{AllocPeerId, unused_peer_id};
 use crate::core::cluster::region_info::{RegionInfo, region_stores};
@@ -159,7 +159,7 @@ impl ClusterView<'_> {
         if !self.is_below_reserve(from) || self.operators.count_on(from) > 0 {
             return None;
         }
-        let regions = self.movable(from, 0, SLICE_REGIONS_MAX);
+        let regions = self.movable(from, &mut Slices::default(), SLICE_REGIONS_MAX);
         for info in &regions {
             let accepts =
                 |&to: &StoreId| self.has_room_for(to, info) && self.can_replace(info, from, to);

@@ -20,6 +20,7 @@ pub(super) mod schedule;
 pub(super) mod size_checkers;
 mod stuck_work;
 
+use std::cell::LazyCell;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -54,8 +55,6 @@ const ISOLATION_LABEL_LEVEL: usize = LOCATION_LEVEL_MAX + 1;
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     isolation: u128,
-    /// Whether the store is below its limit of operators.
-    has_slot: bool,
     /// The store's score with the new peer, in relation to its capacity.
     share: Reverse<i128>,
     store: Reverse<StoreId>,
@@ -301,48 +300,60 @@ impl ClusterView<'_> {
     }
 
     /// The best store for another peer beside those on `others`, or the reason why there is none.
+    /// A store at its limit of operators is waited for only if it would isolate the peers better.
     pub(super) fn best_target(
         &self,
         info: &RegionInfo,
         others: &BTreeSet<StoreId>,
         need: Need,
     ) -> Result<StoreId, Blocked> {
+        let held = &region_stores(&info.meta) | others;
+        let candidates = || self.stores.iter().filter(|store| !held.contains(&store.id()));
+        let rejection = |store: &StoreInfo| self.why_no_target(store, info, others, need);
+        let beside: Vec<_> = others.iter().filter_map(|&other| self.stores.get(other)).collect();
+        let capacities = LazyCell::new(|| self.capacities());
+        let rank = |store: &StoreInfo| {
+            let score = self.region_score(store.id()) + info.score() as i64;
+            Rank {
+                isolation: self.added_isolation(store, &beside),
+                share: Reverse(capacities.share(store.id(), score)),
+                store: Reverse(store.id()),
+            }
+        };
+        // During a large repair most stores are at their limit, so those are not ranked.
+        let (busy, free): (Vec<_>, Vec<_>) =
+            candidates().partition(|store| self.is_at_limit(store.id()));
+        let best = free.into_iter().filter(|store| rejection(store).is_none()).map(rank).max();
+        let isolates_better = |store: &StoreInfo| {
+            best.as_ref().is_none_or(|best| self.added_isolation(store, &beside) > best.isolation)
+        };
+        if busy.into_iter().any(|store| isolates_better(store) && rejection(store).is_none()) {
+            return Err(Blocked::Limits);
+        }
+        let explain = || explain_rejections(&Vec::from_iter(candidates().filter_map(rejection)));
+        best.map(|best| best.store.0).ok_or_else(|| Blocked::Reason(explain()))
+    }
+
+    /// Why a store cannot get a peer of the region, whatever its limit of operators.
+    fn why_no_target(
+        &self,
+        store: &StoreInfo,
+        info: &RegionInfo,
+        others: &BTreeSet<StoreId>,
+        need: Need,
+    ) -> Option<TargetRejection> {
         let (from, keep) = match need {
             Need::Copy => (None, KeepFree::Reserve),
             Need::Drain(from) => (Some(from), KeepFree::Reserve),
             Need::Spread(from) => (Some(from), KeepFree::ReserveAndHeadroom),
         };
-        let held = &region_stores(&info.meta) | others;
-        let beside: Vec<_> = others.iter().filter_map(|&other| self.stores.get(other)).collect();
-        let capacities = self.capacities();
-        let mut best: Option<Rank> = None;
-        let mut reasons = Vec::new();
-        for store in self.stores.iter().filter(|store| !held.contains(&store.id())) {
-            let id = store.id();
-            if let Err(rejection) = self.check_target(id) {
-                reasons.push(rejection);
-            } else if let Some(from) = from
-                && let Some(rejection) = self.isolation_conflict(from, store, others)
-            {
-                reasons.push(rejection);
-            } else if self.room_bytes(id, keep) < info.approximate_size.into() {
-                reasons.push(TargetRejection::LowSpace(store.free_percent().unwrap_or(0)));
-            } else {
-                let score = self.region_score(id) + info.score() as i64;
-                let rank = Rank {
-                    isolation: self.added_isolation(store, &beside),
-                    has_slot: !self.is_at_limit(id),
-                    share: Reverse(capacities.share(id, score)),
-                    store: Reverse(id),
-                };
-                best = best.max(Some(rank));
-            }
-        }
-        match best {
-            Some(Rank { has_slot: true, store: Reverse(id), .. }) => Ok(id),
-            Some(_) => Err(Blocked::Limits),
-            None => Err(Blocked::Reason(explain_rejections(&reasons))),
-        }
+        let lack_of_room = || {
+            let is_short = self.room_bytes(store.id(), keep) < info.approximate_size.into();
+            is_short.then(|| TargetRejection::LowSpace(store.free_percent().unwrap_or(0)))
+        };
+        (self.check_target(store.id()).err())
+            .or_else(|| self.isolation_conflict(from?, store, others))
+            .or_else(lack_of_room)
     }
 
     /// Whether a peer may move from `from` to `store` without worse isolation.
@@ -377,10 +388,16 @@ fn differ_in(label: &str, one: &StoreInfo, other: &StoreInfo) -> bool {
 /// long as one region has them all.
 pub(super) fn is_among_keys_of_gateway(boundary: &[u8], prefixes: &[Bytes]) -> bool {
     prefixes.iter().any(|prefix| {
-        let end = prefix_end(prefix);
-        let is_before_end = end.is_empty() || codec::encode(&end) > boundary;
-        codec::encode(prefix) < boundary && is_before_end
+        let mut edges = edges_of_gateway(prefix);
+        edges.next().is_some_and(|start| start < boundary) && edges.all(|end| end > boundary)
     })
+}
+
+/// The boundary at which the keys of a gateway begin and, if other keys can follow, at which they
+/// end.
+fn edges_of_gateway(prefix: &[u8]) -> impl Iterator<Item = Bytes> + use<> {
+    let end = Some(prefix_end(prefix)).filter(|end| !end.is_empty());
+    std::iter::once(codec::encode(prefix)).chain(end.map(|end| codec::encode(&end)))
 }
 
 /// Sums up why no store can receive a peer.

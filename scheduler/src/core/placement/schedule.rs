@@ -11,7 +11,7 @@ use proto::flotillapb::OperatorState;
 use proto::ids::{RegionId, StoreId};
 use proto::pdpb;
 
-use super::balance::{Changes, Motive, Overloads, Search};
+use super::balance::{Changes, Motive, Overloads, Search, Slices};
 use super::blocked_moves::BlockedMoves;
 use super::checkers::AllocPeerId;
 use super::repair_queue::{QueuedRepair, RepairQueue};
@@ -68,7 +68,7 @@ struct Allowed {
 /// When the balancer next searches for one of its motives, and what it saw last.
 #[derive(Debug, Default)]
 struct BalancerState {
-    count: u64,
+    slices: Slices,
     next_ms: u64,
     interval_ms: u64,
     view: String,
@@ -85,7 +85,7 @@ impl BalancerState {
             Motive::Work => WORK_INTERVAL_MS_MAX,
             Motive::Leaders | Motive::Data => INTERVAL_MS_MAX,
         };
-        self.count += 1;
+        self.slices.advance();
         self.view = view;
         self.interval_ms = match busy {
             true => INTERVAL_MS,
@@ -388,7 +388,7 @@ impl Scheduler {
         now_ms: u64,
     ) {
         let mut search = Search {
-            number: state.count,
+            slices: std::mem::take(&mut state.slices),
             is_at_rest: state.changes.is_at_rest(self.cluster_view(now_ms)),
             gateway_prefixes: self.gateway_prefixes(),
             ..Search::default()
@@ -406,6 +406,7 @@ impl Scheduler {
                 overloads.note_relief(now_ms);
             }
         }
+        state.slices = search.slices;
         let busy = self.schedule.operators.count_by_origin(motive.name()) > 0;
         state.finish_search(motive, busy, first_view.unwrap_or_default(), now_ms);
     }

@@ -121,9 +121,15 @@ impl<'a> Costs<'a> {
     }
 
     pub(super) fn gain(&self, shift: Shift) -> Gain {
-        let surplus = self.data_surplus(shift.data, shift.from, shift.to);
-        let data = (shift.data as f64 / self.data_unit) * (surplus / self.data_unit);
-        Gain { work: self.work_gain(shift), data }
+        Gain { work: self.work_gain(shift), data: self.data_gain(shift) }
+    }
+
+    fn data_gain(&self, Shift { from, to, data, .. }: Shift) -> f64 {
+        // Most of the considered steps are transfers.
+        if data == 0 {
+            return 0.0;
+        }
+        (data as f64 / self.data_unit) * (self.data_surplus(data, from, to) / self.data_unit)
     }
 
     fn work_gain(&self, Shift { from, to, work, .. }: Shift) -> f64 {

@@ -4,7 +4,7 @@
 use proto::ids::StoreId;
 
 use super::cost::Shift;
-use super::{Balancer, Round, Search, move_of, waiting_for_limits};
+use super::{Balancer, Round, Search, Slices, move_of, waiting_for_limits};
 use crate::core::cluster::region_info::RegionInfo;
 use crate::core::placement::ClusterView;
 use crate::core::placement::capacity::KeepFree;
@@ -27,7 +27,7 @@ impl<'a> Balancer<'a> {
             if search.exhausted.contains(&from) {
                 continue;
             }
-            let Some((info, shift)) = self.find_move(from, &stores, search.number) else {
+            let Some((info, shift)) = self.find_move(from, &stores, &mut search.slices) else {
                 search.exhausted.insert(from);
                 continue;
             };
@@ -49,7 +49,7 @@ impl<'a> Balancer<'a> {
         &self,
         from: StoreId,
         targets: &[StoreId],
-        slice_number: u64,
+        slices: &mut Slices,
     ) -> Option<(&'a RegionInfo, Shift)> {
         let must_leave = self.lacks_space(from);
         let helps = |shift| {
@@ -60,7 +60,7 @@ impl<'a> Balancer<'a> {
         let may_help = |to: &StoreId| must_leave || self.costs.data_surplus(0, from, *to) >= 0.0;
         let mut targets = targets.iter().copied().filter(may_help).peekable();
         targets.peek()?;
-        let movable = self.view.movable(from, slice_number, self.movable_slice_length());
+        let movable = self.view.movable(from, slices, self.movable_slice_length());
         for to in targets {
             for &info in &movable {
                 let shift = move_of(info, from, to);
@@ -86,11 +86,11 @@ impl<'a> ClusterView<'a> {
     pub(in crate::core::placement) fn movable(
         &self,
         from: StoreId,
-        slice_number: u64,
+        slices: &mut Slices,
         length: usize,
     ) -> Vec<&'a RegionInfo> {
         let Some(load) = self.tree.load(from) else { return Vec::new() };
-        let mut found = self.free_regions(&load.regions, slice_number, length);
+        let mut found = self.free_regions(slices.of(from, &load.regions, length));
         found.sort_by_cached_key(|info| {
             let has_data = info.pending_peers.iter().all(|peer| peer.store_id != from.get());
             let leads = info.leader_store() == Some(from);

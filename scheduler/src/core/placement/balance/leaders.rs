@@ -67,7 +67,7 @@ impl<'a> Balancer<'a> {
     fn add_transfers(&self, found: &mut Transfers<'a>, from: StoreId, search: &mut Search) {
         let Some(load) = self.view.tree.load(from) else { return };
         let length = ROUND_LEADERS / self.view.member_count();
-        let slice = self.view.free_regions(&load.led, search.number, length);
+        let slice = self.view.free_regions(search.slices.of(from, &load.led, length));
         search.considered_leaders += slice.len();
         for info in slice {
             for shift in self.transfers_of(info, from) {

@@ -17,6 +17,7 @@ mod cost;
 mod data;
 mod leaders;
 mod rest;
+mod slices;
 mod work;
 
 use std::collections::BTreeSet;
@@ -28,6 +29,7 @@ use proto::metapb::PeerRole;
 use self::cost::{Burden, Costs, Shift};
 pub(crate) use self::rest::{Changes, Overloads};
 use self::rest::{WORK_ERROR, WORK_ERROR_AT_REST};
+pub(crate) use self::slices::{SLICE_REGIONS_MAX, Slices};
 use super::ClusterView;
 use super::capacity::KeepFree;
 use super::checkers::AllocPeerId;
@@ -37,9 +39,6 @@ use crate::core::operator::builder::{self, Goal};
 use crate::core::operator::step::Step;
 use crate::core::operator::{OperatorKind, OperatorPlan};
 
-/// The least and the most regions of one store that one round considers.
-const SLICE_REGIONS_MIN: usize = 8;
-pub(super) const SLICE_REGIONS_MAX: usize = 256;
 /// The combinations of a source, a region and a target that one round considers.
 const ROUND_MOVES: usize = 32_768;
 
@@ -68,8 +67,7 @@ impl Motive {
 /// What the rounds of one tick share.
 #[derive(Debug, Default)]
 pub(super) struct Search {
-    /// Chooses the slices: those of consecutive numbers follow each other.
-    pub(super) number: u64,
+    pub(super) slices: Slices,
     /// The stores for which no step was found, so that later rounds do not search them again.
     pub(super) exhausted: BTreeSet<StoreId>,
     /// The leaders whose transfers the rounds have considered to even out their numbers.
@@ -128,24 +126,9 @@ impl ClusterView<'_> {
 
 impl<'a> ClusterView<'a> {
     /// Those regions of a slice that have no operator.
-    fn free_regions(
-        &self,
-        regions: &BTreeSet<RegionId>,
-        slice_number: u64,
-        length: usize,
-    ) -> Vec<&'a RegionInfo> {
-        let tree = self.tree;
-        let length = length.clamp(SLICE_REGIONS_MIN, SLICE_REGIONS_MAX);
-        let skip = match regions.len() > length {
-            true => (slice_number as usize).wrapping_mul(length) % regions.len(),
-            false => 0,
-        };
-        let in_turn = regions.iter().skip(skip).chain(regions.iter().take(skip));
-        in_turn
-            .take(length)
-            .filter(|region| self.operators.of_region(**region).is_none())
-            .filter_map(|region| tree.by_id(*region))
-            .collect()
+    fn free_regions(&self, slice: Vec<RegionId>) -> Vec<&'a RegionInfo> {
+        let free = slice.into_iter().filter(|&region| self.operators.of_region(region).is_none());
+        free.filter_map(|region| self.tree.by_id(region)).collect()
     }
 
     /// The number of stores that are no tombstones, but at least 1.

@@ -12,12 +12,15 @@ use crate::core::cluster::region_info::RegionInfo;
 use crate::core::operator::step::Step;
 use crate::core::operator::{OperatorKind, OperatorPlan};
 use crate::core::placement::checkers::AllocPeerId;
-use crate::core::placement::is_among_keys_of_gateway;
+use crate::core::placement::{edges_of_gateway, is_among_keys_of_gateway};
 
 /// The least and the most of a store's busiest regions that are considered. At most ten can have
 /// more than the surplus of an overloaded store, so the others are small enough to be shifted.
 const BUSIEST_REGIONS_MIN: usize = 16;
 const BUSIEST_REGIONS_MAX: usize = 64;
+/// A region with less than this fraction (1/n) of the work of its store's average region is not
+/// worth a step. All of them together have less than that fraction of the store's work.
+const NEGLIGIBLE_SHARE: u64 = 32;
 
 /// A step that lowers the work of a store, and the cost.
 struct Relief<'a> {
@@ -39,9 +42,10 @@ impl<'a> Balancer<'a> {
                 continue;
             }
             let mut regions = self.busiest_regions(from);
+            let prefixes = &search.gateway_prefixes;
             let to_split =
-                regions.iter().copied().find(|info| self.may_become_smaller(info, search));
-            regions.retain(|info| self.is_ready(info));
+                regions.iter().copied().find(|info| self.may_become_smaller(info, prefixes));
+            regions.retain(|info| self.is_ready(info) && !self.is_negligible(info, from));
             if let Some(Relief { info, shift, .. }) = self.best_transfer(&regions, from) {
                 if !self.may_transfer() {
                     break;
@@ -51,7 +55,8 @@ impl<'a> Balancer<'a> {
             {
                 round.plans.extend(self.move_plan(info, shift, alloc_peer));
             } else {
-                round.plans.extend(to_split.and_then(|info| self.split(info, from, &stores)));
+                let split = to_split.and_then(|info| self.split(info, prefixes, from, &stores));
+                round.plans.extend(split);
                 search.exhausted.insert(from);
             }
         }
@@ -83,12 +88,17 @@ impl<'a> Balancer<'a> {
             && self.view.why_unreachable(info).is_none()
     }
 
+    fn is_negligible(&self, info: &RegionInfo, store: StoreId) -> bool {
+        let regions = self.view.tree.peer_count(store).max(1) as u64;
+        let average = self.costs.burdens[&store].work.max(0) as u64 / regions;
+        info.work_on(store) < average / NEGLIGIBLE_SHARE
+    }
+
     /// Whether a region can be split for load, or has just been. Only the busiest such region of a
     /// store is split, so the store waits for the result of one split before it gets the next.
-    fn may_become_smaller(&self, info: &RegionInfo, search: &Search) -> bool {
-        let is_allowed = |key: &Bytes| !is_among_keys_of_gateway(key, &search.gateway_prefixes);
+    fn may_become_smaller(&self, info: &RegionInfo, gateway_prefixes: &[Bytes]) -> bool {
         self.view.is_healthy(info)
-            && (!info.work.is_measured || info.work.halving_key().is_some_and(is_allowed))
+            && (!info.work.is_measured || split_key(info, gateway_prefixes).is_some())
     }
 
     fn relief<'r>(&self, info: &'r RegionInfo, shift: Shift) -> Option<Relief<'r>> {
@@ -136,8 +146,14 @@ impl<'a> Balancer<'a> {
     }
 
     /// Splits a region that has too much work to be shifted, if a small part of it could be.
-    fn split(&self, info: &RegionInfo, from: StoreId, targets: &[StoreId]) -> Option<OperatorPlan> {
-        let key = info.work.halving_key()?;
+    fn split(
+        &self,
+        info: &RegionInfo,
+        gateway_prefixes: &[Bytes],
+        from: StoreId,
+        targets: &[StoreId],
+    ) -> Option<OperatorPlan> {
+        let key = split_key(info, gateway_prefixes)?;
         let grain = self.costs.scale.grain;
         if info.work_on(from) <= grain || !self.is_ready(info) {
             return None;
@@ -146,10 +162,22 @@ impl<'a> Balancer<'a> {
         self.best_transfer(&[part], from).or_else(|| self.best_move(&[part], from, targets))?;
 
         let description = format!("split to relieve store {from}");
-        let step = Step::SplitRegion { keys: vec![key.clone()], version: info.epoch().version };
+        let step = Step::SplitRegion { keys: vec![key], version: info.epoch().version };
         let origin = self.motive.name();
         Some(OperatorPlan::new(info.id(), OperatorKind::Split, origin, description, vec![step]))
     }
+}
+
+/// Where a region is split for load. The keys of a gateway stay together, so without a halving key
+/// outside of them, they are parted from their neighbours.
+fn split_key(info: &RegionInfo, gateway_prefixes: &[Bytes]) -> Option<Bytes> {
+    let halving_key = info.work.halving_key().cloned();
+    let edges = gateway_prefixes.iter().flat_map(|prefix| edges_of_gateway(prefix));
+    halving_key.into_iter().chain(edges).find(|key| {
+        *key != info.meta.start_key
+            && info.meta.contains(key)
+            && !is_among_keys_of_gateway(key, gateway_prefixes)
+    })
 }
 
 /// A region like this one, with a fraction of its work and its size.
