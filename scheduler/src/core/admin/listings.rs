@@ -19,6 +19,7 @@ use crate::core::cluster::regions::StoreLoad;
 use crate::core::cluster::store::StoreInfo;
 use crate::core::operator::controller::OperatorController;
 use crate::core::placement::{Blocked, ClusterView};
+use crate::core::settings::Settings;
 use crate::core::walk::{REGIONS_PER_STEP, RangeScan, Walk};
 use crate::core::{Error, Scheduler};
 
@@ -29,6 +30,9 @@ const PROBLEMS_MAX: usize = 32;
 const EXAMINED_MAX: u64 = 256;
 /// A step ends once it has searched the cause of a problem for so many regions.
 const EXPLAINED_PER_STEP: usize = 16;
+/// While more repairs than this are queued, the view of a region does not name its best target.
+/// Ranking all stores for each of them would make a list take minutes.
+const NAMED_REPAIRS_MAX: usize = 256;
 
 /// A list of regions that is being made.
 pub(crate) enum RegionListing {
@@ -140,7 +144,7 @@ impl Scheduler {
             heard_ms_ago: info.heartbeat_age_ms(now_ms).unwrap_or_default(),
             operator: operator.map(|operator| operator.to_proto(now_ms)),
             damaged_peers: self.stores.damaged_peers(&info.meta).collect(),
-            placement: describe_placement(cluster, &known),
+            placement: describe_placement(self, &known, now_ms),
             lacks_copies: cluster.live_copies(&known) < cluster.target_replicas(),
         }
     }
@@ -279,7 +283,7 @@ impl StoreListing {
             let Some(view) = self.view_of(store) else { continue };
             view.lacking_copies_count += u64::from(lacks_copies);
             if lacks_copies && view.lacking_copies.len() < PROBLEMS_MAX {
-                let reason = reason.get_or_insert_with(|| describe_placement(cluster, &known));
+                let reason = reason.get_or_insert_with(|| describe_placement(core, &known, now_ms));
                 let reason = reason.clone();
                 view.lacking_copies.push(RegionProblem { region_id: info.meta.id, reason });
             }
@@ -309,7 +313,8 @@ impl StoreListing {
 }
 
 /// What is wrong with a region's peers, and what the repair waits for; empty if nothing is.
-fn describe_placement(cluster: ClusterView<'_>, info: &RegionInfo) -> String {
+fn describe_placement(core: &Scheduler, info: &RegionInfo, now_ms: u64) -> String {
+    let cluster = core.cluster_view(now_ms);
     let copies = cluster.live_copies(info);
     let wanted = cluster.target_replicas();
     let lacks_copies = copies < wanted;
@@ -321,9 +326,7 @@ fn describe_placement(cluster: ClusterView<'_>, info: &RegionInfo) -> String {
         }
         format!("operator {} is running", operator.id)
     } else {
-        // Without the running operators, the answer names the repair and not the limits.
-        let idle = ClusterView { operators: &OperatorController::default(), ..cluster };
-        match idle.needed_repair(info) {
+        match awaited_repair(core, info, now_ms) {
             Err(blocked) => blocked.to_string(),
             Ok(Some(repair)) => format!("waiting to {repair}"),
             Ok(None) if lacks_copies => "waiting for a peer to return or catch up".to_owned(),
@@ -331,4 +334,21 @@ fn describe_placement(cluster: ClusterView<'_>, info: &RegionInfo) -> String {
         }
     };
     if lacks_copies { format!("{copies} of {wanted} copies: {reason}") } else { reason }
+}
+
+/// The repair that a region without an operator waits for.
+fn awaited_repair(
+    core: &Scheduler,
+    info: &RegionInfo,
+    now_ms: u64,
+) -> Result<Option<String>, Blocked> {
+    // Without the running operators, the answer names the repair and not the limits.
+    let operators = &OperatorController::default();
+    let idle = ClusterView { operators, ..core.cluster_view(now_ms) };
+    if core.schedule.queued_repairs() <= NAMED_REPAIRS_MAX {
+        return idle.needed_repair(info);
+    }
+    // With all stores at their limit, the search ends at the first possible target.
+    let settings = &Settings { store_operator_limit: 0, ..core.settings.clone() };
+    ClusterView { settings, ..idle }.needed_repair(info)
 }

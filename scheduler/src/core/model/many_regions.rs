@@ -89,6 +89,22 @@ fn a_list_of_stores_finds_regions_with_too_few_voters() {
 }
 
 #[test]
+fn a_long_queue_of_repairs_is_listed_without_targets_but_with_obstacles() {
+    let mut model = reported(6, REGIONS);
+    let placement = |model: &Model| {
+        let request = ListRegionsRequest { region_id: 1, ..Default::default() };
+        model.core.list_regions(&request, model.now_ms).unwrap().regions.remove(0).placement
+    };
+    model.set("replica_schedule_limit", "0");
+    model.set("max_replicas", "4");
+    assert!(placement(&model).contains("waiting to add"), "{}", placement(&model));
+    model.run(1);
+    assert!(placement(&model).ends_with("waiting for limits"), "{}", placement(&model));
+    (4..=6).for_each(|store| model.drain(store));
+    assert!(placement(&model).ends_with("no other store is up"), "{}", placement(&model));
+}
+
+#[test]
 fn the_search_for_urgent_repairs_reaches_the_last_region() {
     let mut placement = vec![vec![2, 3, 1]; 5000];
     placement.push(vec![2, 3]);

@@ -83,6 +83,10 @@ impl RepairQueue {
         }
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.waiting.len()
+    }
+
     pub(super) fn push(&mut self, entry: QueuedRepair) {
         self.waiting.insert(entry);
     }

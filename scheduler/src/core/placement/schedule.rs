@@ -134,6 +134,10 @@ impl ScheduleState {
         self.opened_ms = now_ms;
     }
 
+    pub(crate) fn queued_repairs(&self) -> usize {
+        self.repairs.len()
+    }
+
     /// What a balancer saw in its last round.
     pub(crate) fn last_view(&self, balancer: &str) -> &str {
         self.balancers.get(balancer).map_or("", |balancer| &balancer.view)

@@ -90,7 +90,7 @@ impl<'a> ClusterView<'a> {
         length: usize,
     ) -> Vec<&'a RegionInfo> {
         let Some(load) = self.tree.load(from) else { return Vec::new() };
-        let mut found = self.free_regions(slices.of(from, &load.regions, length));
+        let mut found = Vec::from_iter(self.free_regions(slices.of(from, &load.regions, length)));
         found.sort_by_cached_key(|info| {
             let has_data = info.pending_peers.iter().all(|peer| peer.store_id != from.get());
             let leads = info.leader_store() == Some(from);

@@ -10,9 +10,9 @@ use crate::core::cluster::region_info::RegionInfo;
 use crate::core::operator::OperatorPlan;
 
 /// The leaders that one round considers, on all stores together.
-const ROUND_LEADERS: usize = 2048;
+const ROUND_LEADERS: usize = 1024;
 /// No further round of a tick begins once so many leaders were considered.
-const SEARCH_LEADERS: usize = 3 * ROUND_LEADERS;
+const SEARCH_LEADERS: usize = 3 * ROUND_LEADERS / 2;
 
 /// For pairs of stores, a region whose leader could move from the first to the second.
 type Transfers<'a> = BTreeMap<(StoreId, StoreId), &'a RegionInfo>;
@@ -30,11 +30,13 @@ impl<'a> Balancer<'a> {
     fn plan_leader_transfers(&self, search: &mut Search) -> Option<Vec<OperatorPlan>> {
         let count = |store: StoreId| self.costs.burdens[&store].leaders;
         let mut sources: Vec<StoreId> = self.costs.burdens.keys().copied().collect();
+        sources.retain(|&store| self.view.tree.peer_count(store) > 0);
         sources.sort_by_key(|&store| Reverse((count(store), store)));
         let (&most, &fewest) = sources.first().zip(sources.last())?;
         if count(most) - count(fewest) < 2 {
             return None;
         }
+        let best_target = *sources.iter().find(|&&store| count(store) == count(fewest))?;
         let mut edges = Transfers::new();
         let mut best_direct = None;
         for from in sources {
@@ -43,7 +45,7 @@ impl<'a> Balancer<'a> {
             if best_direct.is_some_and(|(gap, source, _)| (gap, source) > best_possible) {
                 break;
             }
-            self.add_transfers(&mut edges, from, search);
+            self.add_transfers(&mut edges, from, best_target, search);
             let direct = targets_of(&edges, from).map(|to| (count(from) - count(to), from, to));
             best_direct = best_direct.max(direct.filter(|(gap, ..)| *gap >= 2).max());
         }
@@ -63,13 +65,23 @@ impl<'a> Balancer<'a> {
         Some(plans)
     }
 
-    /// Adds, for each other store, one region whose leader could move there from `from`.
-    fn add_transfers(&self, found: &mut Transfers<'a>, from: StoreId, search: &mut Search) {
+    /// Adds, for each other store, one region whose leader could move there from `from`. It looks
+    /// no further once it has a transfer to `best_target` that helps.
+    fn add_transfers(
+        &self,
+        found: &mut Transfers<'a>,
+        from: StoreId,
+        best_target: StoreId,
+        search: &mut Search,
+    ) {
         let Some(load) = self.view.tree.load(from) else { return };
         let length = ROUND_LEADERS / self.view.member_count();
-        let slice = self.view.free_regions(search.slices.of(from, &load.led, length));
-        search.considered_leaders += slice.len();
-        for info in slice {
+        let gap = self.costs.burdens[&from].leaders - self.costs.burdens[&best_target].leaders;
+        for info in self.view.free_regions(search.slices.of(from, &load.led, length)) {
+            if gap >= 2 && found.contains_key(&(from, best_target)) {
+                break;
+            }
+            search.considered_leaders += 1;
             for shift in self.transfers_of(info, from) {
                 if !found.contains_key(&(from, shift.to))
                     && self.costs.gain(shift).total() >= 0.0

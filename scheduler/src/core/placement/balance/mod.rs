@@ -126,9 +126,9 @@ impl ClusterView<'_> {
 
 impl<'a> ClusterView<'a> {
     /// Those regions of a slice that have no operator.
-    fn free_regions(&self, slice: Vec<RegionId>) -> Vec<&'a RegionInfo> {
+    fn free_regions(&self, slice: Vec<RegionId>) -> impl Iterator<Item = &'a RegionInfo> {
         let free = slice.into_iter().filter(|&region| self.operators.of_region(region).is_none());
-        free.filter_map(|region| self.tree.by_id(region)).collect()
+        free.filter_map(|region| self.tree.by_id(region))
     }
 
     /// The number of stores that are no tombstones, but at least 1.
