@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use internal::internalpb::Machine;
 use proto::flotillapb::GatewayRegistration;
+use proto::metapb::Impairment;
 use proto::pdpb::{StoreActivity, StoreStats, Timings};
 
 use super::Model;
@@ -330,4 +331,18 @@ fn nearly_idle_regions_stay_on_a_busy_store() {
     let changes = model.changes;
     model.run(120);
     assert_eq!(model.changes, changes, "{:?}", model.finished_operators().first());
+}
+
+#[test]
+fn a_store_that_is_too_busy_to_report_on_time_is_relieved() {
+    let mut model = cluster_with_one_busy_region();
+    let busy = model.regions[&1].meta.peers.iter().find(|peer| peer.id == model.regions[&1].leader);
+    let store_id = busy.unwrap().store_id;
+    for _ in 0..20 {
+        model.run(5);
+        let impairment = Impairment::NoScheduler.into();
+        let stats = StoreStats { impairment, ..model.store_stats(store_id) };
+        model.core.store_heartbeat(stats, model.now_ms).unwrap();
+    }
+    assert!(model.busiest_over_mean() <= EVEN, "{}", model.busiest_over_mean());
 }

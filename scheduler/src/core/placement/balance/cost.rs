@@ -180,7 +180,7 @@ impl ClusterView<'_> {
     }
 
     pub(crate) fn work_scale(&self) -> WorkScale {
-        let stores = self.balanced_stores();
+        let stores = Vec::from_iter(self.up_stores());
         // A store that reports no work would seem idle, and get all busy regions.
         if stores.iter().filter_map(|&store| self.stores.get(store)).any(|one| !one.reports_work())
         {

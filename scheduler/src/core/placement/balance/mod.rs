@@ -119,8 +119,14 @@ impl ClusterView<'_> {
 
     /// The stores that take part in balancing.
     pub(super) fn balanced_stores(&self) -> Vec<StoreId> {
-        let up = |id: &StoreId| self.condition(*id) == StoreCondition::Up && self.can_serve(*id);
-        self.stores.iter().map(|store| store.id()).filter(up).collect()
+        self.up_stores().filter(|&store| self.can_serve(store)).collect()
+    }
+
+    /// The stores whose work counts. An overloaded store is often late with its heartbeats, so
+    /// that must not hide it.
+    fn up_stores(&self) -> impl Iterator<Item = StoreId> {
+        let ids = self.stores.iter().map(|store| store.id());
+        ids.filter(|&store| self.condition(store) == StoreCondition::Up)
     }
 }
 

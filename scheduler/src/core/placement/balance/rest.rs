@@ -30,7 +30,7 @@ impl Overloads {
     pub(crate) fn observe(&mut self, view: ClusterView<'_>) {
         let scale = view.work_scale();
         let earlier = std::mem::take(&mut self.since_ms);
-        for store in view.balanced_stores() {
+        for store in view.up_stores() {
             if scale.is_overload(view.burden(store).work, WORK_ERROR_AT_REST) {
                 self.since_ms.insert(store, earlier.get(&store).copied().unwrap_or(view.now_ms));
             }
