@@ -25,10 +25,13 @@ async fn wait_for_list(group: &Group, at: usize, is_expected: impl Fn(&[Member])
     }
 }
 
+/// The order of the list does not matter: a member that does not run soon moves to its end.
 async fn wait_for_voters(group: &Group, at: usize, ids: &[u64]) {
     wait_for_list(group, at, |members| {
         let listed = members.iter().map(|member| (member.member_id, member.state()));
-        listed.eq(ids.iter().map(|id| (*id, MemberState::Voter)))
+        let mut listed = Vec::from_iter(listed);
+        listed.sort_unstable();
+        listed.into_iter().eq(ids.iter().map(|id| (*id, MemberState::Voter)))
     })
     .await;
 }
