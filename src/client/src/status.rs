@@ -169,10 +169,19 @@ impl ClusterStatus {
 impl Client {
     /// Collects the status of the cluster from the scheduler and all stores.
     pub async fn status(&self) -> Result<ClusterStatus> {
+        let regions = self.driver.scheduler.all_regions().await.map_err(Error::Unreachable)?;
+        self.status_with_regions(regions).await
+    }
+
+    /// Like [`Client::status`], for a caller that has just listed all regions, in key order and
+    /// with the leaders that the scheduler knows.
+    pub async fn status_with_regions(
+        &self,
+        regions: impl IntoIterator<Item = (Region, Option<Peer>)>,
+    ) -> Result<ClusterStatus> {
         let scheduler = &self.driver.scheduler;
         let members = self.members().await?;
         let stores = scheduler.stores().await.map_err(Error::Unreachable)?;
-        let regions = scheduler.all_regions().await.map_err(Error::Unreachable)?;
         let cluster_id = scheduler.cluster_id();
         let ask = |store| store_row(store, cluster_id, &scheduler.security);
         let stores = join_all(stores.into_iter().map(ask)).await;

@@ -161,7 +161,7 @@ impl Collector<'_> {
         let scheduler = session.scheduler_view().await?;
         let (status, asked) = match scheduler.regions.is_empty() {
             true => (status_of_schedulers(&*session).await, Interval::default()),
-            false => self.timed(session.status()).await,
+            false => self.timed(session.status(&scheduler)).await,
         };
         let summary = Summary { status: status?, scheduler };
         let mut missing = Vec::new();

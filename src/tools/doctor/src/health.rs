@@ -80,7 +80,7 @@ pub async fn health(
 async fn summarize(session: &dyn Session) -> Result<Summary, Error> {
     let scheduler = session.scheduler_view().await?;
     let status = match scheduler.recovery_advice.is_empty() {
-        true => session.status().await?,
+        true => session.status(&scheduler).await?,
         false => status_of_schedulers(session).await?,
     };
     Ok(Summary { status, scheduler })

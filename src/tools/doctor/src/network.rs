@@ -100,8 +100,9 @@ impl Session for Connections {
         Box::pin(async { Ok(self.client.members().await?) })
     }
 
-    fn status(&self) -> Answer<'_, ClusterStatus> {
-        Box::pin(async { Ok(self.client.status().await?) })
+    fn status<'a>(&'a self, view: &'a SchedulerView) -> Answer<'a, ClusterStatus> {
+        let regions = view.regions.iter().filter_map(|one| Some((one.region.clone()?, one.leader)));
+        Box::pin(async { Ok(self.client.status_with_regions(regions).await?) })
     }
 
     fn timestamp(&self) -> Answer<'_, u64> {

@@ -45,8 +45,9 @@ pub trait Session {
     /// Asks each scheduler whether it runs.
     fn members(&self) -> Answer<'_, Vec<MemberStatus>>;
 
-    /// Asks all schedulers and stores for their state. It needs a cluster that has regions.
-    fn status(&self) -> Answer<'_, ClusterStatus>;
+    /// Asks all schedulers and stores for their state. The regions are those of `view`, so that a
+    /// large cluster is listed only once.
+    fn status<'a>(&'a self, view: &'a SchedulerView) -> Answer<'a, ClusterStatus>;
 
     /// Allocates a timestamp.
     fn timestamp(&self) -> Answer<'_, u64>;

@@ -149,7 +149,7 @@ impl Session for ScriptedCluster {
         panic!("the status of a cluster with regions has its members")
     }
 
-    fn status(&self) -> Answer<'_, ClusterStatus> {
+    fn status<'a>(&'a self, _: &'a SchedulerView) -> Answer<'a, ClusterStatus> {
         Box::pin(async {
             let store_row = async |store: Store| StoreRow {
                 answer: self.store_status(&store.address).await,
