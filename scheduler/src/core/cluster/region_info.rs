@@ -200,6 +200,7 @@ impl RegionInfo {
         let expected = parts.first().and_then(|part| part.expected);
         self.expected = expected.filter(|expected| same_bounds && now_ms < expected.until_ms);
         match parts {
+            [known] if same_bounds && self.work.is_measured => self.work.average_with(&known.work),
             _ if self.work.is_measured => {}
             [known] if same_bounds => self.work = known.work.clone(),
             _ => self.work = RegionWork::taken_over(parts.iter().map(|part| &part.work)),

@@ -40,6 +40,17 @@ impl RegionWork {
         }
     }
 
+    /// Averages a measurement with the earlier estimate for the same range, because a moment in
+    /// which the clients were stalled says little. Work that has doubled or halved counts at once.
+    pub(super) fn average_with(&mut self, earlier: &RegionWork) {
+        let less = self.at_leader().min(earlier.at_leader());
+        let more = self.at_leader().max(earlier.at_leader());
+        if earlier.is_measured && more < 2 * less {
+            self.of_each_peer = self.of_each_peer.midpoint(earlier.of_each_peer);
+            self.of_leader = self.of_leader.midpoint(earlier.of_leader);
+        }
+    }
+
     /// The estimate for a region that takes the place of others. Of the parts of a split, the
     /// first to report gets all the work, so the sums of the stores stay as they were.
     pub(super) fn taken_over<'a>(replaced: impl Iterator<Item = &'a RegionWork>) -> RegionWork {

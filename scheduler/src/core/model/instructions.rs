@@ -19,6 +19,7 @@ impl Model {
             return;
         }
         self.changes += 1;
+        self.instruction_step = self.steps;
         let kinds = [
             instruction.change_peer_v2.is_some(),
             instruction.transfer_leader.is_some(),

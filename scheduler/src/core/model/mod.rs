@@ -92,6 +92,8 @@ pub(super) struct Model {
     workload: Workload,
     /// Number of instructions executed and of splits by stores.
     changes: u64,
+    /// The step in which the last instruction was executed.
+    instruction_step: u64,
 }
 
 impl Model {
@@ -112,6 +114,7 @@ impl Model {
             split_limits: None,
             workload: Workload::default(),
             changes: 0,
+            instruction_step: 0,
         };
         model.core.apply(change, START_MS);
         (1..=stores).for_each(|id| model.add_store(id, &[]));

@@ -54,6 +54,19 @@ fn the_load_of_one_region_spreads_over_all_stores() {
 }
 
 #[test]
+fn a_relief_ends_although_its_own_steps_disturb_the_measurements() {
+    for stores in [6, 9, 12] {
+        for (name, kind) in [("gets", GET), ("puts", PUT)] {
+            let mut model = cluster(stores, 2);
+            model.catch_up_steps = 30;
+            model.workload = uniform(kind, 0..KEYS_PER_REGION, 20);
+            model.workload.is_saturating = true;
+            assert_spread_and_at_rest(&mut model, 150, &format!("{name} on {stores} stores"));
+        }
+    }
+}
+
+#[test]
 fn skewed_and_mixed_loads_spread() {
     let all = 120 * KEYS_PER_REGION;
     let zipf = |rank: u64| (rank, 20_000 / (rank + 20));

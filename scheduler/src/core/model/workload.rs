@@ -26,6 +26,9 @@ pub(super) struct Workload {
     work: BTreeMap<Bytes, (u64, u64)>,
     /// Requests go through the keys in order, so no region has a halving key.
     pub(super) is_ascending: bool,
+    /// The stores have no time to spare, and a fixed number of clients waits for them. So any
+    /// instruction stalls all clients for a moment, and the next measurements are far off.
+    pub(super) is_saturating: bool,
 }
 
 pub(super) fn key(number: u64) -> Bytes {
@@ -77,11 +80,15 @@ impl Workload {
 }
 
 impl Model {
-    /// The measurement of a region, if one is due. It is off by up to a tenth.
+    /// The measurement of a region, if one is due. It is off by up to a tenth, or by up to half if
+    /// an instruction has disturbed saturated stores.
     pub(super) fn measure_work(&mut self, id: u64) -> Option<Work> {
         let region = self.regions.get_mut(&id).filter(|region| region.work_step <= self.steps)?;
         region.work_step = self.steps + MEASUREMENT_STEPS;
-        let percent = 90 + SeededRng::new(self.steps << 32 | id).below(21);
+        let is_disturbed =
+            self.workload.is_saturating && self.steps < self.instruction_step + MEASUREMENT_STEPS;
+        let error = if is_disturbed { 50 } else { 10 };
+        let percent = 100 - error + SeededRng::new(self.steps << 32 | id).below(2 * error + 1);
         let mut work = self.workload.of(&region.meta);
         work.of_each_peer = work.of_each_peer * percent / 100;
         work.of_leader = work.of_leader * percent / 100;

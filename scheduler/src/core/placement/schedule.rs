@@ -406,8 +406,8 @@ impl Scheduler {
             if !self.start_operators(round.plans, now_ms) {
                 break;
             }
-            if motive == Motive::Work {
-                overloads.note_relief(now_ms);
+            if let Some(store) = round.relieved {
+                overloads.note_relief(store, now_ms);
             }
         }
         state.slices = search.slices;

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use proto::ids::StoreId;
 
-use super::rest::{Overloads, WORK_ERROR};
+use super::rest::{Overloads, TargetMargin, WORK_ERROR};
 use crate::core::cluster::machine_use::MachineUse;
 use crate::core::placement::ClusterView;
 use crate::core::placement::capacity::Capacities;
@@ -89,8 +89,7 @@ pub(super) struct Costs<'a> {
     pub(super) capacities: Capacities,
     pub(super) scale: WorkScale,
     overloads: &'a Overloads,
-    /// The fraction by which a target counts as busier than reported.
-    target_error: f64,
+    margin: TargetMargin,
     now_ms: u64,
     /// The score of an average region.
     average_region: i64,
@@ -98,7 +97,11 @@ pub(super) struct Costs<'a> {
 }
 
 impl<'a> Costs<'a> {
-    pub(super) fn new(view: ClusterView<'_>, overloads: &'a Overloads, target_error: f64) -> Self {
+    pub(super) fn new(
+        view: ClusterView<'_>,
+        overloads: &'a Overloads,
+        margin: TargetMargin,
+    ) -> Self {
         let stores = view.balanced_stores();
         let loads = stores.iter().filter_map(|&store| view.tree.load(store));
         let data: i64 = loads.map(|load| load.score as i64).sum();
@@ -108,7 +111,7 @@ impl<'a> Costs<'a> {
             capacities: view.capacities(),
             scale: view.work_scale(),
             overloads,
-            target_error,
+            margin,
             now_ms: view.now_ms,
             average_region: data / peers.max(1) as i64,
             data_unit: (data / stores.len().max(1) as i64).max(DATA_UNIT_MIN) as f64,
@@ -144,7 +147,8 @@ impl<'a> Costs<'a> {
             true => fall_in_cost(source.work, -(work as f64), -WORK_ERROR),
             false => 0.0,
         };
-        at_source + fall_in_cost(target.work, work as f64, self.target_error)
+        let target_error = self.margin.error(work as f64 / self.scale.level);
+        at_source + fall_in_cost(target.work, work as f64, target_error)
     }
 
     /// By how many bytes `from` is fuller than `to`, on a disk of the mean size, beyond what the

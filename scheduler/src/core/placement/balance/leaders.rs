@@ -23,7 +23,8 @@ impl<'a> Balancer<'a> {
             return waiting_for_limits();
         }
         let plans = self.plan_leader_transfers(search).unwrap_or_default();
-        Round { plans, view: self.show("leader counts", |burden| burden.leaders) }
+        let view = self.show("leader counts", |burden| burden.leaders);
+        Round { plans, view, ..Round::default() }
     }
 
     /// The transfers that make the leader counts more even; `None` if they are even already.

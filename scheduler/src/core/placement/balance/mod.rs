@@ -27,8 +27,8 @@ use proto::ids::{RegionId, StoreId};
 use proto::metapb::PeerRole;
 
 use self::cost::{Burden, Costs, Shift};
+use self::rest::TargetMargin;
 pub(crate) use self::rest::{Changes, Overloads};
-use self::rest::{WORK_ERROR, WORK_ERROR_AT_REST};
 pub(crate) use self::slices::{SLICE_REGIONS_MAX, Slices};
 use super::ClusterView;
 use super::capacity::KeepFree;
@@ -82,6 +82,8 @@ pub(super) struct Search {
 #[derive(Debug, Default)]
 pub(super) struct Round {
     pub(super) plans: Vec<OperatorPlan>,
+    /// The store that the plans relieve of work, if that is their motive.
+    pub(super) relieved: Option<StoreId>,
     /// The values that were compared, as text for administrators.
     pub(super) view: String,
 }
@@ -102,13 +104,12 @@ impl ClusterView<'_> {
         search: &mut Search,
         alloc_peer: AllocPeerId<'_>,
     ) -> Round {
-        // Other motives may fill a store up to the level, since a relief ends well above that.
-        let target_error = match motive {
-            Motive::Work => WORK_ERROR,
-            Motive::Leaders | Motive::Data if search.is_at_rest => WORK_ERROR_AT_REST,
-            Motive::Leaders | Motive::Data => 0.0,
+        let margin = match motive {
+            Motive::Work => TargetMargin::Narrow,
+            Motive::Leaders | Motive::Data if search.is_at_rest => TargetMargin::Wide,
+            Motive::Leaders | Motive::Data => TargetMargin::ByWork,
         };
-        let costs = Costs::new(*self, overloads, target_error);
+        let costs = Costs::new(*self, overloads, margin);
         let balancer = Balancer { view: *self, costs, motive };
         match motive {
             Motive::Work => balancer.relieve_work(search, alloc_peer),

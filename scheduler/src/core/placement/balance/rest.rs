@@ -11,12 +11,36 @@ use crate::core::placement::ClusterView;
 
 /// The fraction by which a store's work may be off: during a relief, and at rest.
 pub(super) const WORK_ERROR: f64 = 0.07;
-pub(super) const WORK_ERROR_AT_REST: f64 = 0.2;
+const WORK_ERROR_AT_REST: f64 = 0.2;
 /// The time from the last event until the balancer is at rest.
 const REST_MS: u64 = 20_000;
 /// A relief begins once a store has been overloaded for this long. That is more than the time
 /// between two reports of a region, so one unusual report moves nothing.
 const OVERLOAD_MS_MIN: u64 = 15_000;
+
+/// How much busier than reported the target of a step counts.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum TargetMargin {
+    /// For a relief.
+    Narrow,
+    /// For other steps at rest.
+    Wide,
+    /// For other steps after an event. Regions with little work may fill a store up to the level,
+    /// since a relief ends well above that. A busy region needs more room: its measurement is less
+    /// sure than the sum of many small ones, and each of its steps disturbs many clients.
+    ByWork,
+}
+
+impl TargetMargin {
+    /// The margin as a fraction, for a step that shifts this fraction of the level.
+    pub(super) fn error(self, shifted_share: f64) -> f64 {
+        match self {
+            TargetMargin::Narrow => WORK_ERROR,
+            TargetMargin::Wide => WORK_ERROR_AT_REST,
+            TargetMargin::ByWork => (2.0 * shifted_share).min(WORK_ERROR_AT_REST),
+        }
+    }
+}
 
 /// Decides when stores are relieved of work.
 #[derive(Debug, Default)]
@@ -37,9 +61,13 @@ impl Overloads {
         }
     }
 
-    /// Notes a step of a relief. For a while, every store above the level is then relieved too.
-    pub(crate) fn note_relief(&mut self, now_ms: u64) {
-        self.relieves_until_ms = now_ms + REST_MS;
+    /// Notes a step that relieves a store. If the store is above the level by the wide margin,
+    /// those above the narrow one are relieved too for a while. Their steps do not prolong that
+    /// time: a step disturbs the next measurements, so there would always be a reason for another.
+    pub(crate) fn note_relief(&mut self, store: StoreId, now_ms: u64) {
+        if self.since_ms.contains_key(&store) {
+            self.relieves_until_ms = now_ms + REST_MS;
+        }
     }
 
     pub(super) fn may_relieve(&self, store: StoreId, now_ms: u64) -> bool {

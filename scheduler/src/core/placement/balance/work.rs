@@ -41,6 +41,7 @@ impl<'a> Balancer<'a> {
             if !self.costs.needs_relief(from) || search.exhausted.contains(&from) {
                 continue;
             }
+            round.relieved = Some(from);
             let mut regions = self.busiest_regions(from);
             let prefixes = &search.gateway_prefixes;
             let to_split =
