@@ -69,7 +69,7 @@ impl Model {
         assert!(able * 2 > voters.count(), "no quorum is left: {:?}", region.meta);
     }
 
-    fn transfer(&mut self, id: u64, to: metapb::Peer) {
+    pub(super) fn transfer(&mut self, id: u64, to: metapb::Peer) {
         let is_full =
             |store| self.disks.contains_key(&store) && self.store_stats(store).available == 0;
         // A leader refuses a transfer to a store without space.

@@ -359,3 +359,17 @@ fn a_store_that_is_too_busy_to_report_on_time_is_relieved() {
     }
     assert!(model.busiest_over_mean() <= EVEN, "{}", model.busiest_over_mean());
 }
+
+#[test]
+fn a_load_that_drives_its_leader_from_store_to_store_is_split() {
+    let mut model = cluster_with_one_busy_region();
+    for _ in 0..4 {
+        model.run(10);
+        let region = &model.regions[&1];
+        let peers = &region.meta.peers;
+        let leader_at = peers.iter().position(|peer| peer.id == region.leader).unwrap();
+        let successor = peers[(leader_at + 1) % peers.len()];
+        model.transfer(1, successor);
+    }
+    assert!(model.regions.len() > 2, "{} regions", model.regions.len());
+}

@@ -3,7 +3,7 @@
 //! Sooner or later, some step at the edge of a fixed margin would seem to gain. So it takes more to
 //! begin than to go on: the margin for work is wide at rest, and narrow for a while after an event.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::StoreId;
 
@@ -53,11 +53,16 @@ pub(crate) struct Overloads {
 impl Overloads {
     pub(crate) fn observe(&mut self, view: ClusterView<'_>) {
         let scale = view.work_scale();
-        let earlier = std::mem::take(&mut self.since_ms);
-        for store in view.up_stores() {
-            if scale.is_overload(view.burden(store).work, WORK_ERROR_AT_REST) {
-                self.since_ms.insert(store, earlier.get(&store).copied().unwrap_or(view.now_ms));
-            }
+        let is_overloaded =
+            |store: &StoreId| scale.is_overload(view.burden(*store).work, WORK_ERROR_AT_REST);
+        let overloaded = BTreeSet::from_iter(view.up_stores().filter(is_overloaded));
+        // A store that is too busy gives its leaderships away, and the overload goes with them. So
+        // one that begins just when another ends is the same one.
+        let ended = self.since_ms.iter().filter(|(store, _)| !overloaded.contains(store));
+        let begin_ms = ended.map(|(_, since_ms)| *since_ms).min().unwrap_or(view.now_ms);
+        self.since_ms.retain(|store, _| overloaded.contains(store));
+        for store in overloaded {
+            self.since_ms.entry(store).or_insert(begin_ms);
         }
     }
 
