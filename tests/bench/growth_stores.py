@@ -14,13 +14,14 @@ from cpu_quota import limited
 from growth_figures import Figures, Row, ycsb_results
 from growth_regions import VALUE_BYTES, listed_regions
 from growth_trial import GETS, PUTS, Properties, Records, Trial
-from processes import cpu_seconds, run_client, say
+from processes import cpu_seconds, say
 from workloads import YCSB_END, YCSB_START, measure
 
 LOADS = {"get": GETS, "put": PUTS}
 # A limited process runs in bursts, so it is busy only with many requests in flight. Their number decides how many
 # share a batch, so it is the same for each store in all clusters.
 THREADS_PER_STORE = 170
+ETCD_WARM_UP_SECONDS = 5
 # The least rate of the most stores, as a share of what it would be if it grew with their number.
 EFFICIENCY_MIN = 2.3 / 3
 BUSIEST_OVER_MEAN_MAX = 1.5
@@ -49,8 +50,9 @@ def default_trial(options: argparse.Namespace, system: str, stores: int) -> Iter
 
 
 def measure_load(options: argparse.Namespace, system: str, stores: int, load: Properties) -> Measurement:
-    threads = THREADS_PER_STORE * stores
-    properties = {**load, "threadcount": threads}
+    # One client runs throughout, so the load has no gap before the measurement. etcd has nothing to spread.
+    alone_seconds = ETCD_WARM_UP_SECONDS if system == "etcd" else options.alone_seconds
+    properties = {**load, "threadcount": THREADS_PER_STORE * stores, "warmuptime": alone_seconds}
     with default_trial(options, system, stores) as trial:
         pids = trial.cluster.pids
         readings: list[list[float]] = []
@@ -60,10 +62,7 @@ def measure_load(options: argparse.Namespace, system: str, stores: int, load: Pr
 
         trial.insert_records()
         with limited(pids, options.cores):
-            # etcd has nothing to spread.
-            if system != "etcd":
-                run_client(trial.ycsb_command({**properties, "seconds": options.alone_seconds}), pids)
-            command = trial.ycsb_command({**properties, "warmupreads": threads})
+            command = trial.ycsb_command(properties)
             sample, _ = ycsb_results(*measure(command, trial.cluster, YCSB_START, YCSB_END, read_times))
         regions = 1 if system == "etcd" else len(listed_regions(trial))
     return Measurement(sample.rate, [(after - before) / sample.seconds for before, after in zip(*readings)], regions)

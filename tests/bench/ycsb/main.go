@@ -2,13 +2,14 @@
 // go-ycsb's properties as name=value, and the property db names the driver.
 //
 // go-ycsb's own command compiles twenty drivers, and goes on after a failed operation. This program
-// ends with exit code 1 at the first one. It prints one line when it has connected, and one when
-// all operations have succeeded. go-ycsb's summary of the latencies follows.
+// ends with exit code 1 at the first one. It prints one line when it has connected and go-ycsb's
+// warmuptime is over, and one when all operations have succeeded. go-ycsb's summary of the
+// latencies follows.
 //
 // These properties are additions:
 //
 //	warmupreads=N      reads the first N records before the first line, which fills the cache of regions
-//	seconds=N          begins no read or update after this time
+//	seconds=N          begins no read or update after this time, which counts from the first line
 //	blindupdates=true  updates a record without reading it
 package main
 
@@ -153,14 +154,23 @@ func main() {
 	ctx := context.Background()
 	db.Scan(ctx, "usertable", "", 1, nil)
 	warmUp(ctx, settings, db)
+	unmeasured := time.Duration(settings.GetInt("warmuptime", 0)) * time.Second
 	if seconds := settings.GetInt("seconds", 0); seconds > 0 {
-		limited, cancel := context.WithTimeout(ctx, time.Duration(seconds)*time.Second)
+		limited, cancel := context.WithTimeout(ctx, unmeasured+time.Duration(seconds)*time.Second)
 		defer cancel()
 		ctx = limited
 		workload = uninterrupted{workload}
 	}
-	fmt.Println("connected")
-	started := time.Now()
+	announceStart := func() {
+		db.conflicts.Store(0)
+		fmt.Println("connected")
+	}
+	if unmeasured > 0 {
+		time.AfterFunc(unmeasured, announceStart)
+	} else {
+		announceStart()
+	}
+	started := time.Now().Add(unmeasured)
 	client.NewClient(settings, workload, client.DbWrapper{DB: db}).Run(ctx)
 	fmt.Printf("finished in %.6f s with %d conflicts\n", time.Since(started).Seconds(), db.conflicts.Load())
 	measurement.Summary()
