@@ -55,11 +55,11 @@ struct MemberList {
 impl Collector<'_> {
     /// The box keeps the code in this crate. Without it, each caller's crate would compile a copy.
     pub(crate) fn collect(&self) -> LocalBoxFuture<'_, Facts> {
-        Box::pin(self.facts())
+        Box::pin(async { self.facts(self.schedulers().await).await })
     }
 
-    async fn facts(&self) -> Facts {
-        let schedulers = self.schedulers().await;
+    /// Collects the other facts, whose size grows with the number of regions.
+    pub(crate) async fn facts(&self, schedulers: Vec<Server>) -> Facts {
         let led = schedulers.iter().filter(|server| server.metric("has_leader") == Some(1));
         let mut cluster = match led.max_by_key(|server| server.metric("leads")) {
             Some(server) => self.within(self.settings.budget, self.cluster(server)).await,
@@ -112,7 +112,7 @@ impl Collector<'_> {
     }
 
     /// All members; the given addresses if none of them lists the members.
-    async fn schedulers(&self) -> Vec<Server> {
+    pub(crate) async fn schedulers(&self) -> Vec<Server> {
         let given = (self.endpoints)();
         let health = async |address: &String| {
             // The first request times out if it is forwarded to a leader that hangs.

@@ -2,7 +2,8 @@
 //! own certificate.
 //!
 //! That happens only on request, one examination at a time, and all callers share the result. The
-//! pause between two examinations grows with the number of regions, as their cost does.
+//! pause between two examinations grows with the number of regions, as their cost does. The
+//! largest clusters are not examined here, because the facts would fill the scheduler's memory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,23 +31,26 @@ const PAUSE_PER_REGION: Duration = Duration::from_micros(500);
 /// without.
 const PAUSES_IF_TRANSIENT: u32 = 3;
 const PAUSES_IF_STEADY: u32 = 14;
+/// The most regions of a cluster that is examined. The facts take about 3 KiB for each.
+pub(crate) const REGIONS_MAX: u64 = 100_000;
 
 #[derive(Default)]
-struct State {
+pub(crate) struct State {
     confirmation: Confirmation,
+    /// The number of regions that a leader reported last. A new one reports none while it loads.
+    regions: u64,
     last: Option<Examination>,
 }
 
 /// The result of one collection. Its times are those of [`Clock::now`].
-struct Examination {
+pub(crate) struct Examination {
     started: Duration,
     /// No other examination starts before this time.
     pause_end: Duration,
     valid_until: Duration,
     is_confirmed: bool,
-    /// The report for unrestricted callers and that for restricted ones, or why the scheduler does
-    /// not reach itself.
-    reports: Result<[Report; 2], String>,
+    /// The report for unrestricted callers and that for restricted ones, or why there is none.
+    pub(crate) reports: Result<[Report; 2], String>,
 }
 
 /// The function with which a scheduler gets its findings. For `restarts`, see [`Collector`].
@@ -83,7 +87,7 @@ async fn answer(
             endpoints: &|| vec![request.own_address.clone()],
             restarts,
         };
-        let examination = runtime.block_on(Examination::run(&collector, &mut state.confirmation));
+        let examination = runtime.block_on(Examination::run(&collector, &mut state));
         // This does not wait for a pending DNS look-up.
         runtime.shutdown_background();
         state.last.insert(examination).json(&request)
@@ -92,13 +96,21 @@ async fn answer(
 }
 
 impl Examination {
-    async fn run(collector: &Collector<'_>, confirmation: &mut Confirmation) -> Examination {
+    pub(crate) async fn run(collector: &Collector<'_>, state: &mut State) -> Examination {
         let started = collector.clock.now();
+        let schedulers = collector.schedulers().await;
+        if let Some(regions) = schedulers.iter().find_map(|member| member.metric("regions")) {
+            state.regions = regions;
+        }
+        if state.regions > REGIONS_MAX {
+            return Examination::declined(started, collector.clock.now());
+        }
+
         let stuck_ms = STUCK_AFTER_SECONDS * 1000;
-        let mut facts = collector.collect().await;
+        let mut facts = collector.facts(schedulers).await;
         // The certificate is that of the scheduler, which has its own note.
         facts.certificate_end = None;
-        let (findings, is_confirmed) = confirmation.judge(&mut facts, started, stuck_ms);
+        let (findings, is_confirmed) = state.confirmation.judge(&mut facts, started, stuck_ms);
         let regions = facts.cluster.as_ref().map_or(0, |all| all.summary.status.regions.len());
         let pause = PAUSE + PAUSE_PER_REGION * u32::try_from(regions).unwrap_or(u32::MAX);
         let pauses = match findings.iter().any(|finding| finding.rule.may_be_transient()) {
@@ -122,6 +134,21 @@ impl Examination {
         let pause_end = ended + pause;
         let valid_until = ended + pause * pauses;
         Examination { started, pause_end, valid_until, is_confirmed, reports }
+    }
+
+    /// The result for a cluster with too many regions.
+    fn declined(started: Duration, ended: Duration) -> Examination {
+        let reason = format!(
+            "a scheduler examines at most {REGIONS_MAX} regions, to save its memory; \
+             run `flotilla doctor` on another machine"
+        );
+        Examination {
+            started,
+            pause_end: ended + PAUSE,
+            valid_until: ended + PAUSE * PAUSES_IF_STEADY,
+            is_confirmed: false,
+            reports: Err(reason),
+        }
     }
 
     fn json(&self, request: &DoctorRequest) -> Result<Value, String> {

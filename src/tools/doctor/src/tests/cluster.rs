@@ -48,6 +48,8 @@ pub(super) struct ScriptedCluster {
     pub(super) is_leaderless: Option<fn(u64, u64) -> bool>,
     /// The locks on each of the stores.
     pub(super) locks: CountLocksResponse,
+    /// The number of regions in the metrics of the leader, if they have one.
+    pub(super) counted_regions: Option<u64>,
 }
 
 impl ScriptedCluster {
@@ -67,12 +69,15 @@ impl ScriptedCluster {
     }
 
     fn metrics(&self, scheduler: &str) -> String {
-        let metrics = [
+        let mut metrics = vec![
             ("has_leader", u64::from(!self.frozen.contains(&"a"))),
             ("leads", u64::from(scheduler == "a")),
             ("clock_seconds", self.clock.wall_ms() / 1000),
         ];
-        metrics.map(|(name, value)| format!("flotilla_scheduler_{name} {value}\n")).concat()
+        if scheduler == "a" {
+            metrics.extend(self.counted_regions.map(|count| ("regions", count)));
+        }
+        metrics.iter().map(|(name, value)| format!("flotilla_scheduler_{name} {value}\n")).collect()
     }
 }
 

@@ -12,6 +12,7 @@ use proto::flotillapb::TransactionLocks;
 
 use self::cluster::{Request, SCHEDULERS, ScriptedCluster};
 use crate::finding::Rule;
+use crate::status_page::{Examination, REGIONS_MAX, State};
 use crate::{ClusterSize, Collector, Report, health};
 
 const BUDGET_MS: u64 = 5000;
@@ -53,6 +54,23 @@ fn a_healthy_cluster_is_reported_without_waiting() {
         Some(ClusterSize { schedulers: 3, stores: 3, gateways: 0, regions: 2 })
     );
     assert_eq!(cluster.clock.elapsed_ms(), 0);
+}
+
+#[test]
+fn a_scheduler_leaves_the_largest_clusters_to_the_command() {
+    let mut state = State::default();
+    let mut refusal_on_page = |counted_regions| {
+        let cluster = ScriptedCluster { counted_regions, ..Default::default() };
+        cluster.clock.run(Examination::run(&collector(&cluster), &mut state)).reports.err()
+    };
+    assert_eq!(refusal_on_page(None), None);
+    let refusal = refusal_on_page(Some(REGIONS_MAX + 1)).expect("the cluster is too large");
+    assert!(refusal.contains("run `flotilla doctor`"), "{refusal}");
+    assert_eq!(refusal_on_page(None), Some(refusal), "a new leader is loading the regions");
+    assert_eq!(refusal_on_page(Some(REGIONS_MAX)), None);
+
+    let largest = ScriptedCluster { counted_regions: Some(REGIONS_MAX + 1), ..Default::default() };
+    assert!(examine(&largest).size.is_some());
 }
 
 #[test]
