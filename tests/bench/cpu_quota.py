@@ -12,6 +12,8 @@ from processes import Failure
 
 CGROUPS = Path("/sys/fs/cgroup")
 PERIOD_MICROSECONDS = 40_000
+# Linux takes no quota below a millisecond.
+CORES_MIN = 1000 / PERIOD_MICROSECONDS
 
 
 def cpu_group(cgroups: str) -> tuple[Path, int]:

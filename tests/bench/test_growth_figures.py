@@ -111,12 +111,13 @@ class Figures(unittest.TestCase):
 class MoreStores(unittest.TestCase):
     def test_three_times_the_stores_must_carry_more_than_twice_the_rate(self):
         measured = {
-            3: growth_stores.Measurement(1000, [0.1] * 3, 4),
-            9: growth_stores.Measurement(2200, [0.1] * 6 + [0.05] * 3, 20),
+            3: growth_stores.Measurement(1000, [0.1] * 3, 4, 1.2),
+            9: growth_stores.Measurement(2200, [0.1] * 6 + [0.05] * 3, 20, 0.02),
         }
         lines = part_table("", {"raw": [growth_stores.load_figures("get", measured)]}).splitlines()
         self.assertIn("| get, 9 stores: rate / 3 stores' | 2.20, **missed** | ≥ 2.3 |", lines)
         self.assertIn("| get, 9 stores: the busiest / the mean | 1.20, met | ≤ 1.5 |", lines)
+        self.assertIn("| get, 9 stores: idle cores of the machine | 0.02, **missed** | ≥ 0.1 |", lines)
 
     def test_the_controller_cpu_is_found_in_both_versions_of_cgroups(self):
         both = "5:cpuset:/other\n3:cpu,cpuacct:/own\n0::/unified\n"
