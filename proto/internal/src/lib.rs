@@ -5,12 +5,18 @@
 //! fields, and may embed released messages. A field number still never changes.
 //!
 //! [`version`] has the cluster's version and its features, and [`upgrade`] says what the versions
-//! of the servers mean for an upgrade.
+//! of the servers mean for an upgrade. [`coverage`] adds up the stores' answers about changed ranges.
 
 #![warn(missing_docs)]
 
+pub mod coverage;
+pub mod key_set;
 pub mod upgrade;
 pub mod version;
+
+/// In the metadata of the scheduler's answer about garbage collection: the last safe point that an
+/// operator has asked for. Stores remove all garbage up to it, however little that is.
+pub const REQUESTED_SAFE_POINT_KEY: &str = "flotilla-requested-safe-point";
 
 /// The encoded descriptors of [`internalpb`]. They refer to [`proto::FILE_DESCRIPTOR_SET`].
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

@@ -34,6 +34,7 @@
 
 mod attempt;
 mod background;
+mod changed_ranges;
 mod client;
 mod clock;
 mod compat;
@@ -62,6 +63,7 @@ pub use self::core::txn::resolve_locks::{ResolveLocksOptions, ResolveLocksReport
 pub use self::core::txn::watch::Change;
 pub use self::core::{Mutation, Pair, Settings, WriteMode};
 pub use bytes::Bytes;
+pub use changed_ranges::ChangedRanges;
 pub use client::Client;
 pub use database::Database;
 pub use entries::{Entry, EntryScanner};

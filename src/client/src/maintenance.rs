@@ -2,6 +2,7 @@
 //! destroying ranges, and reading all versions of a key.
 
 use bytes::Bytes;
+use proto::flotillapb::{ChangesRequest, ChangesResponse};
 use proto::kvrpcpb::{
     DeleteRangeRequest, LockInfo, MvccGetByKeyRequest, MvccInfo, ScanLockRequest,
 };
@@ -45,6 +46,24 @@ impl Client {
             None => Some(sent.end_key).filter(|end| !end.is_empty()),
         };
         Ok((answer.locks, next))
+    }
+
+    /// Sends one call of `Changes` to the region in which its range begins. The page's `next_key`
+    /// is empty only at the end of the range. `docs/reference/watch-protocol.md` describes the
+    /// call. Its context needs no region.
+    pub async fn changes_page(&self, request: ChangesRequest) -> Result<ChangesResponse> {
+        let Client { driver, settings } = self;
+        let end_key = request.end_key.clone();
+        let deadline = driver.deadline(settings);
+        let read = Execution::new([Command::Changes(request)], 0, settings, deadline);
+        let done = driver.drive(read, settings, deadline).await.result?.pop();
+        let Some((Command::Changes(sent), Answer::Changes(mut page))) = done else {
+            return Err(Error::Malformed(format!("{done:?} is no page of changes")));
+        };
+        if page.next_key.is_empty() && sent.end_key != end_key {
+            page.next_key = sent.end_key;
+        }
+        Ok(page)
     }
 
     /// Resolves one page of the locks of old transactions. Garbage collection needs this before it

@@ -108,6 +108,11 @@ impl Stores {
     /// Asks the scheduler for all stores. After a failure it returns the earlier list.
     pub(crate) async fn ids(&self) -> Vec<StoreId> {
         let _ = self.refresh().await;
+        self.known_ids()
+    }
+
+    /// The stores of the scheduler's last list.
+    pub(crate) fn known_ids(&self) -> Vec<StoreId> {
         self.known.lock().keys().copied().collect()
     }
 

@@ -24,6 +24,7 @@
 //! | [`msg`] | all inputs and outputs of a store |
 //! | [`recovery`] | new regions in place of those that have lost their majority |
 //! | [`apply`], [`snapshot`], [`scan`] | the state machine, moving a whole region, reading one |
+//! | [`summary`] | which regions have changed or have garbage, without reading them |
 //! | [`raw_changes`] | which raw keys have changed, for continuous backups |
 //! | [`local_reader`], [`log_read`] | reads of data and of old entries without the store loop |
 //! | `work`, `read_load` | what requests cost, by which the scheduler balances the stores |
@@ -57,6 +58,7 @@ mod status;
 pub mod store;
 mod store_liveness;
 mod store_reports;
+pub mod summary;
 mod support;
 mod time;
 mod work;

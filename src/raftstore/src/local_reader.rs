@@ -35,6 +35,7 @@ use raft::Term;
 use crate::error::RegionError;
 use crate::read_load::{ReadCounters, ReadLoad, ReadMeter};
 use crate::request_header::RequestHeader;
+use crate::summary::ChangeIndex;
 use crate::support::Lease;
 use crate::time::Instant;
 
@@ -76,7 +77,7 @@ impl ReadDelegate {
         }
     }
 
-    pub(crate) fn set_lease(&self, lease: Lease) {
+    fn set_lease(&self, lease: Lease) {
         let mut current = self.lease.lock();
         *current = lease;
         self.lease_until_ns.store(NO_LEASE, Ordering::SeqCst);
@@ -137,10 +138,23 @@ impl ReadDelegate {
 pub(crate) struct ReadRegistry {
     delegates: RwLock<BTreeMap<RegionId, Arc<ReadDelegate>>>,
     read_regions: Mutex<Vec<RegionId>>,
+    /// It lists the same regions as `delegates`.
+    pub(crate) change_index: ChangeIndex,
 }
 
 impl ReadRegistry {
+    pub(crate) fn new(change_index: ChangeIndex) -> ReadRegistry {
+        ReadRegistry { change_index, ..ReadRegistry::default() }
+    }
+
+    /// Sets the lease of a published delegate.
+    pub(crate) fn set_lease(&self, delegate: &ReadDelegate, lease: Lease) {
+        self.change_index.set_lease(delegate.region.id.into(), &lease);
+        delegate.set_lease(lease);
+    }
+
     pub(crate) fn publish(&self, region: RegionId, delegate: Arc<ReadDelegate>) {
+        self.change_index.publish(&delegate.region, delegate.peer, delegate.term);
         let old = self.delegates.write().insert(region, delegate);
         if let Some(old) = old {
             old.void();
@@ -149,6 +163,7 @@ impl ReadRegistry {
 
     /// Invalidates and removes a region's delegate.
     pub(crate) fn withdraw(&self, region: RegionId) {
+        self.change_index.withdraw(region);
         let old = self.delegates.write().remove(&region);
         if let Some(old) = old {
             old.void();
@@ -159,6 +174,7 @@ impl ReadRegistry {
     pub(crate) fn withdraw_all(&self) {
         let mut delegates = self.delegates.write();
         delegates.values().for_each(|delegate| delegate.void());
+        delegates.keys().for_each(|region| self.change_index.withdraw(*region));
         delegates.clear();
     }
 
@@ -322,6 +338,11 @@ impl LocalReader {
         let delegates = self.registry.delegates.read();
         let leased = delegates.values().filter(|delegate| delegate.has_lease(now));
         leased.map(|delegate| (delegate.region.clone(), delegate.term)).collect()
+    }
+
+    /// The summaries of the store's regions.
+    pub fn change_index(&self) -> &ChangeIndex {
+        &self.registry.change_index
     }
 
     /// The region if this store leads it, as far as its loop has published.

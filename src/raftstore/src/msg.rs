@@ -24,6 +24,7 @@ use crate::reply::Reply;
 use crate::snapshot::{ReceivedSnapshot, SnapshotInstall};
 use crate::status::StoreStatus;
 use crate::store_reports::DiskUsage;
+use crate::summary::ScanMark;
 
 /// A write to one region.
 #[derive(Debug)]
@@ -135,6 +136,12 @@ pub enum StoreMsg {
     CheckConsistency {
         header: RequestHeader,
         reply: Reply<ConsistencyHash>,
+    },
+    /// Proposes the beginning or the end of a scan by upkeep. The reply is sent when it is applied.
+    MarkScan {
+        header: RequestHeader,
+        mark: ScanMark,
+        reply: Reply<WriteResult>,
     },
     /// The scheduler's answer to a [`RegionQuery`].
     RegionFound {

@@ -9,6 +9,7 @@ use raft::LogIndex;
 
 use crate::records::Damage;
 use crate::store_reports::DiskUsage;
+use crate::summary::Summary;
 
 /// A store's state.
 #[derive(Clone, Debug, PartialEq)]
@@ -54,8 +55,10 @@ pub struct RegionStatus {
     pub approximate_bytes: u64,
     /// Estimated number of keys.
     pub approximate_keys: u64,
-    /// Raw values with an expiry that this peer has applied since it was opened.
-    pub expiring_writes: u64,
+    /// Whether the estimates rest on a size check.
+    pub is_measured: bool,
+    /// This is `None` until the applier knows the region.
+    pub summary: Option<Summary>,
     /// Whether the region is frozen as the source of a merge.
     pub merging: bool,
     /// Whether the peer has had no activity for `hibernate_ticks`.

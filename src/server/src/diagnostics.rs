@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use admission::Readiness;
 use axum::http::StatusCode;
@@ -25,7 +25,6 @@ use raftstore::worker::Router;
 use raftstore::{RegionError, RequestHeader, StoreMsg, StoreStatus};
 use tonic::{Request, Response, Status};
 use transport::Identity;
-use txn::gc::GarbageTracker;
 
 use crate::backend::raft::ask_store;
 use crate::counters::Counters;
@@ -34,9 +33,6 @@ use crate::gc_failures::GcFailures;
 use crate::kv::service::METHODS;
 use crate::memory_watch::MemoryWatch;
 use crate::scheduler_client::SchedulerClient;
-
-/// Garbage collection progress of the regions led here.
-pub(crate) type SharedGcRegions = Arc<Mutex<GarbageTracker>>;
 
 /// Serves the status; clones share it.
 #[derive(Clone)]
@@ -70,7 +66,8 @@ pub(crate) struct ProcessInfo {
     pub(crate) engine: Arc<dyn engine::Engine>,
     /// `None` in standalone mode.
     pub(crate) scheduler: Option<Arc<SchedulerClient>>,
-    pub(crate) gc_regions: SharedGcRegions,
+    /// The safe point up to which garbage is collected, as this store has last heard.
+    pub(crate) gc_resolved: AtomicU64,
     pub(crate) gc_failures: GcFailures,
     pub(crate) disk_reserve: Arc<Reserve>,
     pub(crate) memory_watch: MemoryWatch,
@@ -143,9 +140,9 @@ impl DiagnosticsService {
             None => (0, 0),
         };
         let counter = |Metric { name, value, .. }| Counter { name, value };
-        let gc_regions = self.info.gc_regions.lock().clone();
+        let gc_resolved = self.info.gc_resolved.load(Ordering::Relaxed);
         let region = |status: raftstore::RegionStatus| {
-            let gc_clean = gc_regions.clean(status.region.id.into()).get();
+            let gc_clean = clean_up_to(&status).min(gc_resolved);
             RegionStatus { gc_clean, ..region_status(status) }
         };
         StoreStatusResponse {
@@ -316,6 +313,12 @@ fn expose_follower_lag(store: &StoreStatus, lags: &Histogram, page: &mut Exposit
         let store = store.to_string();
         page.labelled_gauge("follower_lag_max_entries", help, Some(("store", &store)), lag);
     }
+}
+
+/// The greatest safe point at which a region is known to have no garbage.
+fn clean_up_to(status: &raftstore::RegionStatus) -> u64 {
+    let Some(summary) = status.summary else { return 0 };
+    summary.versions.earliest().map_or(u64::MAX, |earliest| earliest.saturating_sub(1))
 }
 
 fn region_status(status: raftstore::RegionStatus) -> RegionStatus {

@@ -316,6 +316,21 @@ impl SchedulerClient {
         self.call(rpc).await
     }
 
+    /// The state of garbage collection, and the last safe point that an operator has asked for.
+    pub(crate) async fn gc_state(&self, idle: bool) -> Result<(GcResponse, u64), SchedulerError> {
+        let request = GcRequest { header: self.header(), change: None, idle };
+        let mut requested = None;
+        let slot = &mut requested;
+        let rpc = |channel| async move {
+            let response = OperationsClient::new(channel).gc(request).await?;
+            let value = response.metadata().get(internal::REQUESTED_SAFE_POINT_KEY);
+            *slot = value.and_then(|value| value.to_str().ok()?.parse().ok());
+            Ok(response)
+        };
+        let response = self.call(rpc).await?;
+        Ok((response, requested.unwrap_or(0)))
+    }
+
     /// Opens or closes a break in history.
     pub(crate) async fn report_break(&self, request: HistoryRequest) -> Result<(), SchedulerError> {
         let request = HistoryRequest { header: self.header(), ..request };

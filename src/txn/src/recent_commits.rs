@@ -1,9 +1,11 @@
 //! A cache of the latest commits and of the locks in the regions that are watched. Without it,
 //! every read of changes would scan its whole range.
 //!
-//! **Terms.** A region is *tracked* from the first read of its changes under a [`Leadership`]; the
-//! executor then records everything that is applied. A range is *covered* once a scan has seen all
-//! that was stored before. The *floor* is the greatest commit timestamp that may be missing.
+//! **Terms.** A region is *tracked* from the first read of its changes under a [`Leadership`], or
+//! from its first write that a watch waits for; the executor then records everything that is
+//! applied. A range is *covered* once a scan has seen all that was stored before, or the region's
+//! summary has stood in for that scan. The *floor* is the greatest commit timestamp that may be
+//! missing.
 //!
 //! **Invariant.** In a covered range, the cache has every lock that changes a value and every
 //! version above the floor, except for those of commands that have not replied yet. Such a command
@@ -96,6 +98,30 @@ impl RecentCommits {
         (after >= region.floor && region.covers(range)).then(|| read(region))
     }
 
+    /// Covers a whole region before a write is proposed, so that the write costs its readers no scan.
+    /// `summary` returns the region's newest commit if it has no lock, and otherwise `None`.
+    pub fn cover_by_summary(
+        &self,
+        leadership: Leadership,
+        summary: impl FnOnce() -> Option<TimeStamp>,
+    ) {
+        let everything = KeyRange::all();
+        {
+            let mut regions = self.0.lock();
+            regions.track(leadership);
+            if regions.get(leadership).is_none_or(|region| region.covers(&everything)) {
+                return;
+            }
+        }
+        self.update(leadership, |region| {
+            // What is applied after the summary was read is recorded after this.
+            if let Some(newest_commit) = summary() {
+                region.floor = region.floor.max(newest_commit);
+                region.add_covered(everything);
+            }
+        });
+    }
+
     /// Whether the cache has this stored lock, or need not have it.
     pub(crate) fn knows_lock(&self, leadership: Leadership, key: &Key, lock: &Lock) -> bool {
         let is_cached = |region: &mut TrackedRegion| {
@@ -180,13 +206,19 @@ impl Regions {
         self.bytes -= self.tracked.remove(&id).map_or(0, |region| region.bytes);
     }
 
-    /// Drops the older half of each region's commits, and the regions whose commits nobody reads.
-    /// If that is not enough, locks or ranges fill the cache, and it drops the largest regions.
+    /// Drops the older half of all commits, and the regions that nobody reads. If that is not
+    /// enough, locks or ranges fill the cache, and it drops the largest regions.
     fn shrink(&mut self) {
+        let commits = self.tracked.values().flat_map(|region| region.commits.keys());
+        let mut timestamps = Vec::from_iter(commits.map(|(commit_ts, _)| *commit_ts));
+        let middle = timestamps.len() / 2;
+        let median = match timestamps.is_empty() {
+            true => TimeStamp::ZERO,
+            false => *timestamps.select_nth_unstable(middle).1,
+        };
         self.tracked.retain(|_, region| {
-            let is_wanted = std::mem::take(&mut region.is_used) || region.commits.is_empty();
-            region.drop_older_half();
-            is_wanted
+            region.drop_commits_up_to(median);
+            std::mem::take(&mut region.is_used)
         });
         self.bytes = self.tracked.values().map(|region| region.bytes).sum();
         while self.bytes > BYTES_MAX / 4 * 3
@@ -305,9 +337,10 @@ impl TrackedRegion {
         self.bytes -= self.locks.remove(encoded).map_or(0, |(key, lock)| lock_bytes(&key, &lock));
     }
 
-    fn drop_older_half(&mut self) {
-        for _ in 0..self.commits.len().div_ceil(2) {
-            let Some((_, Commit { change, .. })) = self.commits.pop_first() else { break };
+    fn drop_commits_up_to(&mut self, last: TimeStamp) {
+        while let Some(oldest) = self.commits.first_entry().filter(|oldest| oldest.key().0 <= last)
+        {
+            let Commit { change, .. } = oldest.remove();
             self.floor = self.floor.max(change.commit_ts);
             self.bytes -= commit_bytes(&change);
         }

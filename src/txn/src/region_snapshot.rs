@@ -26,13 +26,21 @@ pub struct RegionSnapshot {
     /// The source of memory for replies; `None` if they have no limit.
     reply_memory: Option<Arc<dyn ReplyMemory>>,
     recent_commits: Option<(Arc<RecentCommits>, Leadership)>,
+    newest_commit: Option<TimeStamp>,
 }
 
 impl RegionSnapshot {
     /// `range` is in encoded keys. Versions that are not visible at `safe_point` or later may be
     /// missing.
     pub fn new(snapshot: Arc<dyn Snapshot>, range: KeyRange, safe_point: TimeStamp) -> Self {
-        Self { snapshot, range, safe_point, reply_memory: None, recent_commits: None }
+        Self {
+            snapshot,
+            range,
+            safe_point,
+            reply_memory: None,
+            recent_commits: None,
+            newest_commit: None,
+        }
     }
 
     pub fn with_reply_memory(self, memory: Arc<dyn ReplyMemory>) -> Self {
@@ -42,6 +50,16 @@ impl RegionSnapshot {
     /// Lets a read of changes use the cache. The snapshot was taken under `leadership`.
     pub fn with_recent_commits(self, recent: Arc<RecentCommits>, leadership: Leadership) -> Self {
         Self { recent_commits: Some((recent, leadership)), ..self }
+    }
+
+    /// No write record of the snapshot has a later timestamp. A read of the changes after it then
+    /// scans no versions.
+    pub fn with_newest_commit(self, newest_commit: Option<TimeStamp>) -> Self {
+        Self { newest_commit, ..self }
+    }
+
+    pub(crate) fn newest_commit(&self) -> Option<TimeStamp> {
+        self.newest_commit
     }
 
     pub(crate) fn recent_commits(&self) -> Option<(&RecentCommits, Leadership)> {

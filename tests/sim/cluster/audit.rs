@@ -27,7 +27,7 @@ impl Cluster {
             self.invariants.promises.restarted(*region, peer, view.term, last)?;
             exactly_once::compare(&self.model, store, *region, engine.as_ref())?;
         }
-        Ok(())
+        self.check_summaries(store)
     }
 
     /// Checks every Raft node, and the regions on every disk.
@@ -38,6 +38,7 @@ impl Cluster {
             }
             let states = disks::region_states(self.processes[store].engine.as_ref());
             self.invariants.disks.check_regions(store, &states)?;
+            self.check_summaries(store)?;
         }
         Ok(())
     }

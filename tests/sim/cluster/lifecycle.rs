@@ -205,7 +205,9 @@ impl Cluster {
         let change_notes = ChangeNotes::new(self.config.change_notes_bytes.unwrap_or(0));
         process.running = Some(RunningProcess {
             store: opened,
-            applier: Applier::new(process.engine()).with_change_notes(change_notes.clone()),
+            applier: Applier::new(process.engine())
+                .with_change_notes(change_notes.clone())
+                .with_change_index(reader.change_index().clone()),
             change_notes,
             reader,
             txn: Node::default(),

@@ -22,6 +22,7 @@ mod audit;
 mod call_state;
 mod call_wire;
 mod calls;
+mod changed_ranges;
 mod held_messages;
 mod lease_checks;
 mod lifecycle;

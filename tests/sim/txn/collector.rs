@@ -6,6 +6,7 @@
 //! step starts again.
 
 use super::driver::{AnyMachine, IoEvent, IoRequest, MachineDriver, MachineOutput};
+use bytes::Bytes;
 use client::core::txn::TaskId;
 use client::core::txn::resolve_locks::{ResolveLockPage, ResolveLocks, ResolveLocksOptions};
 use client::core::{Core, Instant, Settings};
@@ -30,6 +31,8 @@ enum Stage {
 
 #[derive(Debug)]
 pub enum Step {
+    /// Ask the stores for the ranges with locks, and call [`Collector::on_ranges_found`].
+    FindLocks { up_to: u64 },
     /// Have the leader of this region collect garbage.
     Collect(Region),
     /// Execute these requests of the resolver.
@@ -73,6 +76,7 @@ impl Collector {
     pub fn rest(&mut self) {
         self.stage = Stage::Rest;
         self.status = GcStatus::default();
+        self.advancer.abandon_round();
     }
 
     /// Starts to resolve locks, or to collect the region that has not answered. If that one has
@@ -84,17 +88,25 @@ impl Collector {
             }
             Stage::Collect(_) => self.collect(regions),
             Stage::Rest | Stage::Resolve(_) => {
-                self.stuck = None;
                 let step = self.advancer.start_round(&self.status);
                 self.advance(step, now)
             }
         }
     }
 
+    pub fn on_ranges_found(&mut self, ranges: Vec<(Bytes, Bytes)>, now: Instant) -> Step {
+        let step = self.advancer.on_ranges_found(ranges);
+        self.advance(step, now)
+    }
+
     fn advance(&mut self, step: Option<AdvanceStep>, now: Instant) -> Step {
         self.stage = Stage::Rest;
         match step {
             None => Step::Over,
+            Some(AdvanceStep::FindLocks { up_to }) => {
+                self.stuck = None;
+                Step::FindLocks { up_to: up_to.get() }
+            }
             Some(AdvanceStep::Report { resolved, .. }) => {
                 self.resolved = resolved.get();
                 Step::Resolved
@@ -151,7 +163,7 @@ impl Collector {
         let MachineOutput::Resolved(result) = driver.end() else {
             unreachable!("only pages of locks are resolved");
         };
-        // A round that has failed is started again.
+        // A round that has failed goes on after a pause.
         let Ok((page, stuck)) = result else { return Step::Again };
         self.stuck = self.stuck.into_iter().chain(stuck.map(|lock| lock.start_ts)).min();
         let step = self.advancer.on_page_resolved(page.rest, page.alive.map(TimeStamp::new));

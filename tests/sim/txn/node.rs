@@ -10,6 +10,7 @@ use raftstore::ReadPermit;
 use raftstore::command::WriteResult;
 use raftstore::error::RegionError;
 use raftstore::msg::RequestHeader;
+use raftstore::summary::ScanMark;
 use std::sync::Arc;
 use txn::TimeStamp;
 use txn::command::Command;
@@ -84,6 +85,8 @@ pub enum TxnEvent {
     Wait(usize, WaitForEdge, bool),
     /// The detector has found a deadlock.
     Deadlock(Deadlock),
+    /// A scan of a region proposes its result.
+    EndScan(RequestHeader, ScanMark),
 }
 
 /// Replies of the store loop.
@@ -93,6 +96,8 @@ pub enum TxnStoreReply {
     MayRead(TxnRead, Result<ReadPermit, RegionError>),
     /// The permit for a command.
     MayRun(CommandId, Arc<Command>, Result<ReadPermit, RegionError>),
+    /// The first mark of a scan is applied.
+    ScanBegun(RequestHeader, ScanMark),
     /// The result of a write.
     Wrote(CommandId, Result<WriteResult, RegionError>),
 }

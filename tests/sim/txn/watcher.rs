@@ -3,7 +3,7 @@
 //! It stops at random, also within a round, and resumes from nothing but its cursor. Now and then,
 //! and when its cursor is too old or before a break in history, it starts anew with other keys.
 
-use super::driver::{AnyMachine, IoEvent, IoRequest, MachineDriver, MachineOutput};
+use super::driver::{AnyMachine, FetchTimestamp, IoEvent, IoRequest, MachineDriver, MachineOutput};
 use crate::checkers::replay::{self, Versions};
 use crate::rng::Rng;
 use crate::time::Nanos;
@@ -13,8 +13,12 @@ use client::core::txn::TaskId;
 use client::core::txn::watch::{Change, Feed, Round};
 use client::core::{Core, Instant, Settings};
 use client::{Error, Result};
+use internal::coverage::{Coverage, Question};
 use proto::flotillapb::HistoryBreaks;
 use std::time::Duration;
+
+/// The other rounds read all regions, as those of a watch over few regions do.
+const ASKING_PER_MILLE: u64 = 800;
 
 /// What a watcher uses but does not own.
 pub struct WatchContext<'a> {
@@ -56,6 +60,10 @@ pub struct Watcher {
     pub step: u64,
     feed: Option<Feed>,
     round: Option<MachineDriver>,
+    /// What the watcher knows about the stores.
+    pub coverage: Coverage,
+    /// The timestamp of a round that is about to ask the stores.
+    present: Option<u64>,
     /// The last one is the current.
     deliveries: Vec<Delivery>,
 }
@@ -63,7 +71,16 @@ pub struct Watcher {
 impl Watcher {
     pub fn new(settings: Settings) -> Watcher {
         let core = Core::new(settings, 0);
-        Watcher { core, settings, step: 0, feed: None, round: None, deliveries: Vec::new() }
+        Watcher {
+            core,
+            settings,
+            step: 0,
+            feed: None,
+            round: None,
+            coverage: Coverage::default(),
+            present: None,
+            deliveries: Vec::new(),
+        }
     }
 
     /// The cursor, unless one of these keys lies in the range.
@@ -105,22 +122,51 @@ impl Watcher {
             return Ok(self.pause(context.rng.between(1, 20), context));
         }
         if self.round.is_none() {
-            let round = Round::new(self.feed(context), self.settings.budget);
-            let work = AnyMachine::Round(Box::new(round));
-            let deadline = context.now + self.settings.budget;
-            self.round = Some(MachineDriver::new(work, &self.settings, deadline));
+            let feed = self.feed(context);
+            if context.rng.chance(ASKING_PER_MILLE) {
+                self.feed = Some(feed);
+                self.start(AnyMachine::FetchTimestamp(FetchTimestamp::default()), context.now);
+            } else {
+                self.start(
+                    AnyMachine::Round(Box::new(Round::new(feed, self.settings.budget))),
+                    context.now,
+                );
+            }
         }
         let driver = self.round.as_mut().expect("a round has begun");
         let io_requests = driver.on_event(&mut self.core, context.now, task, io_event);
         let Some(ended) = self.round.take_if(|driver| driver.is_over()) else {
             return Ok(io_requests);
         };
-        let MachineOutput::Watched(feed, changes) = ended.end() else {
-            unreachable!("it is a round")
+        let (feed, changes) = match ended.end() {
+            MachineOutput::Watched(feed, changes) => (feed, changes),
+            MachineOutput::Asked(Ok(present)) => {
+                self.present = Some(present);
+                return Ok(Vec::new());
+            }
+            MachineOutput::Asked(Err(_)) => return Ok(self.pause(1, context)),
+            other => unreachable!("{other:?} is no part of a round"),
         };
         let pauses = u64::from(!feed.is_behind() || changes.is_err());
         self.on_round(feed, changes, context)?;
         Ok(self.pause(pauses, context))
+    }
+
+    /// The question for the stores, if the round has come to that.
+    pub fn question(&self) -> Option<Question> {
+        let feed = self.feed.as_ref()?;
+        Some(Question::Commits { after: feed.cursor(), up_to: feed.reach(self.present?) })
+    }
+
+    /// Takes the ranges for which no store has vouched. The next event begins to read them.
+    pub fn on_ranges_found(&mut self, ranges: Vec<(Bytes, Bytes)>, now: Instant) {
+        let (feed, present) = self.feed.take().zip(self.present.take()).expect("it has asked");
+        let round = Round::of_ranges(feed, self.settings.budget, present, ranges);
+        self.start(AnyMachine::Round(Box::new(round)), now);
+    }
+
+    fn start(&mut self, work: AnyMachine, now: Instant) {
+        self.round = Some(MachineDriver::new(work, &self.settings, now + self.settings.budget));
     }
 
     fn on_round(
@@ -158,6 +204,7 @@ impl Watcher {
         }
         let Delivery { range, cursor, .. } = self.deliveries.last().expect("it has started");
         self.feed.take().unwrap_or_else(|| {
+            self.coverage = Coverage::new(range.0.clone(), range.1.clone());
             let mut feed = Feed::new(range.clone(), *cursor, context.now);
             feed.bytes_max = *context.rng.pick(&[300, 3000, feed.bytes_max]);
             feed

@@ -15,8 +15,6 @@ use crate::core::{Error, Scheduler};
 
 pub(super) const BACKUPS_MAX: usize = 64;
 const LOCATION_BYTES_MAX: usize = 4096;
-/// Stores note changed keys for a follower until it has been silent for this long.
-const FOLLOWED_MS: u64 = 10 * 60 * 1000;
 
 impl Draft {
     pub(super) fn report_backup(&mut self, report: &BackupReport) -> Result<(), Error> {
@@ -71,10 +69,13 @@ impl Draft {
 }
 
 impl Scheduler {
-    /// The key prefixes of the backups whose followers run.
+    /// The key prefixes of the backups that a follower can still continue, because their barriers
+    /// hold. A follower that comes back then reads only the raw keys that have changed.
     pub(in crate::core) fn followed_prefixes(&self, now_ms: u64) -> Vec<Bytes> {
+        let barriers = self.barriers(now_ms).barriers;
         let followed = self.registrations.backups.iter().filter(|backup| {
-            !backup.is_stopped && self.age_ms(backup.reported, now_ms) < FOLLOWED_MS
+            let name = of_backup(backup.id);
+            barriers.iter().any(|barrier| barrier.name == name)
         });
         let prefixes: BTreeSet<_> = followed.map(|backup| backup.prefix.clone()).collect();
         prefixes.into_iter().collect()

@@ -16,6 +16,7 @@ mod upgrade;
 
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Instant;
 
 use proto::pdpb;
@@ -34,6 +35,9 @@ pub(super) struct Service {
     pub(super) driver: Arc<Driver>,
     pub(super) member_changes: Arc<MemberChanges>,
     pub(super) logger: Logger,
+    /// The greatest safe point that a caller has asked this member for. It is only a hint to the
+    /// stores, which `gc run` repeats.
+    pub(super) requested_safe_point: Arc<AtomicU64>,
 }
 
 pub(super) trait WithHeader: Default {
@@ -141,7 +145,7 @@ impl From<pdpb::Error> for ResponseError {
 impl Service {
     pub(super) fn new(driver: Arc<Driver>, logger: Logger) -> Self {
         let member_changes = Arc::new(MemberChanges::new(Arc::clone(&driver), logger.clone()));
-        Self { driver, member_changes, logger }
+        Self { driver, member_changes, logger, requested_safe_point: Arc::default() }
     }
 
     pub(super) fn header(&self, error: Option<pdpb::Error>) -> Option<pdpb::ResponseHeader> {

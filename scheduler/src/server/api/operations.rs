@@ -1,8 +1,11 @@
 //! The service `flotilla.Operations`: requests of administrators.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use internal::version::{Version, VersionReport};
 use proto::flotillapb::change_store_request::Change as StoreChange;
+use proto::flotillapb::gc_request::Change as GcChange;
 use proto::flotillapb::operations_server::Operations;
 use proto::flotillapb::{
     AddOperatorRequest, AddOperatorResponse, BalanceRequest, BalanceResponse,
@@ -184,8 +187,13 @@ impl Operations for Service {
     async fn gc(&self, request: Request<GcRequest>) -> Result<Response<GcResponse>, Status> {
         let is_restricted = restricted_prefix(request.metadata()).is_some();
         let request = request.into_inner();
+        let is_request = matches!(request.change, Some(GcChange::SafePoint(_)));
         let mut response =
             self.change(request.header, move |core, now_ms| core.gc(&request, now_ms)).await?;
+        let granted = if is_request { response.get_ref().safe_point } else { 0 };
+        let requested =
+            self.requested_safe_point.fetch_max(granted, Ordering::Relaxed).max(granted);
+        response.metadata_mut().insert(internal::REQUESTED_SAFE_POINT_KEY, requested.into());
         if is_restricted {
             response.get_mut().followed_prefixes.clear();
         }

@@ -34,7 +34,7 @@ use proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use proto::{CLIENT_METADATA_KEY, UNANSWERED_NOT_EXECUTED_KEY};
 use queue::Queue;
 use security::{Security, host_port};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
@@ -102,6 +102,8 @@ struct Outbox {
     last_taken_id: u64,
     /// Why the link is broken.
     broken: Option<String>,
+    /// The connection, once the store has accepted the stream. A broken link has no sender.
+    channel: Option<watch::Sender<Option<Channel>>>,
     clock: Clock,
     silence: Silence,
 }
@@ -136,6 +138,7 @@ impl Link {
             next_id: GREETING_ID + 1,
             last_taken_id: GREETING_ID,
             broken: None,
+            channel: Some(watch::Sender::new(None)),
             clock: Clock::start(),
             silence: Silence::default(),
         })));
@@ -164,6 +167,17 @@ impl Link {
         let (reply, response) = oneshot::channel();
         let (id, time_to_silence) = self.0.0.push(cmd, bytes, reply)?;
         Ok(Pending { tracker: Tracker { link: self, id }, response, time_to_silence })
+    }
+
+    /// Waits for the connection, for calls beside the stream. Returns `None` if the link breaks.
+    pub(crate) async fn channel(&self) -> Option<Channel> {
+        let mut channel = self.0.0.0.lock().channel.as_ref()?.subscribe();
+        channel.wait_for(Option::is_some).await.ok()?.clone()
+    }
+
+    /// The connection, if the store serves it already.
+    pub(crate) fn open_channel(&self) -> Option<Channel> {
+        self.0.0.0.lock().channel.as_ref()?.borrow().clone()
     }
 
     /// Breaks the link, and fails its requests.
@@ -318,13 +332,21 @@ impl Shared {
             Ok(responses) => {
                 // Sending fails only if the stream has ended, which `receive` reports.
                 let _ = accept.send(Requests(self.clone()));
+                self.offer_channel(&channel);
                 self.receive(responses.into_inner()).await
             }
             Err(status) if status.code() == Code::Unimplemented => {
                 drop(accept);
+                self.offer_channel(&channel);
                 self.serve_unary(&channel).await
             }
             Err(status) => describe(&status),
+        }
+    }
+
+    fn offer_channel(&self, channel: &Channel) {
+        if let Some(sender) = &self.0.lock().channel {
+            sender.send_replace(Some(channel.clone()));
         }
     }
 
@@ -394,6 +416,7 @@ impl Shared {
     fn close(&self, reason: &str) -> impl Iterator<Item = oneshot::Sender<LinkResult>> {
         let mut outbox = self.0.lock();
         outbox.broken.get_or_insert_with(|| reason.to_owned());
+        outbox.channel = None;
         let wakeup = outbox.waiting.close();
         let waiting = outbox.waiting.take_all();
         let in_flight = std::mem::take(&mut outbox.in_flight);

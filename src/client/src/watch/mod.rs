@@ -4,16 +4,20 @@
 //! Tests: `tests/processes/watch.rs`.
 
 mod raw;
+mod round;
 mod signal;
 mod wakeups;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use proto::limits::KEY_BYTES_MAX;
 
 pub use self::raw::RawWatch;
+use self::round::Rounds;
 pub use self::signal::WriteSignal;
 use self::wakeups::Wakeups;
 use crate::client::{Client, check_bound};
@@ -21,14 +25,15 @@ use crate::core::Instant;
 use crate::core::breaks::check_watch;
 use crate::core::route_key::successor;
 use crate::core::scan::prefix_range;
-use crate::core::txn::Machine;
-use crate::core::txn::watch::{Change, Feed, Round};
+use crate::core::txn::watch::{Change, Feed};
 use crate::error::{Error, Result};
-use crate::machine_run::MachineRun;
 use crate::readers::{Reader, ReaderKind};
 
 /// A batch ends with the commit timestamp at which it has this many changes.
 const BATCH_CHANGES: usize = 1024;
+
+/// What a round gives back: the feed for the next one, and the changes.
+type EndedRound = (Rounds, (Feed, Result<Vec<Change>>));
 
 /// The keys of a watch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -82,6 +87,12 @@ impl Client {
         let now = self.driver.now();
         Watch {
             feed: Feed::new((range.start.clone(), range.end.clone()), after, now),
+            rounds: Some(Rounds {
+                driver: Arc::clone(&self.driver),
+                settings: self.settings,
+                range: range.clone(),
+                changed: self.changed_ranges(range.clone()),
+            }),
             round: None,
             wakeups: Wakeups::new(self, &range, false),
             undelivered: VecDeque::new(),
@@ -108,7 +119,9 @@ pub struct Watch {
     client: Client,
     range: WatchRange,
     feed: Feed,
-    round: Option<MachineRun<Round>>,
+    /// A running round has taken this, and gives it back.
+    rounds: Option<Rounds>,
+    round: Option<BoxFuture<'static, EndedRound>>,
     wakeups: Wakeups,
     undelivered: VecDeque<Change>,
     cursor: u64,
@@ -146,6 +159,18 @@ impl Watch {
         self.feed.bytes_max = bytes.clamp(1, usize::MAX / 4);
     }
 
+    /// Makes [`Watch::next`] return no changes, and leave the cursor where it is, if those up to the
+    /// present exceed the memory limit. This is for a caller that has a cheaper way to read a backlog:
+    /// to deliver it in commit order, a watch scans its regions once for each fill of the memory.
+    pub fn stop_when_behind(&mut self, stops: bool) {
+        self.feed.stops_when_full = stops;
+    }
+
+    /// Whether the last round of reads has left changes that were committed before it.
+    pub fn is_behind(&self) -> bool {
+        self.feed.is_behind()
+    }
+
     /// Lets the watch go on past breaks in history. The caller must check [`Client::breaks`].
     pub fn ignore_breaks(&mut self) {
         self.checks_breaks = false;
@@ -179,6 +204,9 @@ impl Watch {
             self.report_hold()?;
             Box::pin(self.run_round()).await?;
             Box::pin(self.check_breaks()).await?;
+            if self.feed.stops_when_full && self.feed.is_behind() {
+                break;
+            }
         }
         let last = self.undelivered.get(BATCH_CHANGES - 1);
         self.cursor = last.map_or(self.feed.cursor(), |last| last.commit_ts);
@@ -219,19 +247,23 @@ impl Watch {
     }
 
     async fn run_round(&mut self) -> Result<()> {
-        let Client { driver, settings } = &self.client;
         if self.round.is_none() {
             let (earliest, latest) = self.feed.next_round();
             self.wakeups.wait(earliest, latest).await;
-            let round = Round::new(self.feed.clone(), settings.budget);
-            self.round = Some(MachineRun::new(driver, round, settings, None));
+            let mut rounds = self.rounds.take().expect("no round is running");
+            let feed = self.feed.clone();
+            self.round = Some(Box::pin(async move {
+                let outcome = rounds.run(feed).await;
+                (rounds, outcome)
+            }));
         }
-        self.round.as_mut().expect("a round has begun").until_done().await;
-        let (mut feed, changes) =
-            self.round.take().expect("a round has ended").into_parts().0.finish();
+        let (rounds, (mut feed, changes)) = self.round.as_mut().expect("a round has begun").await;
+        self.round = None;
+        self.rounds = Some(rounds);
         // The limits may have been set during the round.
         feed.bytes_max = self.feed.bytes_max;
         feed.interval_max = self.feed.interval_max;
+        feed.stops_when_full = self.feed.stops_when_full;
         self.feed = feed;
         self.is_break_check_due = true;
         // The write that has started a round which fails is still to be read.

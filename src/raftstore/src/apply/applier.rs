@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use engine::{Cf, Engine};
+use engine::Engine;
 use proto::ids::{PeerId, RegionId};
 use proto::metapb;
 use raft::{Entry, LogIndex, Term};
@@ -22,6 +22,7 @@ use crate::membership::conf_state;
 use crate::raw_changes::{ChangeNotes, Cursor};
 use crate::records::{Damage, RegionRecord};
 use crate::reply::Reply;
+use crate::summary::{ChangeIndex, Summarizer, Summary};
 
 /// A larger batch is written before the next entry. This bounds memory, and how long other writers
 /// wait for the engine.
@@ -43,6 +44,7 @@ pub struct Applier {
     /// Merge sources that ended here. The store loop may still send entries for them.
     pub(super) merged_away: BTreeSet<RegionId>,
     pub(super) notes: ChangeNotes,
+    pub(super) change_index: ChangeIndex,
 }
 
 impl Applier {
@@ -57,12 +59,18 @@ impl Applier {
             parked: BTreeMap::new(),
             merged_away: BTreeSet::new(),
             notes: ChangeNotes::new(0),
+            change_index: ChangeIndex::default(),
         }
     }
 
     /// Notes the changes of followed raw keys in `notes`.
     pub fn with_change_notes(self, notes: ChangeNotes) -> Applier {
         Applier { notes, ..self }
+    }
+
+    /// Reports the summaries of the regions to the index of the store.
+    pub fn with_change_index(self, change_index: ChangeIndex) -> Applier {
+        Applier { change_index, ..self }
     }
 
     /// Executes tasks in order. When this returns, everything it reports is written (not synced).
@@ -134,9 +142,10 @@ impl Applier {
         self.flush()?;
         let id = RegionId::from(region.id);
         let stored = self.engine.snapshot();
-        check_state(id, stored.as_ref(), state)?;
+        let summary = check_state(id, stored.as_ref(), state)?;
+        let summarizer = Summarizer::new(summary, state.applied_index);
         let sessions = Sessions::load(id, self.engine.as_ref())?;
-        let mut apply = RegionApply::new(region, peer, state, sessions);
+        let mut apply = RegionApply::new(region, peer, state, sessions, summarizer);
         let record = RegionRecord::read(stored.as_ref(), id)?;
         if let Some(record) = record {
             apply.merging = record.merging;
@@ -147,6 +156,8 @@ impl Applier {
         self.blocked.remove(&id);
         self.parked.remove(&id);
         self.merged_away.remove(&id);
+        self.change_index.forget(id);
+        self.change_index.before_write([(id, apply.for_change_index())]);
         self.regions.insert(id, Box::new(apply));
         Ok(())
     }
@@ -250,10 +261,13 @@ impl Applier {
                 source,
             };
             let was_damaged = apply.damage.is_some();
+            let last_raw_change = apply.summarizer.summary.last_raw_change;
             let created = apply.apply(entry, content, replies, &mut context)?;
             let ops = &self.batch.accepted()[first_op..];
-            self.notes.on_entry(apply.region(), apply.state.applied_index, ops);
+            apply.summarizer.add(apply.state.applied_index, ops);
+            self.notes.on_entry(apply.region(), apply.state.applied_index, last_raw_change, ops);
             if let Some(source) = merged {
+                self.change_index.forget(source);
                 self.notes.forget(source);
                 self.notes.forget(region);
             }
@@ -298,12 +312,16 @@ impl Applier {
 
     /// Writes everything executed so far, data and apply states in one batch.
     pub(super) fn flush(&mut self) -> Result<(), ApplyError> {
-        for region in std::mem::take(&mut self.changed) {
-            if let Some(apply) = self.regions.get(&region) {
-                self.batch.put_local(Key::ApplyState(region).encode(), apply.state.encode());
-            }
+        let changed = std::mem::take(&mut self.changed);
+        let changed = changed.iter().filter_map(|id| Some((*id, self.regions.get(id)?)));
+        for (id, apply) in changed.clone() {
+            let record = apply.summarizer.summary.encode_with(&apply.state);
+            self.batch.put_local(Key::ApplyState(id).encode(), record);
         }
+        let summaries = changed.map(|(id, apply)| (id, apply.for_change_index()));
+        let with_raw_writes = self.change_index.before_write(summaries);
         self.batch.write(self.engine.as_ref())?;
+        self.change_index.after_raw_writes(&with_raw_writes);
         Ok(())
     }
 
@@ -318,7 +336,7 @@ impl Applier {
         if is_overtaken(region, engine.as_ref(), apply.state)? {
             return Ok(None);
         }
-        check_state(region, engine.as_ref(), apply.state)?;
+        let summary = check_state(region, engine.as_ref(), apply.state)?;
         let ApplyState { applied_index, applied_term, state_hash, gc_safe_point, .. } = apply.state;
         // A frozen region has not changed since its `PrepareMerge`. A peer that has this entry may
         // be merged at any time, and ignores a snapshot that ends there.
@@ -334,7 +352,7 @@ impl Applier {
             gc_safe_point,
             merging,
         };
-        Ok(Some(SnapshotReady { region, to, meta, engine }))
+        Ok(Some(SnapshotReady { region, to, meta, summary: Box::new(summary), engine }))
     }
 
     pub(super) fn result(&mut self, region: RegionId) -> Option<ApplyResult> {
@@ -360,29 +378,21 @@ fn is_overtaken(
     engine: &dyn engine::Snapshot,
     known: ApplyState,
 ) -> Result<bool, ApplyError> {
-    let found = stored_state(region, engine)?;
-    Ok(found.is_some_and(|found| found.applied_index > known.applied_index))
+    let found = Summary::read(engine, region)?;
+    Ok(found.is_some_and(|(found, _)| found.applied_index > known.applied_index))
 }
 
-fn stored_state(
-    region: RegionId,
-    engine: &dyn engine::Snapshot,
-) -> Result<Option<ApplyState>, ApplyError> {
-    let stored = engine.get(Cf::Raft, &Key::ApplyState(region).encode())?;
-    Ok(stored.as_deref().and_then(ApplyState::decode))
-}
-
-/// Checks that the engine holds the apply state that the caller expects.
+/// Checks that the engine holds the apply state that the caller expects. Returns its summary.
 fn check_state(
     region: RegionId,
     engine: &dyn engine::Snapshot,
     expected: ApplyState,
-) -> Result<(), ApplyError> {
-    let found = stored_state(region, engine)?;
-    if found == Some(expected) {
-        Ok(())
-    } else {
-        Err(ApplyError::WrongState { region, found, expected })
+) -> Result<Summary, ApplyError> {
+    match Summary::read(engine, region)? {
+        Some((found, summary)) if found == expected => Ok(summary),
+        other => {
+            Err(ApplyError::WrongState { region, found: other.map(|(found, _)| found), expected })
+        }
     }
 }
 

@@ -84,6 +84,7 @@ impl Applier {
         self.flush()?;
         let id = RegionId::from(region.id);
         let applied = self.regions.remove(&id);
+        self.change_index.forget(id);
         self.notes.forget(id);
         let stored = self.stored_record(id)?;
         if let Some(found) = stored.filter(|found| found.state == PeerState::Tombstone) {

@@ -119,6 +119,7 @@ impl RegionApply {
         self.set_region(region.clone(), context);
         self.sessions.absorb(&source.sessions, index, context.engine, context.batch)?;
         self.state.gc_safe_point = self.state.gc_safe_point.max(source.state.gc_safe_point);
+        self.summarizer.absorb(&source.summarizer, index);
         source.end(context);
         self.effects.push(Effect::Merged { region, source: merged });
         Ok(())

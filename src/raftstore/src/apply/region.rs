@@ -23,6 +23,7 @@ use crate::keys::Key;
 use crate::records::{Damage, MergeState, RegionRecord};
 use crate::reply::Reply;
 use crate::session::Session;
+use crate::summary::{AppliedRegion, ScanMark, Summarizer};
 
 /// What execution needs beside the region.
 pub(super) struct Context<'a> {
@@ -120,6 +121,7 @@ pub(super) struct RegionApply {
     pub(super) damage: Option<Damage>,
     pub(super) state: ApplyState,
     pub(super) sessions: Sessions,
+    pub(super) summarizer: Summarizer,
     /// The merge of which the region is the source, if any.
     pub(super) merging: Option<MergeState>,
     /// The entries that wait while the region is a merge target and its source is behind.
@@ -138,6 +140,7 @@ impl RegionApply {
         peer: PeerId,
         state: ApplyState,
         sessions: Sessions,
+        summarizer: Summarizer,
     ) -> RegionApply {
         let id = region.id.into();
         RegionApply {
@@ -150,6 +153,7 @@ impl RegionApply {
             damage: None,
             state,
             sessions,
+            summarizer,
             merging: None,
             blocked: None,
             effects: Vec::new(),
@@ -168,6 +172,11 @@ impl RegionApply {
 
     pub(super) fn epoch(&self) -> Epoch {
         Epoch::from(&self.region.region_epoch.unwrap_or_default())
+    }
+
+    pub(super) fn for_change_index(&self) -> AppliedRegion {
+        let Summarizer { summary, last_lock_write, .. } = self.summarizer;
+        AppliedRegion { summary, last_lock_write, gc_safe_point: self.state.gc_safe_point }
     }
 
     /// Replaces the region's description and adds its record to the batch.
@@ -214,7 +223,7 @@ impl RegionApply {
         match content {
             Content::Nothing => {}
             Content::Command(Command::Write { epoch, requests }) => {
-                let at = Position { index, epoch };
+                let at = Position { index, epoch, mark: ScanMark::decode(&entry.context) };
                 self.write(at, requests, replies, &mut hash, context)?;
             }
             Content::Command(Command::CompactLog { index, term }) => {
@@ -284,6 +293,9 @@ impl RegionApply {
             let error = self.epoch_not_match();
             context.replies.extend(replies.map(|reply| (reply, Err(error.clone()))));
             return Ok(());
+        }
+        if let Some(mark) = at.mark {
+            self.summarizer.on_mark(mark);
         }
         for request in requests {
             let result = self.request(at.index, request, hash, context)?;
@@ -388,11 +400,12 @@ impl RegionApply {
     }
 }
 
-/// Index of a write command, and the epoch for which it was proposed.
+/// Index of a write command, the epoch for which it was proposed, and the mark in its entry.
 #[derive(Clone, Copy)]
 struct Position {
     index: LogIndex,
     epoch: Epoch,
+    mark: Option<ScanMark>,
 }
 
 /// Largest previous value of a compare-and-swap that a session remembers.

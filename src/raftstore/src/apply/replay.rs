@@ -23,6 +23,7 @@ use super::split::parts;
 use super::state::ApplyState;
 use crate::command::Command;
 use crate::records::RegionRecord;
+use crate::summary::{Summarizer, Summary};
 
 pub(crate) struct Replay<'a> {
     engine: &'a dyn Engine,
@@ -53,7 +54,9 @@ impl<'a> Replay<'a> {
         // Region 0 has no sessions: without data none are read.
         let sessions = Sessions::load(if self.with_data { id } else { 0.into() }, self.engine)?;
         let peer = record.peer.unwrap_or_default().id.into();
-        let mut apply = RegionApply::new(record.region.clone(), peer, state, sessions);
+        // The region that a recovery creates begins without a summary, so this one is not stored.
+        let summarizer = Summarizer::new(Summary::default(), state.applied_index);
+        let mut apply = RegionApply::new(record.region.clone(), peer, state, sessions, summarizer);
         apply.merging.clone_from(&record.merging);
         let mut later = Vec::new();
         let mut version = apply.epoch().version;

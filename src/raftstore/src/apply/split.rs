@@ -197,7 +197,8 @@ impl RegionApply {
         record.damage = self.damage;
         context.batch.put_local(Key::RegionState(id).encode(), record.encode().to_vec());
         let sessions = sessions.write_to(id, context.batch);
-        let mut part = RegionApply::new(region.clone(), me.id.into(), state, sessions);
+        let summarizer = self.summarizer.for_part(INITIAL_INDEX);
+        let mut part = RegionApply::new(region.clone(), me.id.into(), state, sessions, summarizer);
         part.damage = self.damage;
         part
     }

@@ -15,10 +15,10 @@ use super::state::ApplyState;
 use crate::command::WriteResult;
 use crate::error::RegionError;
 use crate::keys::region_key;
-use crate::raw_value;
 use crate::records::{Damage, MergeState};
 use crate::reply::Reply;
 use crate::session::ClientId;
+use crate::summary::Summary;
 
 #[derive(Debug)]
 pub enum ApplyTask {
@@ -118,8 +118,6 @@ pub struct Growth {
     /// Bytes of keys and values written, new or overwritten.
     pub written_bytes: u64,
     pub written_keys: u64,
-    /// The written keys that are raw values with an expiry.
-    pub expiring_keys: u64,
     /// Keys deleted, whether they existed or not.
     pub deleted_keys: u64,
     /// The deleted keys that are locks of transactions.
@@ -134,9 +132,6 @@ impl Growth {
             Op::Put { cf, key, value } => {
                 self.written_bytes += (region_key(*cf, key).len() + value.len()) as u64;
                 self.written_keys += 1;
-                let expires = *cf == Cf::Raw
-                    && raw_value::decode_slice(value).is_ok_and(|raw| raw.expires_at.is_some());
-                self.expiring_keys += u64::from(expires);
             }
             Op::Delete { cf, .. } => {
                 self.deleted_keys += 1;
@@ -151,7 +146,6 @@ impl AddAssign for Growth {
     fn add_assign(&mut self, more: Growth) {
         self.written_bytes += more.written_bytes;
         self.written_keys += more.written_keys;
-        self.expiring_keys += more.expiring_keys;
         self.deleted_keys += more.deleted_keys;
         self.deleted_locks += more.deleted_locks;
         self.deleted_ranges += more.deleted_ranges;
@@ -162,7 +156,6 @@ impl SubAssign for Growth {
     fn sub_assign(&mut self, less: Growth) {
         self.written_bytes -= less.written_bytes;
         self.written_keys -= less.written_keys;
-        self.expiring_keys -= less.expiring_keys;
         self.deleted_keys -= less.deleted_keys;
         self.deleted_locks -= less.deleted_locks;
         self.deleted_ranges -= less.deleted_ranges;
@@ -301,13 +294,14 @@ pub struct SnapshotReady {
     /// The peer that needs the snapshot.
     pub to: PeerId,
     pub meta: SnapshotMeta,
+    pub summary: Box<Summary>,
     /// Frozen data: exactly the state at `meta.index`.
     pub engine: Arc<dyn engine::Snapshot>,
 }
 
 impl std::fmt::Debug for SnapshotReady {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { region, to, meta, engine: _ } = self;
+        let Self { region, to, meta, summary: _, engine: _ } = self;
         f.debug_struct("SnapshotReady")
             .field("region", region)
             .field("to", to)

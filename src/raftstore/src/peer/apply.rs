@@ -129,7 +129,6 @@ impl Peer {
         self.trim_entry_cache(context.entry_cache_bytes);
         self.raise_safe_point(result.gc_safe_point);
         self.size.grow(result.growth);
-        self.expiring_writes += result.growth.expiring_keys;
         if self.is_leader() {
             self.load.on_applied(&result.growth);
         }

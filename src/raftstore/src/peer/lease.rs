@@ -175,6 +175,6 @@ impl Peer {
         };
         let bound = |follower: &Follower| Some((follower.id, follower.support.clone()?));
         let followers = state.followers.iter().filter_map(bound).collect();
-        delegate.set_lease(Lease { followers, limit });
+        context.registry.set_lease(delegate, Lease { followers, limit });
     }
 }

@@ -126,8 +126,6 @@ pub(crate) struct Peer {
     stale_check: StaleCheck,
     size: RegionSize,
     load: RegionLoad,
-    /// Raw values with an expiry that were applied since the peer was opened.
-    expiring_writes: u64,
     consistency: Option<Box<ConsistencyChecks>>,
     /// The index of the last snapshot that was installed since the store was opened.
     restored_index: LogIndex,
@@ -160,7 +158,6 @@ impl Peer {
             stale_check: StaleCheck::default(),
             size: RegionSize::default(),
             load: RegionLoad::default(),
-            expiring_writes: 0,
             consistency: None,
             restored_index: LogIndex(0),
             binding: None,

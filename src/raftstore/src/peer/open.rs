@@ -24,6 +24,7 @@ use crate::config::Config;
 use crate::keys::Key;
 use crate::membership::conf_state;
 use crate::records::{self, Corruption, INITIAL_INDEX, INITIAL_TERM, ReadError, RegionRecord};
+use crate::summary::Summary;
 
 /// The hard state of every peer of a bootstrapped or split-off region.
 const INITIAL_HARD_STATE: HardState =
@@ -107,7 +108,7 @@ impl Peer {
         let storage = initial_storage(&region, &state, engine);
         let peer = Peer::build(region, me, storage, ApplyProgress::unregistered(&state), config)?;
         batch.put(Cf::Raft, Key::RegionState(id).encode(), record.encode());
-        batch.put(Cf::Raft, Key::ApplyState(id).encode(), state.encode());
+        batch.put(Cf::Raft, Key::ApplyState(id).encode(), Summary::default().encode_with(&state));
         let hard_state = records::encode_hard_state(&INITIAL_HARD_STATE);
         batch.put(Cf::Raft, Key::HardState(id).encode(), hard_state);
         Ok((peer, register))

@@ -195,7 +195,7 @@ mod tests {
             merging: None,
         };
         let engine = Arc::new(MemEngine::new()).snapshot();
-        SnapshotReady { region: 2.into(), to: TO, meta, engine }
+        SnapshotReady { region: 2.into(), to: TO, meta, summary: Default::default(), engine }
     }
 
     #[test]

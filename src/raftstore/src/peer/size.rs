@@ -113,6 +113,10 @@ impl RegionSize {
         }
     }
 
+    pub(super) fn is_measured(&self) -> bool {
+        self.measured.is_some()
+    }
+
     /// The part of the approximate size that no size check has confirmed.
     pub(crate) fn unmeasured_bytes(&self) -> u64 {
         self.approximate().bytes.saturating_sub(self.measured.unwrap_or_default().bytes)

@@ -18,7 +18,9 @@ use crate::error::RegionError;
 use crate::keys::Family;
 use crate::msg::WriteRequest;
 use crate::reply::Reply;
+use crate::request_header::RequestHeader;
 use crate::session::{ClientId, Session};
+use crate::summary::ScanMark;
 
 /// An upper bound of what one mutation or request takes in an entry beside its keys and values.
 const PART_OVERHEAD_BYTES: usize = 64;
@@ -159,6 +161,26 @@ impl Peer {
         self.load.on_write(&request);
         self.announce_safe_point(&request);
         self.requests.writes.push(self.epoch().version, request, size_bytes, reply);
+    }
+
+    /// Proposes the mark of a scan, in an entry of its own that writes nothing.
+    pub(crate) fn mark_scan(
+        &mut self,
+        header: &RequestHeader,
+        mark: ScanMark,
+        reply: Reply<WriteResult>,
+        context: &Context<'_>,
+    ) {
+        if let Err(error) = self.check_request(header, context) {
+            return reply.fail(error);
+        }
+        let nothing = Request::Mutate { mutations: Vec::new(), session: None };
+        let command = Command::Write { epoch: self.epoch(), requests: vec![nothing] };
+        match self.raft.propose(mark.encode(), command.encode()) {
+            Ok(index) => self.on_proposed(index, vec![reply], context),
+            Err(Error::UncommittedFull { .. }) => reply.fail(RegionError::ServerIsBusy),
+            Err(_) => reply.fail(self.not_leader()),
+        }
     }
 
     /// Marks sessions as used. A write with the sequence number 0 does that and nothing else;

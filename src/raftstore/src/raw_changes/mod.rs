@@ -10,7 +10,8 @@
 //! 1. An entry is noted before it is written to the engine, and a reader takes its snapshot before
 //!    it looks at the notes. So a note may be ahead of the snapshot, but lacks nothing of it.
 //! 2. A note covers consecutive entries. It begins anew after a gap, such as a Raft snapshot, and
-//!    at a merge, which brings changes from another log.
+//!    at a merge, which brings changes from another log. It reaches back to the last change of raw
+//!    data that the region's [`crate::summary`] knows, and a later cursor needs no note at all.
 //! 3. A page has the values of one snapshot, and its cursor is that snapshot's applied index.
 //! 4. Reading removes nothing, so readers are independent. Only the limit of memory removes runs.
 //!

@@ -90,13 +90,20 @@ impl ChangeNotes {
     }
 
     /// Notes the operations of an entry, before they are written. Entries without any count too.
-    pub(crate) fn on_entry(&self, region: &metapb::Region, index: LogIndex, ops: &[Op]) {
+    /// `last_change` is the last earlier entry that has changed raw data.
+    pub(crate) fn on_entry(
+        &self,
+        region: &metapb::Region,
+        index: LogIndex,
+        last_change: LogIndex,
+        ops: &[Op],
+    ) {
         if !self.is_on.load(Ordering::Relaxed) {
             return;
         }
         let state = &mut *self.state.lock();
         let note = state.notes.entry(region.id.into()).or_default();
-        note.advance(region, index, &state.followed);
+        note.advance(region, index, last_change, &state.followed);
         for op in ops {
             state.generation_bytes += note.add(op, state.generation);
         }

@@ -4,19 +4,18 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use engine::{Cf, KeyRange, Result, Snapshot};
-use prost::Message;
-use proto::ids::RegionId;
 use proto::kvrpcpb::{self, RawChangesPage, RawChangesQuery};
 use proto::limits::SCAN_LIMIT_MAX;
-use proto::{flotillapb, metapb};
+use proto::metapb;
 use raft::LogIndex;
 
 use super::changes::Changes;
 use super::followed::{intersection, user_range};
 use super::notes::{ChangeNotes, Cursor};
 use super::values::ValueReader;
-use crate::keys::{Key, RawCf, raw_bounds, raw_user_key};
+use crate::keys::{RawCf, raw_bounds, raw_user_key};
 use crate::raw_value::{self, RawValue, UnixMs};
+use crate::summary::Summary;
 
 /// The most bytes of keys and values in a page. A larger value is returned only for a limit of one
 /// key, so that a reader with many requests in flight can bound its memory.
@@ -55,7 +54,10 @@ pub fn read_page(
         return Ok(RawChangesPage::default());
     }
     notes.follow_query(&user_keys);
-    let present = cursor_of(snapshot, region.id.into())?;
+    // A standalone store has no log.
+    let stored = Summary::read(snapshot, region.id.into())?;
+    let present =
+        stored.map(|(state, _)| Cursor { region: region.id.into(), index: state.applied_index });
     let cursor = present.map(Cursor::encode).unwrap_or_default();
     let page = RawChangesPage { cursor, ..RawChangesPage::default() };
     if request.query.cursor_only {
@@ -68,8 +70,14 @@ pub fn read_page(
     let range = engine_keys(request.cf);
     let keys_max = request.limit.clamp(1, SCAN_LIMIT_MAX);
     let mut builder = PageBuilder { page, range, keys_max, keys: 0, bytes: 0, now, on_pair };
-    let cursors = Cursor::decode(&request.query.since).zip(present);
-    match cursors.and_then(|(since, present)| notes.between(since, present, &user_keys)) {
+    let changes_between = |(since, present): (Cursor, Cursor)| {
+        let (_, summary) = stored?;
+        match is_unchanged(&summary, since, present) {
+            true => Some(Changes::default()),
+            false => notes.between(since, present, &user_keys),
+        }
+    };
+    match Cursor::decode(&request.query.since).zip(present).and_then(changes_between) {
         Some(changes) => {
             builder.add_changes(snapshot, &changes)?;
             for cf in RawCf::ALL.into_iter().filter(|cf| changes.is_unchanged(&engine_keys(*cf))) {
@@ -81,11 +89,12 @@ pub fn read_page(
     Ok(builder.page)
 }
 
-/// Returns `None` for a standalone store, which has no log.
-fn cursor_of(snapshot: &dyn Snapshot, region: RegionId) -> Result<Option<Cursor>> {
-    let stored = snapshot.get(Cf::Raft, &Key::ApplyState(region).encode())?;
-    let state = stored.and_then(|stored| flotillapb::ApplyState::decode(stored).ok());
-    Ok(state.map(|state| Cursor { region, index: LogIndex(state.applied_index) }))
+/// Whether the summary shows that no raw key has changed between two cursors. That needs no note.
+fn is_unchanged(summary: &Summary, since: Cursor, present: Cursor) -> bool {
+    let has_never_had_raw_data = summary.last_raw_change == LogIndex(0);
+    let unchanged_indexes = summary.last_raw_change..=present.index;
+    has_never_had_raw_data
+        || (since.region == present.region && unchanged_indexes.contains(&since.index))
 }
 
 fn user_key(engine_key: &[u8]) -> Bytes {

@@ -49,26 +49,32 @@ pub(super) struct RegionNote {
 }
 
 impl RegionNote {
-    /// Moves on to the entry at `index`, whose operations are added next.
-    pub(super) fn advance(&mut self, region: &metapb::Region, index: LogIndex, keys: &Followed) {
+    /// Moves on to the entry at `index`, whose operations are added next. No entry between
+    /// `last_change` and this one has changed raw data.
+    pub(super) fn advance(
+        &mut self,
+        region: &metapb::Region,
+        index: LogIndex,
+        last_change: LogIndex,
+        keys: &Followed,
+    ) {
         if self.last_index.next() != index {
             *self = RegionNote { last_index: LogIndex(index.0 - 1), ..RegionNote::default() };
         }
         if self.followed_version != keys.version() {
             self.followed_version = keys.version();
-            self.cover(region, keys);
+            self.cover(region, keys, last_change);
         }
         self.last_index = index;
     }
 
-    /// Covers the followed keys from the next entry on. Keys that were covered keep their index.
-    fn cover(&mut self, region: &metapb::Region, followed: &Followed) {
+    /// Covers the followed keys after an index. Keys that were covered keep their index.
+    fn cover(&mut self, region: &metapb::Region, followed: &Followed, after: LogIndex) {
         let mut covered = Vec::new();
         for Covered { range, after } in self.covered.drain(..) {
             let still_followed = followed.within(&range).into_iter();
             covered.extend(still_followed.map(|range| Covered { range, after }));
         }
-        let after = self.last_index;
         let whole_region = user_range(&region.start_key, &region.end_key);
         for range in followed.within(&whole_region) {
             if covered.len() > COVERED_RANGES_MAX {

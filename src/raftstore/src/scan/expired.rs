@@ -10,6 +10,7 @@ use proto::metapb;
 use crate::command::{Mutation, Request};
 use crate::keys::{self, Family, RawCf};
 use crate::raw_value::{self, UnixMs};
+use crate::summary::rows_of;
 
 /// A batch ends when one of these limits is reached: rows read, bytes read, or expired keys found.
 const BATCH_ROWS: usize = 4096;
@@ -43,8 +44,8 @@ pub struct ExpiredBatch {
     pub expired: Vec<(RawCf, Bytes)>,
     /// Number of rows that were read.
     pub rows: usize,
-    /// The earliest expiry among the values that have not expired.
-    pub earliest: Option<UnixMs>,
+    /// The values that will expire later: when, and as how many rows each counts.
+    pub later: Vec<(UnixMs, u64)>,
     /// The start of the next batch; `None` at the end of the region.
     pub rest: Option<Cursor>,
 }
@@ -80,7 +81,7 @@ pub fn find_expired(
         if found.is_expired(now) {
             batch.expired.push((cf, Bytes::copy_from_slice(key)));
         } else if let Some(at) = found.expires_at {
-            batch.earliest = Some(batch.earliest.map_or(at, |earliest| earliest.min(at)));
+            batch.later.push((at, rows_of(key.len() + stored.len())));
         }
         more = iter.next()?;
     }

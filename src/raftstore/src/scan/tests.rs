@@ -200,7 +200,7 @@ fn expired_values_are_found_in_batches_inside_the_region() {
         let piece = piece.expect("engine");
         assert!(piece.expired.len() <= 256);
         found.extend(piece.expired);
-        earliest = earliest.into_iter().chain(piece.earliest).min();
+        earliest = earliest.into_iter().chain(piece.later.iter().map(|(at, _)| *at)).min();
         pieces += 1;
         from = piece.rest;
         if from.is_none() {

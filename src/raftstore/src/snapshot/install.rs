@@ -112,7 +112,7 @@ pub fn install(
     let old = RegionRecord::read(engine.snapshot().as_ref(), region);
     let old = old.map_err(|source| InstallError::Record { region, source })?;
     clear(engine, meta, old.as_ref()).map_err(failed)?;
-    let (state, mut reader) = receive::open(files, file.id, meta).map_err(damaged)?;
+    let (state, summary, mut reader) = receive::open(files, file.id, meta).map_err(damaged)?;
 
     let mut batch = WriteBatch::new();
     let mut next = reader.next().map_err(damaged)?;
@@ -140,7 +140,7 @@ pub fn install(
         record.merging = meta.merging.clone();
     }
     batch.put(Cf::Raft, Key::RegionState(region).encode(), record.encode());
-    batch.put(Cf::Raft, Key::ApplyState(region).encode(), state.encode());
+    batch.put(Cf::Raft, Key::ApplyState(region).encode(), summary.encode_with(&state));
     batch.delete(Cf::Raft, Key::PendingSnapshot(region).encode());
     engine.write(&batch).map_err(failed)?;
     engine.sync().map_err(failed)?;

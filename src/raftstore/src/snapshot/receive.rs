@@ -20,6 +20,7 @@ use super::meta::{MetaError, decode_meta};
 use super::records::{ContentError, RecordReader};
 use super::spool::{self, SpoolError, SpoolReader, Totals};
 use crate::apply::{ApplyState, SnapshotMeta};
+use crate::summary::Summary;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReceiveLimits {
@@ -200,7 +201,7 @@ pub(super) fn check(
     id: SnapshotFileId,
     meta: &SnapshotMeta,
 ) -> Result<u64, ContentError> {
-    let (_, mut reader) = open(files, id, meta)?;
+    let (_, _, mut reader) = open(files, id, meta)?;
     let mut pairs = 1;
     while reader.next()?.is_some() {
         pairs += 1;
@@ -210,12 +211,12 @@ pub(super) fn check(
 
 pub(super) type FileReader = RecordReader<SpoolReader<Box<dyn io::Read + Send>>>;
 
-/// Opens a file. Returns its apply state and a reader of the other records.
+/// Opens a file. Returns its apply state, its summary and a reader of the other records.
 pub(super) fn open(
     files: &dyn SnapshotFiles,
     id: SnapshotFileId,
     meta: &SnapshotMeta,
-) -> Result<(ApplyState, FileReader), ContentError> {
+) -> Result<(ApplyState, Summary, FileReader), ContentError> {
     let file = files.open(id).map_err(SpoolError::Io)?;
     RecordReader::open(SpoolReader::open(file)?, meta)
 }

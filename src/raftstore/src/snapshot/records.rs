@@ -1,7 +1,7 @@
 //! The content of a snapshot: a sequence of records, in this order and each part with strictly
 //! ascending keys:
 //!
-//! 1. the apply state of the region, at the position that the snapshot claims;
+//! 1. the apply state of the region, at the position that the snapshot claims, with its summary;
 //! 2. the sessions;
 //! 3. the data, one range after the other as in [`keys::data_ranges`].
 //!
@@ -19,6 +19,7 @@ use super::spool::{ChunkSource, SpoolError};
 use crate::apply::{ApplyState, SESSIONS_MAX, SnapshotMeta, is_session};
 use crate::keys::{self, Key};
 use crate::raw_value;
+use crate::summary::Summary;
 
 /// The longest engine keys are transactional ones.
 const ENGINE_KEY_BYTES_MAX: usize = keys::TXN_KEY_BYTES_MAX;
@@ -94,7 +95,7 @@ impl<C: ChunkSource> RecordReader<C> {
     pub(super) fn open(
         chunks: C,
         meta: &SnapshotMeta,
-    ) -> Result<(ApplyState, RecordReader<C>), ContentError> {
+    ) -> Result<(ApplyState, Summary, RecordReader<C>), ContentError> {
         let mut reader = RecordReader {
             chunks,
             buffer: BytesMut::new(),
@@ -107,8 +108,10 @@ impl<C: ChunkSource> RecordReader<C> {
         let wrong = ContentError::WrongState { index: meta.index };
         let Some(record) = reader.record()? else { return Err(wrong) };
         let key = Key::ApplyState(reader.region).encode();
-        match ApplyState::decode(&record.value) {
-            Some(state) if record.key == key && state == apply_state(meta) => Ok((state, reader)),
+        match Summary::decode_with_state(&record.value) {
+            Some((state, summary)) if record.key == key && state == apply_state(meta) => {
+                Ok((state, summary, reader))
+            }
             _ => Err(wrong),
         }
     }

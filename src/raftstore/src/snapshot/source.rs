@@ -36,7 +36,7 @@ impl SnapshotSource {
         let state = records::apply_state(meta);
         let mut buffer = BytesMut::new();
         let key = Key::ApplyState(ready.region).encode();
-        records::put(&mut buffer, Cf::Raft, &key, &state.encode());
+        records::put(&mut buffer, Cf::Raft, &key, &ready.summary.encode_with(&state));
         SnapshotSource { ready, sections, buffer, totals: Totals::default(), done: false }
     }
 

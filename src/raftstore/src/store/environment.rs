@@ -10,6 +10,7 @@ use crate::local_reader::ReadRegistry;
 use crate::peer::Context;
 use crate::store_liveness::StoreLiveness;
 use crate::store_reports::{DiskUsage, StoreReport, StoreReports};
+use crate::summary::ChangeIndex;
 use crate::support::HeldSupport;
 use crate::time::Instant;
 
@@ -58,8 +59,8 @@ impl Environment {
             heartbeat_ticks: config.heartbeat_ticks,
             deferral_ticks: 1,
             support: HeldSupport::new(&config),
+            registry: Arc::new(ReadRegistry::new(ChangeIndex::new(config.process_id()))),
             config,
-            registry: Arc::default(),
             liveness: StoreLiveness::default(),
             reports: StoreReports::default(),
             disk: DiskUsage::Normal,

@@ -7,12 +7,14 @@ use proto::metapb;
 use super::failover::ClientRequest;
 use super::{Drain, Store};
 use crate::apply::{ApplyResult, ApplyTask, Effect};
+use crate::command::WriteResult;
 use crate::config::UNREACHABLE_REPORT_TICKS;
 use crate::error::RegionError;
 use crate::msg::{AdminCommand, AdminRequest, RequestHeader, StoreMsg};
 use crate::peer::Peer;
 use crate::ready::Outbox;
 use crate::reply::Reply;
+use crate::summary::ScanMark;
 use crate::time::Instant;
 
 impl Store {
@@ -48,6 +50,7 @@ impl Store {
             StoreMsg::CheckConsistency { header, reply } => {
                 self.on_check_consistency(&header, reply);
             }
+            StoreMsg::MarkScan { header, mark, reply } => self.on_scan_mark(&header, mark, reply),
             StoreMsg::SplitIds { request, ids } => self.on_split_ids(&request, ids),
             StoreMsg::SplitChecked(checked) => self.on_split_checked(checked),
             StoreMsg::HashComputed(hash) => self.on_hash_computed(hash),
@@ -220,6 +223,13 @@ impl Store {
         self.reply_when_persisted(reply);
     }
 
+    fn on_scan_mark(&mut self, header: &RequestHeader, mark: ScanMark, reply: Reply<WriteResult>) {
+        if !self.peers.contains(header.region) {
+            return reply.fail(self.no_peer(header));
+        }
+        self.with_peer(header.region, |peer, context| peer.mark_scan(header, mark, reply, context));
+    }
+
     fn on_bootstrap(&mut self, region: metapb::Region, reply: Reply<()>) {
         let id = RegionId::from(region.id);
         if self.peers.contains(id) {
@@ -298,6 +308,7 @@ impl Store {
         let error = RegionError::StoreStopped { reason };
         match msg {
             StoreMsg::Write(write) => write.reply.fail(error),
+            StoreMsg::MarkScan { reply, .. } => reply.fail(error),
             StoreMsg::Read(read) => read.reply.fail(error),
             StoreMsg::Bootstrap { reply, .. }
             | StoreMsg::Fence { reply, .. }

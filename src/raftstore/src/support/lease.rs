@@ -49,7 +49,7 @@ impl Support {
 }
 
 /// What a leader's lease rests on. The default is no lease.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Lease {
     /// The bound followers, each with the support under which it is bound.
     pub(crate) followers: Box<[(PeerId, Arc<Support>)]>,

@@ -149,7 +149,9 @@ impl Worker {
             delay: options.log_sync_delay,
         };
         let applier = apply_loop::ApplyLoop {
-            applier: Applier::new(engine.clone()).with_change_notes(change_notes.clone()),
+            applier: Applier::new(engine.clone())
+                .with_change_notes(change_notes.clone())
+                .with_change_index(reader.change_index().clone()),
             engine: engine.clone(),
             start_read,
             scans: scan,

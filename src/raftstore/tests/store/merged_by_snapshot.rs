@@ -86,7 +86,8 @@ fn receive_snapshot(cluster: &mut Cluster, end: Bytes, version: u64) {
     };
     let to = PeerId::from(here.peer.id);
     let engine = engine.snapshot();
-    let mut source = SnapshotSource::new(SnapshotReady { region: ID.into(), to, meta, engine });
+    let ready = SnapshotReady { region: ID.into(), to, meta, summary: Default::default(), engine };
+    let mut source = SnapshotSource::new(ready);
     let files: Arc<dyn SnapshotFiles> = Arc::new(cluster.node(3).files.clone());
     let mut receiver = SnapshotReceiver::begin(files, ReceiveLimits::default(), &message).unwrap();
     let mut file = None;

@@ -89,12 +89,14 @@ fn the_expiry_of_one_large_value_is_noticed_by_a_size_check() {
         cluster.tick(41);
     };
     fill(&mut cluster, 0, 20);
-    assert_eq!(cluster.status(1).expiring_writes, 0);
+    let next_expiry =
+        |cluster: &mut Cluster| cluster.status(1).summary.unwrap().expiries.earliest();
+    assert_eq!(next_expiry(&mut cluster), None);
     let cf = RawCf::Default;
     let value = vec![0; 5000].into();
     let now = UnixMs(1);
     mutate(&mut cluster, Mutation::PutExpiring { cf, key: "large".into(), value, expires_at: now });
-    assert_eq!(cluster.status(1).expiring_writes, 1);
+    assert_eq!(next_expiry(&mut cluster), Some(now.0));
     assert!(cluster.status(1).approximate_bytes > 7000);
     mutate(&mut cluster, Mutation::DeleteExpired { cf, key: "large".into(), now });
     assert_eq!(cluster.status(1).approximate_bytes, 2000);

@@ -31,12 +31,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engine::{Cf, Engine, Snapshot};
+use internal::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use proto::ids::RegionId;
 use proto::metapb;
 use raftstore::command::{Request, WriteResult};
 use raftstore::keys::{self, RawCf};
 use raftstore::raw_changes::ChangeNotes;
 use raftstore::raw_value::{self, RawValue, UnixMs};
+use raftstore::summary::ChangeIndex;
 use raftstore::{Grant, ReadMeter, ReadMiss, ReadPermit, RegionError, Reply, RequestHeader};
 use txn::concurrency::Leadership;
 use txn::{RegionSnapshot, ReplyMemory, TimeStamp};
@@ -73,6 +75,19 @@ pub(crate) trait Backend: Send + Sync + 'static {
     /// The notes of changed raw keys.
     fn change_notes(&self) -> ChangeNotes;
 
+    /// The summaries of the regions.
+    fn change_index(&self) -> &ChangeIndex;
+
+    /// Answers `ChangedRanges`, once the memory locks of its range were collected.
+    fn changed_ranges(
+        &self,
+        request: &ChangedRangesRequest,
+        memory_locks: &[Bytes],
+    ) -> ChangedRangesResponse;
+
+    /// Finds out which regions no longer hold locks. It may wait for the disk.
+    fn check_locks(&self);
+
     /// Reports an engine error: the store must stop and give the reason.
     fn engine_failed(&self, error: &engine::Error);
 }
@@ -85,6 +100,14 @@ pub(crate) struct RegionReader<'a> {
     grant: Option<Grant<'a>>,
     now: UnixMs,
     reply_bytes_max: usize,
+}
+
+/// What a region's transactions may have left, if that is known under this leadership.
+pub(crate) fn writes_of(
+    index: &ChangeIndex,
+    leadership: Leadership,
+) -> Option<raftstore::summary::Writes> {
+    index.writes(leadership.region, ::raft::Term(leadership.term), leadership.version)
 }
 
 /// Where a read finds the data, and how long it may take.

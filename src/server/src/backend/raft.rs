@@ -7,10 +7,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::Engine;
+use internal::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use proto::ids::RegionId;
 use proto::metapb;
 use raftstore::command::{Request, WriteResult};
 use raftstore::raw_changes::ChangeNotes;
+use raftstore::summary::ChangeIndex;
 use raftstore::worker::{Clock, Router, Worker};
 use raftstore::{
     AdminCommand, AdminRequest, LocalReader, ReadMiss, ReadPermit, ReadRequest, RegionError, Reply,
@@ -82,6 +84,26 @@ impl Backend for RaftBackend {
 
     fn change_notes(&self) -> ChangeNotes {
         self.change_notes.clone()
+    }
+
+    fn change_index(&self) -> &ChangeIndex {
+        self.reader.change_index()
+    }
+
+    fn changed_ranges(
+        &self,
+        request: &ChangedRangesRequest,
+        memory_locks: &[Bytes],
+    ) -> ChangedRangesResponse {
+        self.change_index().answer(request, memory_locks, || self.clock.now())
+    }
+
+    fn check_locks(&self) {
+        if let Err(error) =
+            engine::reads::in_bulk(|| self.change_index().check_locks(&*self.engine))
+        {
+            self.send(StoreMsg::WriteFailed { reason: format!("a read failed: {error}") });
+        }
     }
 
     fn engine_failed(&self, error: &engine::Error) {

@@ -18,11 +18,13 @@ use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use engine::Engine;
+use internal::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use proto::ids::RegionId;
 use proto::metapb;
 use raftstore::apply::mutate_unreplicated;
 use raftstore::command::{Mutation, Request, WriteResult};
 use raftstore::raw_changes::ChangeNotes;
+use raftstore::summary::ChangeIndex;
 use raftstore::worker::{WorkQueue, WorkSender};
 use raftstore::{ReadMiss, ReadPermit, RegionError, Reply, RequestHeader};
 use txn::concurrency::Leadership;
@@ -36,6 +38,8 @@ pub(crate) struct StandaloneBackend {
     engine: Arc<dyn Engine>,
     /// The only region; it covers all keys.
     whole_region: metapb::Region,
+    /// It stays empty.
+    change_index: ChangeIndex,
     /// The writer thread and its queue. `None` once the backend is being dropped.
     writer: Option<(WorkSender<Write>, JoinHandle<()>)>,
     failure: Arc<Failure>,
@@ -59,7 +63,13 @@ impl StandaloneBackend {
         };
         let writer = Some((sender, thread));
         let whole_region = metapb::Region::default();
-        Ok(StandaloneBackend { engine, whole_region, writer, failure })
+        Ok(StandaloneBackend {
+            engine,
+            whole_region,
+            writer,
+            failure,
+            change_index: ChangeIndex::default(),
+        })
     }
 }
 
@@ -68,6 +78,17 @@ impl Backend for StandaloneBackend {
     fn change_notes(&self) -> ChangeNotes {
         ChangeNotes::new(0)
     }
+
+    fn change_index(&self) -> &ChangeIndex {
+        &self.change_index
+    }
+
+    /// It keeps no summary, and so vouches for nothing.
+    fn changed_ranges(&self, _: &ChangedRangesRequest, _: &[Bytes]) -> ChangedRangesResponse {
+        ChangedRangesResponse { is_whole_list: true, ..ChangedRangesResponse::default() }
+    }
+
+    fn check_locks(&self) {}
 
     fn read_now(&self, _header: &RequestHeader, read: ReadFn<'_>) -> Result<(), ReadMiss> {
         self.failure.check().map_err(ReadMiss::Refused)?;

@@ -4,6 +4,7 @@
 
 use admission::Caller;
 use bytes::Bytes;
+use internal::internalpb::ChangedRangesRequest;
 use proto::flotillapb::mutation::Op;
 use proto::flotillapb::{
     AppendRequest, ChangesRequest, CompareAndSwapRequest, OpenSessionRequest, WaitForWriteRequest,
@@ -100,7 +101,7 @@ data_access! { reads: true, |r, rights|
     RawGetRequest | RawGetKeyTtlRequest => rights.covers_key(&r.key),
     GetRequest | MvccGetByKeyRequest => rights.covers_key(&r.key),
     RawBatchGetRequest | BatchGetRequest => covers_keys(rights, &r.keys),
-    ScanLockRequest | ChangesRequest | WaitForWriteRequest =>
+    ScanLockRequest | ChangesRequest | ChangedRangesRequest | WaitForWriteRequest =>
         rights.covers_range(&r.start_key, &r.end_key),
     RawBatchScanRequest | RawChecksumRequest => covers_ranges(rights, &r.ranges),
     // Readers need the following requests to get past locks; `restricted_resolve` makes them safe.

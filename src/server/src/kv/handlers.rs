@@ -24,6 +24,7 @@ use raftstore::{RegionError, Reply, RequestHeader};
 use tonic::Status;
 use transport::Identity;
 
+use super::changed_ranges::LockCheckTurn;
 use super::context::KvRequest;
 use super::long_reads::{Limits, LongReads};
 use super::origin::{ClientKind, Origin};
@@ -140,6 +141,7 @@ pub(crate) struct KvHandlers {
     pub(super) disk_space: Arc<DiskSpace>,
     pub(super) clock: UnixClock,
     pub(super) shutdown: Shutdown,
+    pub(super) lock_check_turn: LockCheckTurn,
 }
 
 /// What is needed to answer a raw write once it has ended.
@@ -216,6 +218,7 @@ impl KvHandlers {
             disk_space: Arc::default(),
             clock: unix_now,
             shutdown: Shutdown::default(),
+            lock_check_turn: LockCheckTurn::default(),
         })
     }
 

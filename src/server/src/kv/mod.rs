@@ -10,6 +10,7 @@
 //!   thread, or need the disk. [`prefetch`]: reads the keys of a batch side by side.
 //! - [`txn`]: runs transactional commands (latches, lock waits, deadlocks).
 //! - [`watched_ranges`], [`wait_for_write`]: tell watches when their keys were written.
+//!   [`changed_ranges`]: tells them which regions to read.
 //! - [`origin`]: who has sent a request. [`sink`]: sends its response to a unary call or into a
 //!   stream. [`response_errors`]: the errors in a response.
 //!
@@ -21,6 +22,7 @@
 //! Tests: `kv/tests/mod.rs`.
 
 mod access;
+mod changed_ranges;
 mod context;
 pub(crate) mod delete_range;
 pub(crate) mod handlers;

@@ -56,7 +56,7 @@ impl KvHandlers {
         let PessimisticRollbackRequest { start_version, for_update_ts, .. } = request;
         let max_ts = start_version.into();
         let scan = Read::ScanLock(ScanLock { range: range.clone(), max_ts, limit: usize::MAX });
-        let read = TxnRead::new(scan, self.counters.clone());
+        let read = TxnRead::new(scan, self.counters.clone(), &*self.backend);
         let find = FindLocks { read, start_version, for_update_ts };
         let handlers = self.clone();
         let runtime = Handle::current();

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use proto::codec;
 use proto::kvrpcpb::KvPair;
+use raftstore::summary::ChangeIndex;
 use txn::command::Reply;
 use txn::concurrency::{Concurrency, ConcurrencyManager};
 use txn::read::{ROWS_BYTES_MAX, Read, is_full_page, row_bytes};
@@ -26,7 +27,7 @@ use txn::{KeyError, RegionSnapshot};
 use super::handlers::RegionRead;
 use super::prefetch::{self, WantedKey};
 use super::sink::KvResponse;
-use crate::backend::{ReadError, RegionReader};
+use crate::backend::{Backend, ReadError, RegionReader, writes_of};
 use crate::counters::Counters;
 use crate::limits::InvalidRequest;
 
@@ -35,14 +36,16 @@ pub(super) struct TxnRead<R> {
     read: Read,
     not_fill_cache: bool,
     counters: Arc<Counters>,
-    /// This is set for a read of changes.
+    /// These two are set for a read of changes.
+    change_index: Option<ChangeIndex>,
     recent_commits: Option<Arc<RecentCommits>>,
     request: PhantomData<fn() -> R>,
 }
 
 impl<R> TxnRead<R> {
-    pub(super) fn new(read: Read, counters: Arc<Counters>) -> TxnRead<R> {
+    pub(super) fn new(read: Read, counters: Arc<Counters>, backend: &dyn Backend) -> TxnRead<R> {
         TxnRead {
+            change_index: matches!(read, Read::Changes(_)).then(|| backend.change_index().clone()),
             read,
             not_fill_cache: false,
             counters,
@@ -88,6 +91,11 @@ where
         };
         if let Some(recent) = &self.recent_commits {
             view = view.with_recent_commits(recent.clone(), reader.leadership());
+        }
+        if let Some(index) = &self.change_index {
+            // The summary is read after the snapshot was taken, and so covers it.
+            let writes = writes_of(index, reader.leadership());
+            view = view.with_newest_commit(writes.map(|writes| writes.newest_commit.into()));
         }
         let mut reply = match read_pages(&self.read, &view, reader) {
             Ok(reply) => reply,

@@ -72,32 +72,29 @@ impl KvHandlers {
         };
         let work = match request.parse() {
             Ok(work) => work,
-            Err(refusal) => return self.refuse::<R>(refusal, sink),
+            Err(refusal) => return self.refuse(R::invalid_request(refusal), sink),
         };
         let info = RequestInfo { header, encoded_bytes, disk_full_opt, not_fill_cache };
         let timestamp = work.latest_timestamp();
-        self.check_timestamp::<R, _>(timestamp, sink, move |handlers, sink| {
+        self.check_timestamp(timestamp, sink, R::invalid_request, move |handlers, sink| {
             handlers.run_txn::<R>(info, work, sink);
         });
     }
 
     /// Calls `then` if the scheduler can have allocated the request's latest timestamp, and refuses
     /// the request if not. `latest` is the name of that field and its value.
-    fn check_timestamp<R, S>(
+    pub(super) fn check_timestamp<R: KvResponse, S: ResponseSink<R>>(
         &self,
         latest: (&'static str, TimeStamp),
         sink: S,
+        respond: fn(InvalidRequest) -> R,
         then: impl FnOnce(&KvHandlers, S) + Send + 'static,
-    ) where
-        R: TxnRequest,
-        R::Response: KvResponse,
-        S: ResponseSink<R::Response>,
-    {
+    ) {
         let (_, timestamp) = latest;
         let scheduler_clock = self.txn_runner.scheduler_clock();
         match check_timestamp(latest, scheduler_clock.estimate_for(timestamp)) {
             TimestampCheck::Serve => return then(self, sink),
-            TimestampCheck::Refuse(refusal) => return self.refuse::<R>(refusal, sink),
+            TimestampCheck::Refuse(refusal) => return self.refuse(respond(refusal), sink),
             TimestampCheck::AskScheduler => {}
         }
         let handlers = self.clone();
@@ -108,7 +105,7 @@ impl KvHandlers {
             };
             match check_timestamp(latest, SchedulerTime::Allocated(newest)) {
                 TimestampCheck::Serve => then(&handlers, sink),
-                TimestampCheck::Refuse(refusal) => handlers.refuse::<R>(refusal, sink),
+                TimestampCheck::Refuse(refusal) => handlers.refuse(respond(refusal), sink),
                 TimestampCheck::AskScheduler => {
                     sink.send(handlers.unavailable(Unavailable::NoTimestamp, client));
                 }
@@ -116,12 +113,9 @@ impl KvHandlers {
         }));
     }
 
-    fn refuse<R>(&self, refusal: InvalidRequest, sink: impl ResponseSink<R::Response>)
-    where
-        R: TxnRequest,
-    {
+    fn refuse<R: KvResponse>(&self, refusal: R, sink: impl ResponseSink<R>) {
         self.counters.requests_refused.increment();
-        sink.send(R::invalid_request(refusal));
+        sink.send(refusal);
     }
 
     fn run_txn<R>(
@@ -135,7 +129,7 @@ impl KvHandlers {
     {
         match work {
             ParsedRequest::Read(read) => {
-                let read = TxnRead::<R>::new(read, self.counters.clone());
+                let read = TxnRead::<R>::new(read, self.counters.clone(), &*self.backend);
                 self.read_granted(info.header, read.not_filling_cache(info.not_fill_cache), sink);
             }
             ParsedRequest::Command(command) => self.submit_command::<R>(info, command, sink),

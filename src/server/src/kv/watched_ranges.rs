@@ -14,6 +14,7 @@ use admission::Reservation;
 use bytes::Bytes;
 use engine::KeyRange;
 use parking_lot::RwLock;
+use proto::codec;
 use proto::limits::WAIT_FOR_WRITE_MS;
 use raftstore::command::{Mutation, Request};
 use tokio::sync::watch;
@@ -32,6 +33,15 @@ const MARKS_PER_MS: u64 = 1 << 20;
 pub(super) enum DataKind {
     Raw,
     Transactional,
+    /// Transactional data for which this store has lately vouched. Nobody waits for their mark, but
+    /// their writes will be read.
+    Vouched,
+}
+
+/// The encoded keys of a range of user keys, whose empty end is unbounded. The bounds do not share
+/// the memory of a message.
+pub(super) fn encoded_range(start: &[u8], end: &[u8]) -> KeyRange {
+    KeyRange { lower: codec::encode(start), upper: (!end.is_empty()).then(|| codec::encode(end)) }
 }
 
 /// What a write changes.
@@ -132,6 +142,7 @@ fn common_prefix(KeyRange { lower, upper }: &KeyRange) -> Bytes {
 pub(crate) struct WatchedRanges {
     transactional: RwLock<RangeIndex>,
     raw: RwLock<RangeIndex>,
+    vouched: RwLock<RangeIndex>,
 }
 
 impl WatchedRanges {
@@ -139,7 +150,15 @@ impl WatchedRanges {
         match kind {
             DataKind::Raw => &self.raw,
             DataKind::Transactional => &self.transactional,
+            DataKind::Vouched => &self.vouched,
         }
+    }
+
+    /// Whether one of these encoded keys lies in a range of the kind [`DataKind::Vouched`].
+    pub(super) fn has_vouched_for_any(&self, keys: &[Bytes]) -> bool {
+        let index = self.vouched.read();
+        let is_vouched = |key: &Bytes| index.candidates(key).any(|range| range.keys.contains(key));
+        !index.is_empty() && keys.iter().any(is_vouched)
     }
 
     /// What a raw write changes. Its keys are not copied while nobody watches.

@@ -49,6 +49,7 @@ pub(crate) mod store;
 mod store_addresses;
 mod store_heartbeat;
 mod ttl_checker;
+mod upkeep;
 mod watchdog;
 
 use std::future::Future;
@@ -56,6 +57,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 
 use admission::Readiness;
+use internal::internalpb::changes_server::ChangesServer;
 use proto::flotillapb::compaction_server::CompactionServer;
 use proto::flotillapb::diagnostics_server::DiagnosticsServer;
 use proto::flotillapb::kv_server::KvServer;
@@ -197,11 +199,13 @@ fn routes(handlers: KvHandlers, diagnostics: &DiagnosticsService, health: &Healt
     let service = Service::new(handlers);
     // Responses are not compressed: a large one would hold up the network thread for seconds.
     let tikv = TikvServer::new(service.clone()).max_decoding_message_size(REQUEST_BYTES_MAX);
+    let changes = ChangesServer::new(service.clone());
     let kv = KvServer::new(service).max_decoding_message_size(REQUEST_BYTES_MAX);
     let health = HealthService::from_health_reporter(health.0.clone());
     let health = tonic_health::pb::health_server::HealthServer::new(health);
     let routes = Routes::new(tikv)
         .add_service(kv)
+        .add_service(changes)
         .add_service(health)
         .add_service(CompactionServer::new(diagnostics.clone()))
         .add_service(LocksServer::new(diagnostics.clone()))

@@ -71,7 +71,7 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
         engine,
         scheduler: None,
         start: Default::default(),
-        gc_regions: Arc::default(),
+        gc_resolved: Default::default(),
         gc_failures: Default::default(),
         memory_watch: Default::default(),
         disk_reserve: disk_space.reserve.clone(),

@@ -559,7 +559,7 @@ fn process_info(
         acceptor: connections.acceptor.clone(),
         engine: engine.clone(),
         scheduler: Some(scheduler.clone()),
-        gc_regions: Arc::default(),
+        gc_resolved: Default::default(),
         gc_failures: Default::default(),
         memory_watch: Default::default(),
         disk_reserve: connections.disk_space.reserve.clone(),

@@ -68,8 +68,13 @@ fn snapshot() -> SnapshotSend {
         ..RaftMessage::default()
     };
     let to = PeerId::from(10 + RECEIVER);
-    let source =
-        SnapshotReady { region: RegionId::from(REGION), to, meta, engine: engine.snapshot() };
+    let source = SnapshotReady {
+        region: RegionId::from(REGION),
+        to,
+        meta,
+        summary: Default::default(),
+        engine: engine.snapshot(),
+    };
     SnapshotSend { region: RegionId::from(REGION), to: peer(RECEIVER), message, source }
 }
 

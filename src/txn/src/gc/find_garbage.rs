@@ -24,9 +24,11 @@ pub struct FoundGarbage {
     pub records: usize,
     /// Where the next call continues. `None`: the end of the region was reached.
     pub rest: Option<Bytes>,
-    /// The lowest safe point at which one of the scanned records becomes garbage, once `keys` are
-    /// collected. `None`: none will, unless there are new writes.
-    pub next: Option<TimeStamp>,
+    /// For each scanned record that will become garbage once `keys` are collected, the safe point
+    /// at which it does.
+    pub later: Vec<TimeStamp>,
+    /// The greatest timestamp of a scanned record.
+    pub newest: TimeStamp,
 }
 
 /// Scans the region from the encoded key `from` on (empty: from its start) until one of the limits
@@ -47,6 +49,7 @@ pub fn find_garbage(
         let mut records = KeyRecords { safe_point, ..KeyRecords::default() };
         while valid && let Some(ts) = key.version_of(cursor.key()) {
             found.records += 1;
+            found.newest = found.newest.max(ts);
             records.add(ts, cursor.value());
             valid = if records.is_garbage {
                 skip_records(&mut *cursor, &key)?
@@ -54,7 +57,7 @@ pub fn find_garbage(
                 cursor.next()?
             };
         }
-        found.next = [found.next, records.next()].into_iter().flatten().min();
+        found.later.extend(records.later());
         if records.is_garbage {
             found.keys.push(key);
         }
@@ -70,8 +73,8 @@ struct KeyRecords {
     /// Number of records at or below the safe point.
     below: usize,
     is_garbage: bool,
-    /// The timestamps of the two oldest records above the safe point, the oldest first.
-    above: [Option<TimeStamp>; 2],
+    /// The timestamps of the records above the safe point, the newest first.
+    above: Vec<TimeStamp>,
     lowest_is_put: bool,
 }
 
@@ -80,7 +83,7 @@ impl KeyRecords {
     fn add(&mut self, ts: TimeStamp, record: &[u8]) {
         let is_put = Write::decode(record).map_or(true, |write| write.kind == WriteKind::Put);
         if ts > self.safe_point {
-            self.above = [Some(ts), self.above[0]];
+            self.above.push(ts);
             self.lowest_is_put = is_put;
         } else {
             self.below += 1;
@@ -88,10 +91,10 @@ impl KeyRecords {
         }
     }
 
-    /// When the oldest record above the safe point becomes garbage or hides an older one. A put
-    /// without any older record becomes garbage only with the next newer record.
-    fn next(&self) -> Option<TimeStamp> {
+    /// When the records above the safe point become garbage or hide an older one. A put without any
+    /// older record becomes garbage only with the next newer record.
+    fn later(&self) -> impl Iterator<Item = &TimeStamp> {
         let is_alone = self.below == 0 && self.lowest_is_put;
-        self.above[usize::from(is_alone)]
+        self.above.iter().rev().skip(usize::from(is_alone))
     }
 }

@@ -18,14 +18,11 @@
 //!
 //! **Parts**, none of which has a clock, a thread or a socket:
 //! - [`safe_point`]: on one store of the cluster, resolves old locks and advances the safe point.
-//! - [`garbage_tracker`]: on every store, remembers which regions have no garbage.
 //! - [`find_garbage()`]: finds keys with garbage.
 //! - [`crate::command::Gc`]: removes it.
 
 pub mod find_garbage;
-pub mod garbage_tracker;
 pub mod safe_point;
 
 pub use find_garbage::{FoundGarbage, find_garbage};
-pub use garbage_tracker::GarbageTracker;
 pub use safe_point::SafePointAdvancer;

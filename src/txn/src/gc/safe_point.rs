@@ -3,19 +3,18 @@
 //!
 //! # Life of a round
 //! ```text
-//! GcStatus ─▶ start_round ─▶ Resolve(page) ─▶ on_page_resolved ─▶ Resolve(next page) … ─▶ Report
+//! GcStatus ─▶ start_round ─▶ FindLocks ─▶ Resolve(page) ─▶ Resolve(next page) … ─▶ Report
 //!               └─▶ nothing to do
 //! ```
 //! After the report the scheduler advances the safe point, and every store collects up to it.
 //!
-//! A round visits all keys of the cluster, region by region, and resolves every lock of a
-//! transaction that started at or before its target. Only the timestamp reported at its end may be
-//! collected. A failed round is started again, possibly on another store. Rounds may be repeated or
-//! run twice at the same time.
+//! A round asks the stores which ranges may have locks, visits those region by region, and resolves
+//! every lock of a transaction that started at or before its target. Only the timestamp reported at
+//! its end may be collected. After a failure the round goes on with the ranges that are left, or
+//! another store begins one. Rounds may be repeated or run twice at the same time.
 //!
 //! The safe point advances in steps of one GC life time, so a version lives for one to two life
-//! times, and a region is asked for its locks only once in that time, which wakes an idle
-//! region. No round starts while no store has garbage.
+//! times. No round starts while no store has garbage.
 //!
 //! # What holds the safe point back
 //! A transaction that is alive and older than the life time holds the safe point just below its
@@ -65,6 +64,12 @@ pub struct LockPage {
 /// What the caller must do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdvanceStep {
+    /// Ask the stores for the ranges with locks, then call [`SafePointAdvancer::on_ranges_found`].
+    /// This is the first step of a new round.
+    FindLocks {
+        /// The timestamp up to which the stores vouch for the other ranges.
+        up_to: TimeStamp,
+    },
     /// Resolve these locks, then call [`SafePointAdvancer::on_page_resolved`]. If that fails, call
     /// [`SafePointAdvancer::start_round`] again later.
     Resolve(LockPage),
@@ -92,6 +97,9 @@ struct Round {
     end_alive: TimeStamp,
     /// Start of the oldest transaction that was found alive.
     alive: Option<TimeStamp>,
+    /// The ranges `[start, end)` of user keys that are left, in descending order. An empty `end` is
+    /// unbounded.
+    ranges: Vec<(Bytes, Bytes)>,
 }
 
 impl SafePointAdvancer {
@@ -102,10 +110,14 @@ impl SafePointAdvancer {
         status.has_garbage && !status.has_later_timestamp && status.limit == last_limit
     }
 
-    /// Starts a round if one is due. Drops an unfinished one.
+    /// Continues the round that has failed, unless a client has set a higher safe point since.
+    /// Otherwise starts one if it is due.
     pub fn start_round(&mut self, status: &GcStatus) -> Option<AdvanceStep> {
-        self.round = None;
         let GcStatus { safe_point, resolved, limit, life_ms, has_garbage, .. } = *status;
+        self.round.take_if(|round| round.end_alive < safe_point || round.target <= resolved);
+        if self.round.is_some() {
+            return self.next_step();
+        }
         let reached = safe_point.max(self.last_target).physical_ms();
         let has_aged = limit.physical_ms() > reached.saturating_add(life_ms);
         if !(has_garbage && has_aged) && safe_point <= resolved {
@@ -113,8 +125,22 @@ impl SafePointAdvancer {
         }
         let old = TimeStamp::compose(limit.physical_ms().saturating_sub(HOLD_MAX_MS), 0);
         let end_alive = safe_point.max(old);
-        let round = Round { target: limit.max(safe_point), end_alive, alive: None };
-        Some(AdvanceStep::Resolve(self.round.insert(round).page(Bytes::new())))
+        let target = limit.max(safe_point);
+        let all_keys = (Bytes::new(), Bytes::new());
+        self.round = Some(Round { target, end_alive, alive: None, ranges: vec![all_keys] });
+        Some(AdvanceStep::FindLocks { up_to: target })
+    }
+
+    /// Gives up an unfinished round, because another store advances the safe point now.
+    pub fn abandon_round(&mut self) {
+        self.round = None;
+    }
+
+    /// Only these ranges may have locks. They are in ascending order.
+    pub fn on_ranges_found(&mut self, mut ranges: Vec<(Bytes, Bytes)>) -> Option<AdvanceStep> {
+        ranges.reverse();
+        self.round.as_mut()?.ranges = ranges;
+        self.next_step()
     }
 
     /// A page of locks was resolved. `rest` is the start of the next page (`None`: this was the
@@ -126,8 +152,17 @@ impl SafePointAdvancer {
     ) -> Option<AdvanceStep> {
         let round = self.round.as_mut()?;
         round.alive = [round.alive, alive].into_iter().flatten().min();
-        if let Some(from) = rest {
-            return Some(AdvanceStep::Resolve(round.page(from)));
+        match rest {
+            Some(rest) => round.skip_to(rest),
+            None => round.ranges.clear(),
+        }
+        self.next_step()
+    }
+
+    fn next_step(&mut self) -> Option<AdvanceStep> {
+        let round = self.round.as_ref()?;
+        if let Some((from, _)) = round.ranges.last() {
+            return Some(AdvanceStep::Resolve(round.page(from.clone())));
         }
         let Round { target, alive, .. } = self.round.take()?;
         self.last_target = target;
@@ -137,6 +172,14 @@ impl SafePointAdvancer {
 }
 
 impl Round {
+    /// Drops the keys below `key` from the ranges.
+    fn skip_to(&mut self, key: Bytes) {
+        while self.ranges.pop_if(|(_, end)| !end.is_empty() && *end <= key).is_some() {}
+        if let Some((start, _)) = self.ranges.last_mut() {
+            *start = key.max(start.clone());
+        }
+    }
+
     fn page(&self, from: Bytes) -> LockPage {
         LockPage { from, up_to: self.target, end_alive: self.end_alive }
     }
@@ -184,10 +227,32 @@ mod tests {
         }
     }
 
+    /// Starts a round in which no store vouches for anything.
+    fn first_page(advancer: &mut SafePointAdvancer, status: &GcStatus) -> LockPage {
+        assert!(matches!(advancer.start_round(status), Some(AdvanceStep::FindLocks { .. })));
+        page(advancer.on_ranges_found(vec![Default::default()]))
+    }
+
+    #[test]
+    fn a_round_visits_only_ranges_with_locks_and_goes_on_after_a_failure() {
+        let mut advancer = SafePointAdvancer::default();
+        let find = advancer.start_round(&status(0, 0, NOW_MS));
+        assert_eq!(find, Some(AdvanceStep::FindLocks { up_to: at(NOW_MS) }));
+        let ranges =
+            [("b", "d"), ("e", "f"), ("x", "y")].map(|(start, end)| (start.into(), end.into()));
+        assert_eq!(page(advancer.on_ranges_found(ranges.into())).from, "b");
+        assert_eq!(page(advancer.on_page_resolved(Some("c".into()), None)).from, "c");
+        assert_eq!(page(advancer.on_page_resolved(Some("f".into()), None)).from, "x");
+        let again = page(advancer.start_round(&status(0, 0, NOW_MS + 5)));
+        assert_eq!((&again.from[..], again.up_to), (&b"x"[..], at(NOW_MS)));
+        let report = AdvanceStep::Report { resolved: at(NOW_MS), held_by: None };
+        assert_eq!(advancer.on_page_resolved(Some("y".into()), None), Some(report));
+    }
+
     #[test]
     fn a_round_visits_all_keys_before_it_reports() {
         let mut advancer = SafePointAdvancer::default();
-        let first = page(advancer.start_round(&status(0, 0, NOW_MS)));
+        let first = first_page(&mut advancer, &status(0, 0, NOW_MS));
         assert_eq!((&first.from[..], first.up_to), (&b""[..], at(NOW_MS)));
         assert_eq!(&page(advancer.on_page_resolved(Some("m".into()), None)).from[..], b"m");
         let report = AdvanceStep::Report { resolved: at(NOW_MS), held_by: None };
@@ -206,14 +271,14 @@ mod tests {
             None,
             "for nobody"
         );
-        assert_eq!(page(advancer.start_round(&due)).up_to, at(almost + 1));
+        assert_eq!(first_page(&mut advancer, &due).up_to, at(almost + 1));
     }
 
     #[test]
     fn a_live_transaction_holds_the_safe_point_back_without_new_rounds() {
         let mut advancer = SafePointAdvancer::default();
         let alive = TimeStamp::compose(NOW_MS - 5, 7);
-        page(advancer.start_round(&status(0, 0, NOW_MS)));
+        first_page(&mut advancer, &status(0, 0, NOW_MS));
         page(advancer.on_page_resolved(Some("m".into()), Some(alive)));
         let report = AdvanceStep::Report { resolved: alive.prev(), held_by: Some(alive) };
         assert_eq!(advancer.on_page_resolved(None, Some(at(NOW_MS - 1))), Some(report));
@@ -224,7 +289,7 @@ mod tests {
     #[test]
     fn a_transaction_that_is_too_old_is_rolled_back() {
         let mut advancer = SafePointAdvancer::default();
-        let page = page(advancer.start_round(&status(0, 0, NOW_MS)));
+        let page = first_page(&mut advancer, &status(0, 0, NOW_MS));
         assert_eq!(page.end_alive, at(NOW_MS - HOLD_MAX_MS));
     }
 
@@ -232,8 +297,8 @@ mod tests {
     fn a_safe_point_set_by_a_client_starts_a_round_at_once() {
         let mut advancer = SafePointAdvancer::default();
         let set = status(NOW_MS + 5, NOW_MS, NOW_MS + 5);
-        let page = page(advancer.start_round(&set));
+        let page = first_page(&mut advancer, &set);
         assert_eq!((page.up_to, page.end_alive), (at(NOW_MS + 5), at(NOW_MS + 5)));
-        assert!(advancer.start_round(&set).is_some(), "a round that was lost is begun anew");
+        assert!(advancer.start_round(&set).is_some(), "a round that has failed goes on");
     }
 }

@@ -166,7 +166,13 @@ impl Changes {
             bytes: 0,
             newest: TimeStamp::ZERO,
         };
-        let next = scan.run()?;
+        let next = match snapshot.newest_commit().filter(|newest| *newest <= self.after) {
+            Some(newest) => {
+                scan.newest = newest;
+                None
+            }
+            None => scan.run()?,
+        };
         let VersionScan { mut page, newest, .. } = scan;
         page.next_key = next.as_ref().map(Key::to_user);
         // The locks behind the page are left out, because their tombstones may be many.

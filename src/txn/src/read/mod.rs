@@ -12,10 +12,12 @@
 mod changes;
 mod points;
 mod ranges;
+mod vouching;
 
 pub use changes::Changes;
 pub use points::{BatchGet, Get, MvccGet};
 pub use ranges::{Scan, ScanLock};
+pub use vouching::memory_locks_for_vouching;
 
 use crate::concurrency::Concurrency;
 use crate::error::Error;

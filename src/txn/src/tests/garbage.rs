@@ -12,7 +12,7 @@ pub(super) fn gc(store: &Store, safe_point: u64) -> Option<TimeStamp> {
     let mut next = None;
     loop {
         let found = find_garbage(&store.snapshot(), &from, safe_point).unwrap();
-        next = [next, found.next].into_iter().flatten().min();
+        next = next.into_iter().chain(found.later).min();
         if !found.keys.is_empty() {
             let command = Command::Gc(Gc::new(safe_point, found.keys));
             assert_eq!(store.run(command), Reply::Gc);

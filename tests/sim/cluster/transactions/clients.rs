@@ -277,7 +277,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn loses_message(&mut self) -> bool {
+    pub(in crate::cluster) fn loses_message(&mut self) -> bool {
         let loss_per_mille = self.txns.config.loss_per_mille;
         self.nemesis.is_active() && self.txns.rng.chance(loss_per_mille)
     }

@@ -22,7 +22,7 @@ use raftstore::msg::{ReadRequest, RequestHeader, StoreMsg, WriteRequest};
 use std::sync::Arc;
 use std::time::Duration;
 use txn::command::{Command, Outcome};
-use txn::concurrency::Leadership;
+use txn::concurrency::{Concurrency, Leadership};
 use txn::executor::{CommandId, CommandResult, Effect};
 use txn::gc::find_garbage;
 use txn::wire::{ParsedRequest, SchedulerTime, TimestampCheck, check_timestamp};
@@ -76,6 +76,7 @@ impl Cluster {
                 }
             }
             TxnEvent::Failed(id, error) => self.failed(store, id, error),
+            TxnEvent::EndScan(header, mark) => self.end_scan(store, header, mark),
             TxnEvent::Tick => self.tick_executor(store),
             TxnEvent::Timestamp(leadership, timestamp) => {
                 self.update(store, |node| node.executor.on_timestamp(leadership, timestamp));
@@ -275,6 +276,17 @@ impl Cluster {
     ) {
         let Leadership { region, term, version } = leadership;
         let header = RequestHeader::in_term(region, version, raft::Term(term));
+        self.sometimes_begin_scan(store, &header);
+        // A real store does this only for the writes of ranges for which it has lately vouched.
+        if let Some(running) =
+            self.processes[store].running.as_ref().filter(|_| id.0.is_multiple_of(3))
+        {
+            running.txn.concurrency.recent_commits().cover_by_summary(leadership, || {
+                let writes =
+                    running.reader.change_index().writes(region, raft::Term(term), version)?;
+                (!writes.may_hold_locks).then_some(writes.newest_commit.into())
+            });
+        }
         let deleted = modifies.deleted_range().cloned();
         let request = Request::transactional(deleted, modifies.into_vec(), safe_point.get());
         let reply_sender = self.processes[store].reply_sender();
@@ -301,6 +313,7 @@ impl Cluster {
             TxnStoreReply::MayRun(id, _, Err(error)) => {
                 self.run_on_worker(store, TxnEvent::Failed(id, error))
             }
+            TxnStoreReply::ScanBegun(header, mark) => self.scan(store, header, mark),
             TxnStoreReply::Wrote(id, result) => {
                 let result = result.and_then(WriteResult::into_transactional);
                 self.update(store, |node| node.executor.on_written(id, result));

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use client::core::Settings;
 use client::core::txn::TaskId;
 use engine::Cf;
+use internal::coverage::{Coverage, Question};
 use std::ops::Range;
 use txn::gc::safe_point::GcStatus;
 use txn::record::Lock;
@@ -159,6 +160,12 @@ impl Cluster {
             line.push_str(&format!("collector {round} up to {resolved}: {step:?}"));
         });
         match step {
+            Step::FindLocks { up_to } => {
+                let ranges = self.ask_stores(&mut Coverage::default(), Question::locks(up_to))?;
+                let now = self.client_now();
+                let step = self.txns.collector.on_ranges_found(ranges, now);
+                return self.take_step(step);
+            }
             Step::Collect(region) => {
                 self.ask_region(&region, RequestBody::Collect(resolved, Vec::new()))
             }

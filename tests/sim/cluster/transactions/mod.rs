@@ -8,6 +8,7 @@
 //! `clients`: requests and events. `commands`, `reads`: the store's side. `waits`: lock waits,
 //! deadlocks, timestamps. `garbage`: the garbage collector. `watches`: the watchers. `verdict`: the
 //! checks at the end. `programs`: callers outside the event queue. `losses`: readers after a loss.
+//! `summaries`: the scans that lower the summaries of regions, and their check.
 
 mod clients;
 mod commands;
@@ -15,6 +16,7 @@ mod garbage;
 mod losses;
 mod programs;
 mod reads;
+mod summaries;
 mod verdict;
 mod waits;
 mod watches;

@@ -100,7 +100,11 @@ impl Cluster {
             (&read.read, &reply, &self.processes[store].running)
         {
             let recent = running.txn.concurrency.recent_commits().clone();
-            let cached = read.read.read(&view.clone().with_recent_commits(recent, leadership));
+            let Leadership { region, term, version } = leadership;
+            let writes = running.reader.change_index().writes(region, raft::Term(term), version);
+            let summarized =
+                view.clone().with_newest_commit(writes.map(|writes| writes.newest_commit.into()));
+            let cached = read.read.read(&summarized.with_recent_commits(recent, leadership));
             cached.iter().try_for_each(|cached| compare_pages(cached, scanned))?;
             reply = cached;
         }

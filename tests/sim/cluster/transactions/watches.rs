@@ -83,7 +83,12 @@ impl Cluster {
             let step = self.txns.watchers[watcher].step;
             self.send_io_request(Requester::Watcher(watcher, step, task), io_request);
         }
-        Ok(())
+        let Some(question) = self.txns.watchers[watcher].question() else { return Ok(()) };
+        let mut coverage = std::mem::take(&mut self.txns.watchers[watcher].coverage);
+        let ranges = self.ask_stores(&mut coverage, question)?;
+        self.txns.watchers[watcher].coverage = coverage;
+        self.txns.watchers[watcher].on_ranges_found(ranges, now);
+        self.serve_watcher((watcher, step), (None, IoEvent::Time))
     }
 }
 

@@ -217,7 +217,7 @@ const _: () = assert!(KEYS_MAX <= BATCH_GET_KEYS_MAX && KEYS_MAX <= BATCH_OPS_MA
 
 /// The task that has to look up regions before a command can be split.
 #[derive(Debug, PartialEq)]
-pub(super) struct MissingRegions(pub(super) Task);
+pub(crate) struct MissingRegions(pub(crate) Task);
 
 impl From<LookupRange> for MissingRegions {
     fn from(wanted: LookupRange) -> MissingRegions {
@@ -306,7 +306,7 @@ fn clip(page: &ScanRequest, regions: &mut RegionCache) -> Result<Command, Missin
 }
 
 /// The end of [lower, upper) clipped to the region that contains `lower`.
-pub(super) fn end_within(
+pub(crate) fn end_within(
     lower: &Bytes,
     upper: &Bytes,
     regions: &mut RegionCache,

@@ -96,6 +96,7 @@ fn ready(engine: &MemEngine) -> SnapshotReady {
         region: REGION.into(),
         to: PeerId::from(3),
         meta: meta(),
+        summary: Default::default(),
         engine: engine.snapshot(),
     }
 }

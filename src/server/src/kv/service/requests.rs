@@ -16,6 +16,8 @@
 use admission::{BatchMessages, replace_body};
 use futures::FutureExt;
 use futures::stream::{Empty, empty};
+use internal::internalpb::changes_server::Changes;
+use internal::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use prost::Message;
 use proto::errorpb;
 use proto::flotillapb::kv_server::Kv;
@@ -407,6 +409,13 @@ requests! {
             unary: wait_for_write(WaitForWriteRequest) -> WaitForWriteResponse,
             handler: KvHandlers::wait_for_write, class: Other, errors: text,
             stream: WaitForWrite, short: true,
+        }
+    }
+
+    impl Changes {
+        ChangedRanges {
+            unary: changed_ranges(ChangedRangesRequest) -> ChangedRangesResponse,
+            handler: KvHandlers::changed_ranges, class: Other, errors: text,
         }
     }
 

@@ -41,7 +41,7 @@ use raftstore::worker::Clock;
 use raftstore::worker::{WorkQueue, WorkSender};
 use raftstore::{ReadMiss, RegionError, Reply, RequestHeader};
 use txn::command::Command;
-use txn::concurrency::{ConcurrencyManager, Leadership};
+use txn::concurrency::{Concurrency, ConcurrencyManager, Leadership};
 use txn::executor::{CommandId, CommandResult, Effect, Executor, Limits};
 use txn::{Modifies, TimeStamp};
 
@@ -52,7 +52,7 @@ use super::long_reads::LongReads;
 use super::origin::Allowance;
 use super::watched_ranges::{WatchedRanges, Written};
 use crate::backend::ReadError;
-use crate::backend::{Backend, CommandSnapshot, RegionReader};
+use crate::backend::{Backend, CommandSnapshot, RegionReader, writes_of};
 use crate::counters::Counters;
 
 /// Size of a request with about a thousand keys, which takes milliseconds to process. Clients of
@@ -304,6 +304,12 @@ impl Inner {
         // replaces them by commit records.
         written_keys.extend(put_keys(&modifies, Cf::Lock));
 
+        if self.watched_ranges.has_vouched_for_any(&written_keys) {
+            self.concurrency.recent_commits().cover_by_summary(leadership, || {
+                let writes = writes_of(self.backend.change_index(), leadership)?;
+                (!writes.may_hold_locks).then_some(writes.newest_commit.into())
+            });
+        }
         let deleted = modifies.deleted_range().cloned();
         let request = Request::transactional(deleted, modifies.into_vec(), safe_point.get());
         let inner = self.clone();

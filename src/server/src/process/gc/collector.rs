@@ -1,27 +1,31 @@
 //! Removes old versions from the regions led here, one region after the other, in batches.
+//! [`crate::process::upkeep`] chooses the regions.
 //!
 //! A batch is read from a snapshot on a blocking thread; a command then deletes the versions found,
 //! under latches and through the region's log. [`Pace`] decides when the next batch begins.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use proto::metapb;
 use raftstore::keys::txn_range;
+use raftstore::summary::GarbageKind;
 use raftstore::{RegionStatus, StoreMsg};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use txn::command::Gc;
-use txn::gc::garbage_tracker::LedRegion;
 use txn::gc::{FoundGarbage, find_garbage};
 use txn::{RegionSnapshot, TimeStamp};
 
 use super::GcState;
 use crate::counters::Counters;
-use crate::diagnostics::{DiagnosticsService, led_regions, request_header};
+use crate::diagnostics::{DiagnosticsService, request_header};
 use crate::gc_failures::{GcFailures, GcJob};
 use crate::kv::txn::TxnRunner;
 use crate::process::pace::{Pace, Search, run_search};
+use crate::process::upkeep::{RANKING_TIME, Upkeep};
 
 /// Check all regions every so many rounds, even if the safe point has not moved: this store may
 /// lead others now.
@@ -30,6 +34,8 @@ const CHECK_ROUNDS: u32 = 5;
 pub(super) struct Collector {
     pub(super) diagnostics: DiagnosticsService,
     pub(super) txn_runner: TxnRunner,
+    /// Whether no later safe point would create garbage, as of the last ranking.
+    pub(super) is_idle: AtomicBool,
 }
 
 impl Collector {
@@ -43,66 +49,85 @@ impl Collector {
 
     /// Whether a later safe point would remove nothing here.
     pub(super) fn is_idle(&self) -> bool {
-        self.diagnostics.info.gc_regions.lock().is_idle()
+        self.is_idle.load(Ordering::Relaxed)
     }
 
     /// Returns only if the store has stopped.
     pub(super) async fn run(&self, mut state: watch::Receiver<GcState>, log: &slog::Logger) {
-        let gc_regions = &self.diagnostics.info.gc_regions;
-        let mut collected_up_to = TimeStamp::ZERO;
+        let Some(router) = self.diagnostics.store.clone() else { return };
+        let upkeep = Upkeep { router, kind: GarbageKind::Versions };
+        let mut last_finished = None;
         let mut rounds = 0_u32;
         while state.changed().await.is_ok() {
-            let safe_point = state.borrow_and_update().status.resolved;
+            let GcState { status, requested, .. } = *state.borrow_and_update();
+            let safe_point = status.resolved;
+            let task = Some((safe_point, requested));
             rounds = rounds.wrapping_add(1);
-            let must_check = safe_point > collected_up_to || rounds.is_multiple_of(CHECK_ROUNDS);
-            if safe_point.is_zero() || !must_check {
+            if last_finished == task && !rounds.is_multiple_of(CHECK_ROUNDS) {
                 continue;
             }
-            let Some(status) = self.diagnostics.store_status().await else { return };
-            let served = led_regions(status);
-            let led = served.iter().map(|(id, status)| LedRegion {
-                id: *id,
-                range: txn_range(&status.region),
-                state_hash: status.state_hash,
-            });
-            let due = gc_regions.lock().due(led, safe_point);
-            collected_up_to = safe_point;
-            let mut pace = Pace::new(&self.counters().future_garbage);
-            self.failures().retain_regions(|id| due.iter().any(|led| led.id == id));
-            for led in due {
-                let job = GcJob::Collect(led.id);
-                match self.scan_region(&served[&led.id], safe_point, &mut pace).await {
-                    Ok(next) => {
-                        self.failures().forget(job);
-                        gc_regions.lock().walked(led, safe_point, next);
-                    }
-                    Err(reason) => {
-                        slog::debug!(log, "garbage collection of a region was postponed";
-                            "region_id" => led.id.get(), "reason" => &reason);
-                        let reason = format!("old versions cannot be removed: {reason}");
-                        self.failures().on_failure(job, Bytes::new(), reason);
-                        // The next round repeats the scan.
-                        collected_up_to = TimeStamp::ZERO;
-                    }
-                }
+            let thorough_before = requested.min(safe_point).get().saturating_add(1);
+            let Some(ranking) = upkeep.rank(safe_point.get(), thorough_before).await else {
+                return;
+            };
+            self.is_idle.store(!ranking.expects_garbage, Ordering::Relaxed);
+            let ranked_at = Instant::now();
+            let is_finished = self.collect(&upkeep, &ranking.due, safe_point, log).await;
+            last_finished = task.filter(|_| is_finished);
+            if ranked_at.elapsed() >= RANKING_TIME {
+                state.mark_changed();
             }
         }
     }
 
-    /// Scans a region and removes its old versions. Returns when the next version becomes
-    /// removable, or why the scan was aborted.
+    /// Collects regions until it is time to rank them again. Returns whether all are done.
+    async fn collect(
+        &self,
+        upkeep: &Upkeep,
+        due: &[RegionStatus],
+        safe_point: TimeStamp,
+        log: &slog::Logger,
+    ) -> bool {
+        let began = Instant::now();
+        let mut pace = Pace::new(&self.counters().future_garbage);
+        self.failures().retain_regions(|id| due.iter().any(|status| status.region.id == id.get()));
+        let mut is_finished = true;
+        for status in due {
+            if began.elapsed() >= RANKING_TIME {
+                return false;
+            }
+            let job = GcJob::Collect(status.region.id.into());
+            match self.scan_region(upkeep, status, safe_point, &mut pace).await {
+                Ok(()) => self.failures().forget(job),
+                Err(reason) => {
+                    slog::debug!(log, "garbage collection of a region was postponed";
+                        "region_id" => status.region.id, "reason" => &reason);
+                    let reason = format!("old versions cannot be removed: {reason}");
+                    self.failures().on_failure(job, Bytes::new(), reason);
+                    is_finished = false;
+                }
+            }
+        }
+        is_finished
+    }
+
+    /// Scans a region and removes its old versions. Fails if the scan was aborted.
     async fn scan_region(
         &self,
+        upkeep: &Upkeep,
         status: &RegionStatus,
         safe_point: TimeStamp,
         pace: &mut Pace<'_>,
-    ) -> Result<Option<TimeStamp>, String> {
+    ) -> Result<(), String> {
+        let mut scan = upkeep.begin_scan(status).await?;
         let mut rest = Some(Bytes::new());
-        let mut next = None;
         while let Some(from) = rest {
             let (found, took) = self.find_garbage(status.region.clone(), from, safe_point).await?;
             self.counters().gc_pieces.increment();
-            next = [next, found.next].into_iter().flatten().min();
+            scan.newest_commit = scan.newest_commit.max(found.newest.get());
+            for later in found.later {
+                scan.leftovers.add(later.get(), 1);
+            }
             let search = Search { took, rows: found.records, found: found.keys.len() };
             let mut deletion = None;
             if !found.keys.is_empty() {
@@ -113,7 +138,8 @@ impl Collector {
             pace.after_batch(search, deletion).await?;
             rest = found.rest;
         }
-        pace.end_window().await.map(|()| next)
+        pace.end_window().await?;
+        scan.finish().await
     }
 
     async fn find_garbage(

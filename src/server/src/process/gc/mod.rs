@@ -14,12 +14,13 @@
 //! is harmless: every step may be repeated.
 //!
 //! If the scheduler fails, or a region changes its leader, splits or merges, the running work ends
-//! and a later round starts it again. Only the safe points are persisted.
+//! and a later round takes it up again. Only the safe points and the summaries are persisted.
 
 mod collector;
 mod safe_point;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use proto::flotillapb::GcResponse;
@@ -33,6 +34,7 @@ use txn::gc::safe_point::GcStatus;
 
 use self::collector::Collector;
 pub(super) use self::safe_point::ClusterClient;
+use self::safe_point::Round;
 use crate::config::Config;
 use crate::diagnostics::DiagnosticsService;
 use crate::gc_failures::GcJob;
@@ -55,6 +57,8 @@ pub(super) struct GcWorker {
 struct GcState {
     status: GcStatus,
     advancing_store: StoreId,
+    /// The last safe point that an operator has asked for.
+    requested: TimeStamp,
 }
 
 impl GcWorker {
@@ -67,8 +71,11 @@ impl GcWorker {
         handlers: &KvHandlers,
         log: &slog::Logger,
     ) -> GcWorker {
-        let collector =
-            Collector { diagnostics: diagnostics.clone(), txn_runner: handlers.txn_runner() };
+        let collector = Collector {
+            diagnostics: diagnostics.clone(),
+            txn_runner: handlers.txn_runner(),
+            is_idle: false.into(),
+        };
         let cluster_client = Arc::new(ClusterClient::new(Arc::clone(scheduler), cluster_id));
         let round = Duration::from_millis(config.gc_round_ms);
         let change_notes = handlers.change_notes();
@@ -98,9 +105,12 @@ impl GcWorker {
             self.log_corruption(&mut reported);
             let idle = self.collector.is_idle();
             // Keep the old state if the call fails.
-            if let Ok(response) = scheduler.gc(None, idle).await {
+            if let Ok((response, requested)) = scheduler.gc_state(idle).await {
                 self.change_notes.follow(&response.followed_prefixes, started.elapsed());
-                sender.send_replace(parse_state(&response));
+                let state = parse_state(&response, requested.into());
+                let gc_resolved = &self.collector.diagnostics.info.gc_resolved;
+                gc_resolved.store(state.status.resolved.get(), Ordering::Relaxed);
+                sender.send_replace(state);
             }
         }
     }
@@ -123,22 +133,24 @@ impl GcWorker {
         mut state: watch::Receiver<GcState>,
     ) {
         let mut advancer = SafePointAdvancer::default();
+        let mut round = Round::default();
         while state.changed().await.is_ok() {
-            let GcState { status, advancing_store } = *state.borrow_and_update();
+            let GcState { status, advancing_store, .. } = *state.borrow_and_update();
             if advancing_store == self.store {
                 if advancer.needs_timestamp(&status) {
                     // After a failure the next round asks again.
                     let _ = scheduler.timestamp().await;
                 }
-                self.resolve_old_locks(scheduler, &mut advancer, &status).await;
+                self.resolve_old_locks(scheduler, &mut advancer, &mut round, &status).await;
             } else {
+                advancer.abandon_round();
                 self.collector.failures().forget(GcJob::ResolveLocks);
             }
         }
     }
 }
 
-fn parse_state(response: &GcResponse) -> GcState {
+fn parse_state(response: &GcResponse, requested: TimeStamp) -> GcState {
     let status = GcStatus {
         safe_point: TimeStamp::new(response.safe_point),
         resolved: TimeStamp::new(response.progress.unwrap_or_default().resolved),
@@ -147,5 +159,5 @@ fn parse_state(response: &GcResponse) -> GcState {
         has_garbage: response.wanted,
         has_later_timestamp: response.has_later_timestamp,
     };
-    GcState { status, advancing_store: response.store_in_charge.into() }
+    GcState { status, advancing_store: response.store_in_charge.into(), requested }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, ResolveLocksOptions, ResolveLocksReport, Settings, StuckLock};
+use client::{Client, ResolveLocksOptions, ResolveLocksReport, Settings, StuckLock, WatchRange};
 use futures::future::BoxFuture;
 use proto::flotillapb::gc_request::Change;
 use proto::flotillapb::{GcProgress, HistoryRequest};
@@ -25,7 +25,7 @@ const PAGE_PAUSE: Duration = Duration::from_millis(1);
 
 /// The progress of one pass over the locks of the cluster.
 #[derive(Default)]
-struct Round {
+pub(super) struct Round {
     /// The first key of the latest page. A failure is reported with it.
     page_start: Bytes,
     /// The start timestamp of the oldest transaction whose locks cannot be resolved.
@@ -39,13 +39,20 @@ impl GcWorker {
         &self,
         scheduler: &SchedulerClient,
         advancer: &mut SafePointAdvancer,
+        round: &mut Round,
         status: &GcStatus,
     ) {
         let mut next_step = advancer.start_round(status);
-        let mut round = Round::default();
         while let Some(step) = next_step.take() {
             let outcome = match step {
-                AdvanceStep::Resolve(page) => self.resolve_page(page, advancer, &mut round).await,
+                AdvanceStep::FindLocks { up_to } => {
+                    *round = Round::default();
+                    let ranges = self.cluster_client.ranges_with_locks(up_to).await;
+                    ranges
+                        .map(|ranges| advancer.on_ranges_found(ranges))
+                        .map_err(|error| error.to_string())
+                }
+                AdvanceStep::Resolve(page) => self.resolve_page(page, advancer, round).await,
                 AdvanceStep::Report { resolved, held_by } => {
                     // The report is the last step of a round.
                     self.report(scheduler, resolved, held_by, round.oldest_stuck)
@@ -84,11 +91,11 @@ impl GcWorker {
         Ok(advancer.on_page_resolved(report.rest, report.alive.map(TimeStamp::new)))
     }
 
-    fn on_round_failed(&self, round: Round, reason: &str) {
+    fn on_round_failed(&self, round: &Round, reason: &str) {
         slog::info!(self.log, "cannot advance the safe point, a later round retries";
             "reason" => reason);
         let reason = format!("old locks cannot be resolved, so the safe point stays: {reason}");
-        self.collector.failures().on_failure(GcJob::ResolveLocks, round.page_start, reason);
+        self.collector.failures().on_failure(GcJob::ResolveLocks, round.page_start.clone(), reason);
     }
 
     async fn report(
@@ -145,6 +152,12 @@ impl ClusterClient {
 
     pub(crate) async fn client(&self) -> client::Result<&Client> {
         self.client.get_or_try_init(|| self.connect()).await
+    }
+
+    async fn ranges_with_locks(&self, up_to: TimeStamp) -> client::Result<Vec<(Bytes, Bytes)>> {
+        let mut changed = self.client().await?.changed_ranges(WatchRange::default());
+        let ranges = changed.with_locks(up_to.get()).await;
+        Ok(ranges.into_iter().map(|range| (range.start, range.end)).collect())
     }
 
     async fn resolve(

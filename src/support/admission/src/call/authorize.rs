@@ -26,7 +26,9 @@ fn required_role(path: &str) -> Option<Role> {
         ("pdpb.PD", _) => return pd_role(method),
         // A scheduler refuses all writes, and a gateway checks their keys.
         _ if is_etcd_path(path) => Role::Restricted,
-        ("gatewaypb.Writer", _) | ("internalpb.Upgrade", "Status") => Role::Restricted,
+        ("gatewaypb.Writer" | "internalpb.Changes", _) | ("internalpb.Upgrade", "Status") => {
+            Role::Restricted
+        }
         ("internalpb.Upgrade", _) => Role::Admin,
         ("flotilla.Diagnostics", "StoreStatus")
         | ("flotilla.Operations", "ListRegions" | "ListStores" | "ListOperators")

@@ -350,6 +350,7 @@ fn classify_answer(command: Command, mut answer: Answer) -> CommandResult {
         (Command::BatchRollback(_), Answer::BatchRollback(r)) => listed(&mut r.error),
         (Command::TxnHeartBeat(_), Answer::TxnHeartBeat(r)) => listed(&mut r.error),
         (Command::ScanLock(_), Answer::ScanLock(r)) => listed(&mut r.error),
+        (Command::Changes(_), Answer::Changes(r)) => listed(&mut r.error),
         (Command::DeleteRange(_), Answer::DeleteRange(r)) if r.error.is_empty() => Vec::new(),
         (Command::DeleteRange(_), Answer::DeleteRange(r)) => {
             return CommandResult::Failed(Error::Refused(take(&mut r.error)));

@@ -2,8 +2,8 @@
 //!
 //! Terms:
 //! - The *cursor* is a timestamp: all changes up to it were delivered, and no later one.
-//! - A [`Round`] reads the changes after the cursor from all regions of the range, and moves the
-//!   cursor. A [`Feed`] is what remains between rounds.
+//! - A [`Round`] reads the changes after the cursor from the regions of the range that may have
+//!   any, and moves the cursor. A [`Feed`] is what remains between rounds.
 //! - A watch is *held* if a lock has kept its round from reaching the present, and *behind* if the
 //!   number of changes has.
 //!
@@ -38,7 +38,7 @@ const PAUSE_STEP: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// A quick page allows one more in flight, up to this number, and a slow one halves them.
-const PAGES_MAX: usize = 32;
+pub(crate) const PAGES_MAX: usize = 32;
 const QUICK_PAGE: Duration = Duration::from_millis(500);
 
 /// A put or delete that a transaction has committed. Changes sort in the order of their delivery.
@@ -71,6 +71,9 @@ pub struct Feed {
     pub bytes_max: usize,
     /// The longest time between two rounds.
     pub interval_max: Duration,
+    /// Whether a round whose changes exceed the memory gives up at once, and leaves the cursor where
+    /// it is. Otherwise it reads on, and returns the oldest changes.
+    pub stops_when_full: bool,
     /// If the watch is behind: how far the next round reads beyond the cursor.
     window: Option<u64>,
     /// The most pages in flight. On a slow link, many would all time out.
@@ -114,6 +117,7 @@ impl Feed {
             cursor: after,
             bytes_max: 64 << 20,
             interval_max: Duration::MAX,
+            stops_when_full: false,
             window: None,
             pages_max: PAGES_MAX / 4,
             hold: None,
@@ -132,6 +136,13 @@ impl Feed {
     /// Whether the last round has left changes that were committed before it.
     pub fn is_behind(&self) -> bool {
         self.window.is_some()
+    }
+
+    /// The timestamp up to which the next round reads, if the scheduler's is `present`.
+    pub fn reach(&self, present: u64) -> u64 {
+        // A cursor may be a commit timestamp that a store has computed, ahead of the scheduler's.
+        let window_end = self.window.map_or(u64::MAX, |span| self.cursor.saturating_add(span));
+        present.max(self.cursor).min(window_end)
     }
 
     /// How old a timestamp is; `None` before the first round.

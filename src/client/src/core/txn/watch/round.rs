@@ -1,6 +1,6 @@
 //! One round of a watch:
-//! 1. Get a timestamp.
-//! 2. Read the changes up to it from all regions in parallel, page by page. Each page may lower the
+//! 1. Get a timestamp. The caller may do that, and ask the stores which ranges have changed.
+//! 2. Read the changes up to it from the regions in parallel, page by page. Each page may lower the
 //!    round's *resolved timestamp*, and so does a lack of memory. Later pages read only up to it.
 //! 3. If locks have held the cursor for long, resolve them or push their transactions above the
 //!    timestamp, and read again.
@@ -34,6 +34,8 @@ pub struct Round {
     feed: Feed,
     budget: Duration,
     stage: Stage,
+    /// The ranges to read, in descending order.
+    ranges: Vec<(Bytes, Bytes)>,
     /// The scheduler's timestamp.
     present: u64,
     /// The round reads no further than this.
@@ -74,7 +76,10 @@ struct Pages {
 impl Round {
     /// Each task of the round needs a budget of its own, because a backlog may have any size.
     pub fn new(feed: Feed, budget: Duration) -> Round {
+        let Feed { start, end, .. } = &feed;
+        let is_empty = !end.is_empty() && start >= end;
         Round {
+            ranges: Vec::from_iter((!is_empty).then(|| (start.clone(), end.clone()))),
             feed,
             budget,
             stage: Stage::Timestamp { is_asked: false },
@@ -87,18 +92,28 @@ impl Round {
         }
     }
 
+    /// A round that reads only some ranges `[start, end)`, which ascend. The stores must have vouched
+    /// for the other keys, from the cursor up to [`Feed::reach`] of the timestamp `present`.
+    pub fn of_ranges(
+        feed: Feed,
+        budget: Duration,
+        present: u64,
+        mut ranges: Vec<(Bytes, Bytes)>,
+    ) -> Round {
+        ranges.reverse();
+        let mut round = Round { ranges, ..Round::new(feed, budget) };
+        round.on_timestamp(present);
+        round
+    }
+
     fn on_timestamp(&mut self, present: u64) {
-        let Feed { cursor, window, .. } = self.feed;
-        // A cursor may be a commit timestamp that a store has computed, ahead of the scheduler's.
-        self.present = present.max(cursor);
-        self.up_to = self.present.min(window.map_or(u64::MAX, |span| cursor.saturating_add(span)));
+        self.present = present.max(self.feed.cursor);
+        self.up_to = self.feed.reach(present);
         self.read();
     }
 
     fn read(&mut self) {
-        let Feed { start, end, .. } = &self.feed;
-        let is_empty = !end.is_empty() && start >= end;
-        let unread = Vec::from_iter((!is_empty).then(|| (start.clone(), end.clone())));
+        let unread = self.ranges.clone();
         self.pages = Pages { unread, resolved: self.up_to, ..Pages::default() };
         self.stage = Stage::Read;
     }
@@ -192,7 +207,9 @@ impl Round {
             pages.bytes += change.size_bytes();
             pages.changes.push(change);
         }
-        if pages.bytes > self.feed.bytes_max.max(pages.kept.1 + pages.kept.1 / 4) {
+        if pages.bytes > self.feed.bytes_max && self.feed.stops_when_full {
+            *pages = Pages { resolved: self.feed.cursor, ..Pages::default() };
+        } else if pages.bytes > self.feed.bytes_max.max(pages.kept.1 + pages.kept.1 / 4) {
             pages.shrink(self.feed.bytes_max * 3 / 4);
         }
         Ok(())

@@ -1,0 +1,74 @@
+//! Runs one round of a watch. If its range has many regions, it first asks the stores which of them
+//! have changed.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::WatchRange;
+use crate::changed_ranges::ChangedRanges;
+use crate::core::Settings;
+use crate::core::txn::Machine;
+use crate::core::txn::region_fanout::{MissingRegions, end_within};
+use crate::core::txn::watch::{Change, Feed, PAGES_MAX, Round};
+use crate::driver::Driver;
+use crate::error::Result;
+use crate::machine_run::MachineRun;
+
+/// A round can read this many regions at once, so it would only lose time by asking the stores.
+const FEW_REGIONS: usize = PAGES_MAX;
+
+/// What the rounds of one watch have in common.
+pub(super) struct Rounds {
+    pub(super) driver: Arc<Driver>,
+    pub(super) settings: Settings,
+    pub(super) range: WatchRange,
+    pub(super) changed: ChangedRanges,
+}
+
+impl Rounds {
+    /// Returns the feed for the next round, and the changes.
+    pub(super) async fn run(&mut self, feed: Feed) -> (Feed, Result<Vec<Change>>) {
+        let round = match self.plan(feed.clone()).await {
+            Ok(round) => round,
+            Err(error) => return (feed, Err(error)),
+        };
+        let mut run = MachineRun::new(&self.driver, round, &self.settings, None);
+        run.until_done().await;
+        run.into_parts().0.finish()
+    }
+
+    async fn plan(&mut self, feed: Feed) -> Result<Round> {
+        let budget = self.settings.budget;
+        if self.has_few_regions().await? {
+            return Ok(Round::new(feed, budget));
+        }
+        let present = self.driver.tso.next(budget).await?;
+        let changed = self.changed.with_commits(feed.cursor(), feed.reach(present)).await;
+        let ranges = changed.into_iter().map(|range| (range.start, range.end));
+        Ok(Round::of_ranges(feed, budget, present, ranges.collect()))
+    }
+
+    async fn has_few_regions(&self) -> Result<bool> {
+        let WatchRange { start, end } = &self.range;
+        let mut start: Bytes = start.clone();
+        let mut regions = 0;
+        while regions < FEW_REGIONS {
+            if !end.is_empty() && start >= *end {
+                return Ok(true);
+            }
+            match self.driver.with_core(|core| end_within(&start, end, &mut core.regions)) {
+                Ok(region_end) if region_end == *end => return Ok(true),
+                Ok(region_end) => {
+                    start = region_end;
+                    regions += 1;
+                }
+                Err(MissingRegions(lookup)) => {
+                    let deadline = self.driver.deadline(&self.settings);
+                    self.driver.task(lookup, &self.settings, deadline).await?;
+                }
+            }
+        }
+        Ok(false)
+    }
+}

@@ -1,0 +1,113 @@
+//! `ChangedRanges`: names the ranges that a reader of changes has to read, and vouches for the other
+//! ones that this store leads. [`raftstore::summary`] decides the answer. It reads no region, and so
+//! wakes none.
+//!
+//! Tests: `tests/cluster/changed_ranges.rs`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use internal::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
+use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::time::Instant;
+use txn::TimeStamp;
+use txn::read::memory_locks_for_vouching;
+
+use super::handlers::KvHandlers;
+use super::sink::ResponseSink;
+use super::watched_ranges::{DataKind, encoded_range};
+use crate::limits::{InvalidRequest, check_bounds};
+
+/// A check of locks is followed by a pause that is this many times as long.
+const CHECK_PAUSE_FACTOR: u32 = 7;
+
+/// Is held during a check of locks, and during its pause.
+pub(super) type LockCheckTurn = Arc<Mutex<()>>;
+
+impl KvHandlers {
+    pub(crate) fn changed_ranges(
+        &self,
+        request: ChangedRangesRequest,
+        sink: impl ResponseSink<ChangedRangesResponse>,
+    ) {
+        if let Err(invalid) = self.check_changed_ranges(&request) {
+            return sink.send(self.reject(invalid));
+        }
+        if request.raw {
+            return sink.send(self.backend.changed_ranges(&request, &[]));
+        }
+        let up_to = ("up_to", TimeStamp::new(request.up_to));
+        let refusal = |refusal: txn::wire::InvalidRequest| ChangedRangesResponse {
+            error: refusal.to_string(),
+            ..ChangedRangesResponse::default()
+        };
+        self.check_timestamp(up_to, sink, refusal, move |handlers, sink| match request.after {
+            u64::MAX => handlers.name_locks(request, sink),
+            _ => handlers.name_commits(&request, sink),
+        });
+    }
+
+    fn check_changed_ranges(&self, request: &ChangedRangesRequest) -> Result<(), InvalidRequest> {
+        self.check_cluster(request.context.as_ref())?;
+        check_bounds(&request.start_key, &request.end_key)?;
+        if request.up_to == u64::MAX {
+            return Err(InvalidRequest::Unsupported { what: "up_to that is no timestamp" });
+        }
+        Ok(())
+    }
+
+    /// Answers a watch, which must not wait. So it gets the locks as they were last checked.
+    fn name_commits(
+        &self,
+        request: &ChangedRangesRequest,
+        sink: impl ResponseSink<ChangedRangesResponse>,
+    ) {
+        let keys = encoded_range(&request.start_key, &request.end_key);
+        // Without the memory, the regions of the range are scanned when they are first written.
+        let memory = self.memory_for(sink.origin());
+        self.txn_runner.watched_ranges().subscribe(keys, DataKind::Vouched, memory);
+        sink.send(self.vouch(request));
+        if self.backend.change_index().has_locks_to_check()
+            && let Ok(turn) = self.lock_check_turn.clone().try_lock_owned()
+        {
+            let handlers = self.clone();
+            tokio::spawn(async move { handlers.check_locks(turn).await });
+        }
+    }
+
+    /// Answers a search for old locks, which would otherwise visit every region that has had one.
+    fn name_locks(
+        &self,
+        request: ChangedRangesRequest,
+        sink: impl ResponseSink<ChangedRangesResponse>,
+    ) {
+        let handlers = self.clone();
+        tokio::spawn(async move {
+            handlers.check_locks(handlers.lock_check_turn.clone().lock_owned().await).await;
+            sink.send(handlers.vouch(&request));
+        });
+    }
+
+    fn vouch(&self, request: &ChangedRangesRequest) -> ChangedRangesResponse {
+        let keys = encoded_range(&request.start_key, &request.end_key);
+        let concurrency = self.txn_runner.concurrency();
+        let memory_locks = memory_locks_for_vouching(concurrency, &keys, request.up_to.into());
+        self.backend.changed_ranges(request, &memory_locks)
+    }
+
+    /// Returns after the check, and keeps the turn for the pause.
+    async fn check_locks(&self, turn: OwnedMutexGuard<()>) {
+        let backend = self.backend.clone();
+        let began = Instant::now();
+        // This fails only if the store is stopping.
+        let _ = tokio::task::spawn_blocking(move || backend.check_locks()).await;
+        let pause = began.elapsed() * CHECK_PAUSE_FACTOR;
+        // Timers have no finer resolution.
+        if pause >= Duration::from_millis(1) {
+            tokio::spawn(async move {
+                tokio::time::sleep(pause).await;
+                drop(turn);
+            });
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Asks the stores which ranges have changed, and compares all that they vouch for with their data.
+//!
+//! A round takes no time here, and each request or answer may be lost. That nothing is committed
+//! later in a period for which a store has vouched is checked by the readers, which would miss it.
+
+use bytes::Bytes;
+use engine::{Cf, Engine, KeyRange, Snapshot};
+use internal::coverage::{Coverage, Question};
+use internal::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
+use internal::key_set::KeySet;
+use proto::boundary::first_key_from;
+use proto::codec::encode;
+use proto::kvrpcpb;
+use txn::Key;
+use txn::read::memory_locks_for_vouching;
+use txn::record::{Write, WriteKind};
+
+use super::Cluster;
+use crate::invariants::Failure;
+use crate::layout::store_id;
+
+const PROPERTY: &str = "I12 a store vouches only for what it knows to be unchanged";
+/// A real store checks its locks beside its answers, and not before each.
+const LOCK_CHECK_PER_MILLE: u64 = 700;
+
+impl Cluster {
+    /// Runs one round. Returns the ranges `[start, end)` that the reader has to read.
+    pub fn ask_stores(
+        &mut self,
+        coverage: &mut Coverage,
+        question: Question,
+    ) -> Result<Vec<(Bytes, Bytes)>, Failure> {
+        let mut stores = Vec::from_iter(0..self.store_count);
+        self.process_rng.shuffle(&mut stores);
+        let leading = coverage.begin_round(question);
+        stores.sort_by_key(|store| !leading.contains(&store_id(*store)));
+        let ChangedRangesRequest { start_key, end_key, .. } =
+            coverage.request(store_id(0), question);
+        let mut skipped = KeySet::of_range(&start_key, &end_key);
+        let mut vouched = KeySet::default();
+        for store in stores {
+            if coverage.is_complete() {
+                break;
+            }
+            let request = coverage.request(store_id(store), question);
+            let Some(answer) = self.answer_changed_ranges(store, &request) else { continue };
+            let by_this_store = self.vouched_keys(store, &request, &answer);
+            self.check_vouched(store, &request, &by_this_store)?;
+            if !self.loses_message() {
+                coverage.on_answer(store_id(store), &answer);
+                vouched.insert_all(&by_this_store);
+            }
+        }
+        let unvouched = coverage.take_unvouched();
+        skipped.remove_all(&unvouched);
+        skipped.remove_all(&vouched);
+        if !skipped.is_empty() {
+            return Err(Failure::new(
+                PROPERTY,
+                format!("a reader skips {skipped:?}, for which no store has vouched"),
+            ));
+        }
+        Ok(unvouched.ranges().map(|range| (range.start_key, range.end_key)).collect())
+    }
+
+    /// Answers as `server::kv::changed_ranges` does.
+    fn answer_changed_ranges(
+        &mut self,
+        store: usize,
+        request: &ChangedRangesRequest,
+    ) -> Option<ChangedRangesResponse> {
+        let checks_locks = self.process_rng.chance(LOCK_CHECK_PER_MILLE);
+        let process = &self.processes[store];
+        let running = process.running.as_ref().filter(|_| process.is_up())?;
+        let index = running.reader.change_index();
+        if checks_locks {
+            index.check_locks(&*process.engine).ok()?;
+        }
+        let keys = encoded_range(&request.start_key, &request.end_key);
+        let memory_locks = match request.raw {
+            true => Vec::new(),
+            false => {
+                memory_locks_for_vouching(&*running.txn.concurrency, &keys, request.up_to.into())
+            }
+        };
+        Some(index.answer(request, &memory_locks, || process.clock.read(self.now())))
+    }
+
+    /// What an answer means, without relying on the reader's list.
+    fn vouched_keys(
+        &self,
+        store: usize,
+        request: &ChangedRangesRequest,
+        answer: &ChangedRangesResponse,
+    ) -> KeySet {
+        let process = &self.processes[store];
+        let index = process.running.as_ref().expect("it has answered").reader.change_index();
+        let for_whole_list = ChangedRangesRequest { version: 0, ..request.clone() };
+        let whole_list = index.answer(&for_whole_list, &[], || process.clock.read(self.now()));
+        let mut keys = KeySet::default();
+        for range in &whole_list.gained {
+            keys.insert(&range.start_key, &range.end_key);
+        }
+        for range in &answer.changed {
+            keys.remove(&range.start_key, &range.end_key);
+        }
+        keys
+    }
+
+    fn check_vouched(
+        &self,
+        store: usize,
+        request: &ChangedRangesRequest,
+        vouched: &KeySet,
+    ) -> Result<(), Failure> {
+        let fail = |what: String| {
+            Err(Failure::new(PROPERTY, format!("store {} vouches for {what}", store + 1)))
+        };
+        let mut without_lease = vouched.clone();
+        for (region, _) in self.leases(store) {
+            match request.raw {
+                true => without_lease.remove(&region.start_key, &region.end_key),
+                false
+                    if !region.end_key.is_empty() && first_key_from(&region.end_key).is_empty() => {
+                }
+                false => without_lease
+                    .remove(&first_key_from(&region.start_key), &first_key_from(&region.end_key)),
+            }
+        }
+        if !without_lease.is_empty() {
+            return fail(format!("{without_lease:?} without a lease"));
+        }
+        if request.raw {
+            return Ok(());
+        }
+        let snapshot = self.processes[store].engine.snapshot();
+        for range in vouched.ranges() {
+            // An engine that fails stops its store.
+            if let Ok(Some(found)) = find_change(&*snapshot, &range, request.after) {
+                return fail(format!("{range:?} after {}, but has {found}", request.after));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn encoded_range(start: &[u8], end: &[u8]) -> KeyRange {
+    KeyRange { lower: encode(start), upper: (!end.is_empty()).then(|| encode(end)) }
+}
+
+/// Scans a range for a lock, or for a commit above `after`.
+fn find_change(
+    snapshot: &dyn Snapshot,
+    range: &kvrpcpb::KeyRange,
+    after: u64,
+) -> engine::Result<Option<String>> {
+    let keys = encoded_range(&range.start_key, &range.end_key);
+    let mut locks = snapshot.iter(Cf::Lock, keys.clone());
+    if locks.seek_to_first()? {
+        return Ok(Some(format!("a lock on {}", locks.key().escape_ascii())));
+    }
+    let mut writes = snapshot.iter(Cf::Write, keys);
+    let mut is_valid = writes.seek_to_first()?;
+    while is_valid {
+        let is_commit =
+            Write::decode(writes.value()).is_ok_and(|write| write.kind != WriteKind::Rollback);
+        if let Ok((key, commit_ts)) = Key::split(&Bytes::copy_from_slice(writes.key()))
+            && is_commit
+            && commit_ts.get() > after
+        {
+            return Ok(Some(format!("a commit of {key:?} at {commit_ts}")));
+        }
+        is_valid = writes.next()?;
+    }
+    Ok(None)
+}
