@@ -245,13 +245,16 @@ test-interop-raft-rs: ## one Raft group of our nodes and raft-rs 0.7 nodes
 test-interop-protobuf: ## every message beside the types of another generator
 	cd tests/interop/protobuf && $(PEER_CARGO) test
 
-.PHONY: test-packaging test-monitoring test-backups test-releases test-bench
+.PHONY: test-packaging test-monitoring test-backups test-s3-vendors test-releases test-bench
 test-packaging: build ## as root, on clean hosts in namespaces: the packages, their units, the README's commands, compose.yaml and the pods under faults
 	$(TEST_ENV) tests/packaging/run test_packages test_large_machine test_readme test_image test_compose test_pods test_three_machines test_version
 test-monitoring: build ## the status page in Chromium; metrics and dashboard in Prometheus
 	$(TEST_ENV) python3 -B -m unittest discover -v -s tests/monitoring
 test-backups: build ## backups in a real S3 server under faults, and the drill of losing everything: CASES=drill
 	$(TEST_ENV) tests/backups/run $(CASES)
+test-s3-vendors: build ## the same in MinIO and Ceph, with versioning and Object Lock; it installs both, Ceph only as root
+	$(TEST_ENV) tests/backups/run --server=minio $(CASES)
+	$(TEST_ENV) tests/backups/run --server=ceph $(CASES)
 test-releases: ## the public API of the five offered crates beside that of each release
 	@scripts/deps
 	CACHE=$(CACHE) tests/releases/run $(SCOPE)
@@ -297,7 +300,7 @@ project4c: ## stage 4c: rollback, status checks, resolving, scans
 ##@ Longer runs, which are not part of `verify`
 
 RELEASE_CHECKS := test-releases test-upgrade test-interop-protobuf planted-compile test-planted many-seeds \
-	crash power-cuts backups-long etcd-long etcd-suite forwarded-port real-input juicefs-aged kubernetes-api cargo-install \
+	crash power-cuts backups-long test-s3-vendors test-large etcd-long etcd-suite forwarded-port real-input juicefs-aged kubernetes-api cargo-install \
 	fuzz-services fuzz
 .PHONY: release-check
 release-check: ## as root, for hours: all that `verify` leaves out; it goes on after a failure, and names each one
@@ -316,6 +319,10 @@ many-seeds: ## so many seeds of the simulator that each fault must meet each ope
 .PHONY: test-upgrade
 test-upgrade: build ## from the binary of the previous release to this one and back, under a checked load: CASES="-k nodes" REGIONS=3000
 	$(TEST_ENV) REGIONS=$(REGIONS) tests/upgrade/run $(CASES)
+
+.PHONY: test-large
+test-large: build ## as root: backups, a watch, growth and repair with 5 GB in small regions, beside a tenth of that: OPTIONS="--gigabytes 2"
+	$(TEST_ENV) tests/large/run $(OPTIONS)
 
 .PHONY: test-planted
 test-planted: deps ## the simulator and the tests must find every bug in tests/planted; BUG=Name tries one

@@ -15,7 +15,7 @@ from typing import Any
 from commands import Process, wait_until
 from flotilla_cluster import Cluster
 from relay import Relay
-from seaweed import BUCKET, Seaweed, clean_environment
+from seaweed import BUCKET, S3Server, clean_environment
 
 FLOTILLA = os.environ.get("FLOTILLA_BIN", "flotilla")
 # The short outage is longer than all time limits of small calls, and than the time for taking over a lease.
@@ -25,7 +25,7 @@ OUTAGE_SECONDS = 180 if "--long" in sys.argv else 20
 class Case:
     """Everything that it starts ends with `stack`."""
 
-    def __init__(self, name: str, s3: Seaweed, stack: ExitStack) -> None:
+    def __init__(self, name: str, s3: S3Server, stack: ExitStack) -> None:
         self.s3 = s3
         self.stack = stack
         self.processes: list[Process] = []
@@ -62,11 +62,11 @@ class Case:
     def json(self, *args: str, **variables: str) -> Any:
         return json.loads(self.start("--output=json", *args, **variables).ends())
 
-    def new_cluster(self, mebibytes: int = 0) -> None:
+    def new_cluster(self, mebibytes: int = 0, value_bytes: int = 16384) -> None:
         """Later commands use this cluster, which has that much raw data."""
         self.environment["FLOTILLA_ENDPOINTS"] = self.stack.enter_context(Cluster(stores=1)).endpoint
         if mebibytes:
-            self.start("load", f"--generate={mebibytes * 64}", "--value-bytes=16384").ends()
+            self.start("load", f"--generate={(mebibytes << 20) // value_bytes}", f"--value-bytes={value_bytes}").ends()
 
     def follow(self, **variables: str) -> Process:
         follower = self.start("backup", "follow", self.url, **variables)

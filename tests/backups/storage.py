@@ -6,6 +6,7 @@ import shutil
 import signal
 import ssl
 import time
+from collections import Counter
 
 from commands import wait_until
 from harness import OUTAGE_SECONDS, Case
@@ -15,6 +16,8 @@ from toolchains import require, run
 # A backup of this many MiB has at least two parts, even if it is compressed.
 LARGE_MIB = 14
 WITHIN_SECOND_PART = 9 << 20
+# A piece of a base that has two such values is sent in parts.
+LARGE_VALUE_BYTES = 11 << 19
 # This is far below the ten minutes for which a transfer waits.
 STOP_SECONDS_MAX = 40
 
@@ -91,7 +94,7 @@ def save_killed_in_upload(case: Case) -> None:
 
 
 def follower_killed_in_upload(case: Case) -> None:
-    case.new_cluster(LARGE_MIB)
+    case.new_cluster(LARGE_MIB, LARGE_VALUE_BYTES)
     case.relay.leave_after(WITHIN_SECOND_PART)
     follower = case.start("backup", "follow", case.url)
     wait_until("the upload is interrupted", case.relay.is_away)
@@ -101,7 +104,7 @@ def follower_killed_in_upload(case: Case) -> None:
     assert unfinished not in case.s3.keys(case.prefix)
     case.check_progress(case.follow())
     assert unfinished not in case.s3.uploads(case.prefix)
-    assert case.json("backup", "verify", case.url)["raw"]["keys"] == LARGE_MIB * 64
+    assert case.json("backup", "verify", case.url)["raw"]["keys"] == 2
 
 
 def follower_stopped_in_outage(case: Case) -> None:
@@ -126,14 +129,15 @@ def follower_started_in_outage(case: Case) -> None:
 
 
 def lease_lost_in_upload(case: Case) -> None:
-    case.new_cluster(LARGE_MIB)
+    case.new_cluster(LARGE_MIB, LARGE_VALUE_BYTES)
     case.relay.leave_after(WITHIN_SECOND_PART)
     follower = case.start("backup", "follow", case.url)
     wait_until("the upload is interrupted", case.relay.is_away)
     [unfinished] = case.s3.uploads(case.prefix)
     # A renewal is valid for 5 s.
     time.sleep(6)
-    case.s3.request("DELETE", f"{case.prefix}follow.lease")
+    for key in case.s3.keys(f"{case.prefix}follow.lease"):
+        case.s3.request("DELETE", key)
     case.relay.come_back()
     follower.ends(1, "the lease is lost")
     assert unfinished not in case.s3.uploads(case.prefix) + case.s3.keys(case.prefix)
@@ -214,7 +218,25 @@ def two_followers(case: Case) -> None:
     second.child.terminate()
     second.ends()
     assert second.stderr().count("following") == 1, f"the first follower has disturbed it:\n{second.stderr()}"
-    assert '"is_released":true' in case.s3.request("GET", f"{case.prefix}follow.lease")
+    newest = max(case.s3.keys(f"{case.prefix}follow.lease"), key=lambda key: int(key.rsplit(".", 1)[1]))
+    assert '"is_released":true' in case.s3.request("GET", newest)
+
+
+def names_are_written_once(case: Case) -> None:
+    """With a short `--keep`, a follower also removes files, and changes its catalogue often."""
+    case.new_cluster(LARGE_MIB)
+    follower = case.start("backup", "follow", case.url, "--keep", "4s")
+    wait_until("the follower has removed its first base", lambda: follower.has_said(".base: its moments are older"))
+    case.check_progress(follower)
+    rewritten = {key: count for key, count in Counter(case.s3.versions(case.prefix)).items() if count > 1}
+    assert all(key.endswith(("follow.head", "follow.catalogue")) and count <= 2 for key, count in rewritten.items()), rewritten
+
+    # The lease still tells that the newest files are missing, although the head is old.
+    time.sleep(5)
+    follower.kill()
+    for key in sorted(key for key in case.s3.keys(case.prefix) if key.endswith(".changes"))[-3:]:
+        case.s3.request("DELETE", key)
+    case.start("backup", "verify", case.url).ends(1, "missing")
 
 
 CASES = [
@@ -231,4 +253,15 @@ CASES = [
     follower_outlasts_killed_server,
     many_objects,
     two_followers,
+    names_are_written_once,
+]
+# These depend on how a server behaves.
+VENDOR_CASES = [
+    files_and_directories,
+    save_killed_in_upload,
+    follower_killed_in_upload,
+    lease_lost_in_upload,
+    many_objects,
+    two_followers,
+    names_are_written_once,
 ]

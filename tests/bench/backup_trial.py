@@ -140,15 +140,16 @@ class Trial:
         return int(json.loads(command.stdout.read_text())["timestamp"])
 
     def last_moment(self) -> int:
-        try:
-            if self.s3:
-                head = self.s3.request("GET", f"{self.directory.name}/follow.head")
-            else:
-                head = (self.directory / "follow.head").read_text()
-        except OSError:
+        # In S3, the head is rewritten only rarely. Without a base, no file has a moment yet.
+        names = self.file_names()
+        if not any(name.endswith(".base") for name in names):
             return 0
-        return int(head.split()[1])
+        return max(int(name.split(".")[0].split("-")[-1]) for name in names if name.endswith((".base", ".changes")))
+
+    def file_names(self) -> list[str]:
+        if self.s3:
+            return [key.split("/")[-1] for key in self.s3.keys(f"{self.directory.name}/")]
+        return os.listdir(self.directory) if self.directory.exists() else []
 
     def bases(self) -> int:
-        names = self.s3.keys(f"{self.directory.name}/") if self.s3 else os.listdir(self.directory)
-        return sum(name.endswith(".base") for name in names)
+        return sum(name.endswith(".base") for name in self.file_names())

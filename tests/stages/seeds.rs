@@ -145,6 +145,10 @@ fn backups_are_saved_followed_and_restored_under_faults() {
     assert!(sum(|drill| drill.kills) >= 30 && sum(|drill| drill.power_cuts) >= 30, "{drills:?}");
     assert!(sum(|drill| drill.resumed_saves) >= 5, "{drills:?}");
     assert!(sum(|drill| drill.later_chains) >= 5, "{drills:?}");
+    assert!(
+        sum(|drill| drill.backlogs) >= 10 && sum(|drill| drill.resumed_copies) >= 5,
+        "{drills:?}"
+    );
     assert!(sum(|drill| drill.resumed_restores) >= 2, "{drills:?}");
     assert!(sum(|drill| drill.expired_moments) >= 10, "{drills:?}");
     assert!(sum(|drill| drill.refusals_after_loss) >= 2, "{drills:?}");

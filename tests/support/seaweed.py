@@ -1,7 +1,8 @@
-"""A SeaweedFS server on loopback, which speaks S3, and the requests with which tests look into it."""
+"""A SeaweedFS server on loopback, which speaks S3, and the requests with which tests look into any such server."""
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import hashlib
 import hmac
@@ -25,6 +26,8 @@ KEY_ID = "test-key"
 SECRET_KEY = "test-secret-4f1c9a"
 START_SECONDS_MAX = 120
 PORT_FLAGS = [f"-{part}.port{kind}" for part in ["s3", "master", "volume", "filer"] for kind in ["", ".grpc"]]
+
+Fields = dict[str, str]
 
 
 def program() -> Path:
@@ -50,11 +53,12 @@ def free_ports(count: int) -> list[int]:
     return list(ports)
 
 
-def signed_headers(host: str, method: str, path: str, query: str, body: bytes) -> dict[str, str]:
-    """The headers of AWS Signature Version 4."""
+def signed_headers(method: str, path: str, query: str, body: bytes, headers: Fields) -> Fields:
+    """Adds the checksums of the body, and the headers of AWS Signature Version 4."""
     now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
     digest = hashlib.sha256(body).hexdigest()
-    headers = {"host": host, "x-amz-content-sha256": digest, "x-amz-date": now}
+    md5 = base64.b64encode(hashlib.md5(body, usedforsecurity=False).digest()).decode()
+    headers = dict(sorted({**headers, "content-md5": md5, "x-amz-content-sha256": digest, "x-amz-date": now}.items()))
     names = ";".join(headers)
     lines = [method, path, query, *(f"{name}:{value}" for name, value in headers.items()), "", names, digest]
     request_digest = hashlib.sha256("\n".join(lines).encode()).hexdigest()
@@ -66,13 +70,52 @@ def signed_headers(host: str, method: str, path: str, query: str, body: bytes) -
     return {**headers, "authorization": f"AWS4-HMAC-SHA256 {fields}"}
 
 
-class Seaweed:
+class S3Server:
+    """A server on loopback that has the bucket, and takes the keys of the tests."""
+
+    def __init__(self, port: int) -> None:
+        self.port = port
+
+    def variables(self) -> dict[str, str]:
+        endpoint = f"http://127.0.0.1:{self.port}"
+        return {"AWS_ENDPOINT_URL": endpoint, "AWS_ACCESS_KEY_ID": KEY_ID, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}
+
+    def request(self, method: str, key: str, body: bytes = b"", query: Fields | None = None, headers: Fields | None = None) -> str:
+        """Raises `OSError` unless the request succeeds. The empty key means the bucket."""
+        host = f"127.0.0.1:{self.port}"
+        path = quote(f"/{BUCKET}/{key}".rstrip("/"))
+        encoded = urlencode(sorted((query or {}).items()), quote_via=quote)
+        signed = signed_headers(method, path, encoded, body, {"host": host, **(headers or {})})
+        with contextlib.closing(http.client.HTTPConnection(host, timeout=START_SECONDS_MAX)) as connection:
+            connection.request(method, f"{path}?{encoded}", body, signed)
+            answer = connection.getresponse()
+            text = answer.read().decode()
+        if answer.status >= 300:
+            raise OSError(f"{method} {path}: {answer.status} {text}")
+        return text
+
+    def keys(self, prefix: str) -> list[str]:
+        """The first page of the keys with this prefix."""
+        return re.findall("<Key>(.*?)</Key>", self.request("GET", "", query={"prefix": prefix}))
+
+    def versions(self, prefix: str) -> list[str]:
+        """The key of each stored version with this prefix, as far as one page has them."""
+        page = self.request("GET", "", query={"versions": "", "prefix": prefix})
+        return re.findall("(?s)<Version>.*?<Key>(.*?)</Key>", page)
+
+    def uploads(self, prefix: str) -> list[str]:
+        """The keys of the unfinished multipart uploads."""
+        keys = re.findall("<Key>/?(.*?)</Key>", self.request("GET", "", query={"uploads": ""}))
+        return [key for key in keys if key.startswith(prefix)]
+
+
+class Seaweed(S3Server):
     """One process with one bucket. It keeps its data and ports across `kill` and `start`."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.ports = free_ports(len(PORT_FLAGS))
-        self.port = self.ports[0]
+        super().__init__(self.ports[0])
         self.process: subprocess.Popen[bytes] | None = None
         keys = {"accessKey": KEY_ID, "secretKey": SECRET_KEY}
         identity = {"name": "test", "credentials": [keys], "actions": ["Admin", "Read", "Write", "List"]}
@@ -126,32 +169,6 @@ class Seaweed:
         for port in self.ports:
             for path in Path("/tmp").glob(f"seaweedfs-*-grpc-{port}.sock"):
                 path.unlink()
-
-    def variables(self) -> dict[str, str]:
-        endpoint = f"http://127.0.0.1:{self.port}"
-        return {"AWS_ENDPOINT_URL": endpoint, "AWS_ACCESS_KEY_ID": KEY_ID, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}
-
-    def request(self, method: str, key: str, body: bytes = b"", **parameters: str) -> str:
-        """Raises `OSError` unless the request succeeds. The empty key means the bucket."""
-        host = f"127.0.0.1:{self.port}"
-        path = quote(f"/{BUCKET}/{key}".rstrip("/"))
-        query = urlencode(sorted(parameters.items()), quote_via=quote)
-        with contextlib.closing(http.client.HTTPConnection(host, timeout=START_SECONDS_MAX)) as connection:
-            connection.request(method, f"{path}?{query}", body, signed_headers(host, method, path, query, body))
-            answer = connection.getresponse()
-            text = answer.read().decode()
-        if answer.status >= 300:
-            raise OSError(f"{method} {path}: {answer.status} {text}")
-        return text
-
-    def keys(self, prefix: str) -> list[str]:
-        """The first page of the keys with this prefix."""
-        return re.findall("<Key>(.*?)</Key>", self.request("GET", "", prefix=prefix))
-
-    def uploads(self, prefix: str) -> list[str]:
-        """The keys of the unfinished multipart uploads."""
-        keys = re.findall("<Key>/?(.*?)</Key>", self.request("GET", "", uploads=""))
-        return [key for key in keys if key.startswith(prefix)]
 
 
 @contextlib.contextmanager

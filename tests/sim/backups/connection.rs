@@ -10,8 +10,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use backup::cluster::{Cluster, Pages, RawChangesRequest, Snapshot, Watch};
-use backup::format::Section;
+use backup::cluster::{ChangedRanges, Cluster, Pages, RawChangesRequest, Snapshot, Watch};
+use backup::format::{KeyRange, Section};
 use bytes::Bytes;
 use client::core::txn::buffer::Buffer;
 use client::core::txn::commit::{Commit, Plan};
@@ -20,8 +20,11 @@ use client::core::txn::watch::{Feed, Round};
 use client::core::txn::{Answer, Command, Execution};
 use client::core::{Core, Instant, Settings};
 use client::{Change, Entry, Error, Pair, RawCf, RawChanges, Result, ScanOptions, TxnOptions};
+use internal::coverage::{Coverage, Question};
 use proto::flotillapb::gc_request::{self, SetBarrier};
-use proto::flotillapb::{GcRequest, GcResponse, HistoryRequest, HistoryResponse};
+use proto::flotillapb::{
+    ChangesRequest, ChangesResponse, GcRequest, GcResponse, HistoryRequest, HistoryResponse,
+};
 
 use super::contents::{Data, part};
 use super::world::World;
@@ -36,6 +39,9 @@ const PAGE_PAIRS_MAX: u64 = 4;
 const FAST_PAGE_PAIRS_MAX: u64 = 100;
 const PAGE_MS_MAX: u64 = 300;
 const BLOCK_MS_MAX: u64 = 1500;
+/// The data have about this size, and a watch has this much memory or far more.
+const DATA_BYTES_MAX: u64 = 2000;
+const SMALL_WATCH_BYTES: usize = 600;
 const LOCK_TTL_MS: u64 = 3000;
 
 /// The client of one process.
@@ -267,9 +273,9 @@ impl Cluster for Connection {
         }
     }
 
-    /// The size serves only the progress bar, which the drill does not have.
+    /// The size decides only into how many lanes a copy is divided.
     async fn approximate_bytes(&self, _: &Bytes) -> std::result::Result<u64, admin::Error> {
-        Ok(0)
+        Ok(self.world.between(0, DATA_BYTES_MAX))
     }
 
     /// The groups of keys stand for regions that may have been split or merged since.
@@ -291,9 +297,32 @@ impl Cluster for Connection {
         super::raw_changes::ask(&self.world, &self.core, self.deadline(), request).await
     }
 
+    async fn changes_page(&self, request: ChangesRequest) -> Result<ChangesResponse> {
+        self.slow_down(PAGE_MS_MAX).await;
+        let end_key = request.end_key.clone();
+        let Some((Command::Changes(sent), Answer::Changes(mut page))) =
+            self.execute(Command::Changes(request), 0).await?.pop()
+        else {
+            panic!("a read of changes has got another answer");
+        };
+        if page.next_key.is_empty() && sent.end_key != end_key {
+            page.next_key = sent.end_key;
+        }
+        Ok(page)
+    }
+
+    fn changed_ranges(&self, prefix: &Bytes) -> Box<dyn ChangedRanges> {
+        let range = ScanOptions::prefix(prefix.clone());
+        Box::new(AskedStores {
+            world: Rc::clone(&self.world),
+            coverage: Coverage::new(range.start, range.end),
+        })
+    }
+
     fn watch(&self, prefix: &Bytes, after: u64) -> Box<dyn Watch> {
         let range = ScanOptions::prefix(prefix.clone());
-        let feed = Feed::new((range.start, range.end), after, self.now());
+        let mut feed = Feed::new((range.start, range.end), after, self.now());
+        feed.bytes_max = self.world.pick(&[SMALL_WATCH_BYTES, feed.bytes_max]);
         Box::new(PollingWatch { connection: self.clone(), feed, is_due: true })
     }
 
@@ -411,6 +440,30 @@ impl Pages for RawPages {
     }
 }
 
+struct AskedStores {
+    world: Rc<World>,
+    coverage: Coverage,
+}
+
+impl AskedStores {
+    fn ask(&mut self, question: Question) -> Vec<KeyRange> {
+        let ranges = self.world.cluster.borrow_mut().ask_stores(&mut self.coverage, question);
+        let ranges = ranges.unwrap_or_else(|failure| panic!("{failure}"));
+        ranges.into_iter().map(|(start, end)| KeyRange { start, end }).collect()
+    }
+}
+
+#[async_trait(?Send)]
+impl ChangedRanges for AskedStores {
+    async fn with_commits(&mut self, after: u64, up_to: u64) -> Vec<KeyRange> {
+        self.ask(Question::Commits { after, up_to })
+    }
+
+    async fn with_raw_writes(&mut self) -> Vec<KeyRange> {
+        self.ask(Question::RawWrites)
+    }
+}
+
 struct PollingWatch {
     connection: Connection,
     feed: Feed,
@@ -427,10 +480,18 @@ impl Watch for PollingWatch {
         self.is_due = true;
     }
 
+    fn stop_when_behind(&mut self, stops: bool) {
+        self.feed.stops_when_full = stops;
+    }
+
+    fn is_behind(&self) -> bool {
+        self.feed.is_behind()
+    }
+
     async fn next(&mut self) -> Result<Vec<Change>> {
         let before = self.feed.cursor();
         loop {
-            if !std::mem::take(&mut self.is_due) {
+            if !std::mem::take(&mut self.is_due) && !self.feed.is_behind() {
                 self.connection.world.sleep_ms(50, 600).await;
             }
             let round = Round::new(self.feed.clone(), self.connection.time_limit());
@@ -439,7 +500,8 @@ impl Watch for PollingWatch {
                 panic!("{output:?} is not the end of a round");
             };
             self.feed = feed;
-            if changes.is_err() || self.feed.cursor() > before {
+            let stops = self.feed.stops_when_full && self.feed.is_behind();
+            if changes.is_err() || self.feed.cursor() > before || stops {
                 return changes;
             }
         }

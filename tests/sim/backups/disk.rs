@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use backup::files::{File, Files, Kind, Publishing, Renames};
+use backup::files::{File, Files, Kind, Publishing, Renames, Versioned};
 
 use crate::executor::lock;
 use crate::rng::Rng;
@@ -48,6 +48,8 @@ struct State {
     occurred: Option<DiskFault>,
     /// The new names that nobody has taken yet.
     published: Vec<PathBuf>,
+    /// The note of the lock, if the disk stands for a bucket that keeps versions.
+    lock_note: Option<String>,
 }
 
 impl State {
@@ -75,6 +77,10 @@ impl State {
 pub(super) struct Disk(Arc<Mutex<State>>);
 
 impl Disk {
+    pub(super) fn with_versions() -> Disk {
+        Disk(Arc::new(Mutex::new(State { lock_note: Some(String::new()), ..State::default() })))
+    }
+
     pub(super) fn plan_fault(&self, fault: DiskFault, after_changes: u64) {
         lock(&self.0).planned = Some((fault, after_changes));
     }
@@ -208,6 +214,20 @@ impl Files for Disk {
 
     fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
         work();
+    }
+
+    fn versioned(&self) -> Option<&dyn Versioned> {
+        lock(&self.0).lock_note.is_some().then_some(self)
+    }
+}
+
+impl Versioned for Disk {
+    fn set_lock_note(&self, note: String) {
+        lock(&self.0).lock_note = Some(note);
+    }
+
+    fn lock_note(&self, _: &Path) -> io::Result<String> {
+        Ok(lock(&self.0).lock_note.clone().unwrap_or_default())
     }
 }
 

@@ -27,6 +27,8 @@ use super::source::{Backup, CONTINUES, DURABLE, EXACT, Source};
 use crate::failure::Failure;
 
 pub(super) const KEEP_MS_MAX: u64 = 16_000;
+/// A piece ends after one page, after a few, or with its lane.
+const PIECE_BYTES: [u64; 3] = [1, 200, 1 << 20];
 /// Without faults, retention must remove a moment within this time.
 const EXPIRY_TIME_MAX: Duration = Duration::from_secs(90);
 
@@ -47,8 +49,17 @@ pub(super) async fn prepare(source: &Source) -> Result<Runs<'_>, Failure> {
     let keep = world.chance(750).then(|| world.millis(4000, KEEP_MS_MAX));
     let runs = Runs {
         source,
-        machine: Machine::new(world, "follow", Disk::default()),
-        options: Options { prefix: source.draw_prefix(), keep, location: DIRECTORY.to_owned() },
+        machine: Machine::new(
+            world,
+            "follow",
+            if world.chance(400) { Disk::with_versions() } else { Disk::default() },
+        ),
+        options: Options {
+            prefix: source.draw_prefix(),
+            keep,
+            location: DIRECTORY.to_owned(),
+            piece_bytes: Some(world.pick(&PIECE_BYTES)),
+        },
         covered: RefCell::default(),
         promised: RefCell::default(),
         was_stopped: Cell::new(false),
@@ -157,7 +168,10 @@ impl Runs<'_> {
 
     fn check_chain_ends(&self) -> Result<(), Failure> {
         let noticed = self.machine.take_noticed();
-        self.source.world.counts.borrow_mut().later_chains += noticed.later_chains;
+        let mut counts = self.source.world.counts.borrow_mut();
+        counts.later_chains += noticed.later_chains;
+        counts.backlogs += noticed.backlogs;
+        counts.resumed_copies += noticed.resumed_copies;
         let needs_break =
             noticed.has_broken_chain || (noticed.later_chains > 0 && !self.was_stopped.get());
         if noticed.has_damaged_chain

@@ -41,6 +41,8 @@ pub(super) struct Noticed {
     pub(super) has_named_loss: bool,
     /// Attempts to begin a chain after an earlier one.
     pub(super) later_chains: u64,
+    pub(super) backlogs: u64,
+    pub(super) resumed_copies: u64,
     pub(super) has_damaged_chain: bool,
     /// A chain has ended for another reason than damage or garbage collection.
     pub(super) has_broken_chain: bool,
@@ -179,9 +181,11 @@ impl Observer for User {
             Notice::SaveResumed(_) | Notice::RestoreResumed(_) => noticed.has_resumed = true,
             Notice::AfterLoss(_) => noticed.has_named_loss = true,
             Notice::NotCovered(_) => noticed.later_chains += 1,
-            Notice::ChainEnded(ChainEnd::Collected) => {}
+            Notice::ReadingBacklog(_) => noticed.backlogs += 1,
+            Notice::CopyResumed(_) => noticed.resumed_copies += 1,
+            Notice::ChainEnded(ChainEnd::Collected) | Notice::BaseGivenUp(ChainEnd::Collected) => {}
             Notice::ChainEnded(ChainEnd::Damaged) => noticed.has_damaged_chain = true,
-            Notice::ChainEnded(_) => noticed.has_broken_chain = true,
+            Notice::ChainEnded(_) | Notice::BaseGivenUp(_) => noticed.has_broken_chain = true,
             // The drill's own reads would fill the log with these.
             Notice::LaterMomentsSkipped(..) | Notice::PartialFileIgnored(_) => return,
             _ => {}

@@ -167,12 +167,9 @@ impl Cluster {
         let process = &mut self.processes[store];
         process.incarnation += 1;
         process.state_since = self.queue.now();
-        let cluster_id = if self.is_scheduler_node(store) {
-            SCHEDULER_CLUSTER
-        } else {
-            self.store_config.cluster_id
-        };
         let is_scheduler_node = self.is_scheduler_node(store);
+        let cluster_id =
+            if is_scheduler_node { SCHEDULER_CLUSTER } else { self.store_config.cluster_id };
         let hibernate_ticks = if is_scheduler_node { 0 } else { self.store_config.hibernate_ticks };
         // Allocating timestamps requires a lease, whatever read mode the stores use.
         let reads = if is_scheduler_node { ReadMode::Lease } else { self.store_config.reads };

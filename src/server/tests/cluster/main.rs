@@ -6,6 +6,7 @@
 
 mod boundary_views;
 mod chained_commits;
+mod changed_ranges;
 mod clients;
 mod copied_data;
 mod data_dir;

@@ -12,11 +12,11 @@ async fn split(cluster: &Cluster, key: &[u8], keys: &[&'static str]) -> SplitReg
 pub(crate) async fn split_as(
     cluster: &Cluster,
     key: &[u8],
-    keys: &[&'static str],
+    keys: &[&str],
     is_raw_kv: bool,
 ) -> SplitRegionResponse {
     let split_keys: Vec<Bytes> =
-        keys.iter().map(|key| Bytes::from_static(key.as_bytes())).collect();
+        keys.iter().map(|key| Bytes::copy_from_slice(key.as_bytes())).collect();
     cluster
         .at_leader(key, async |mut client, context| {
             let split_keys = split_keys.clone();

@@ -6,10 +6,12 @@ use admin::placement::Divider;
 use async_trait::async_trait;
 use bytes::Bytes;
 use client::{Change, Entry, RawCf, RawChanges, ScanOptions};
-use proto::flotillapb::{GcResponse, HistoryRequest, HistoryResponse, gc_request};
+use proto::flotillapb::{
+    ChangesRequest, ChangesResponse, GcResponse, HistoryRequest, HistoryResponse, gc_request,
+};
 use proto::kvrpcpb::RawChangesQuery;
 
-use crate::format::Section;
+use crate::format::{KeyRange, Section};
 
 /// The source of a save or a follower, or the target of a restore.
 #[async_trait(?Send)]
@@ -55,6 +57,12 @@ pub trait Cluster {
     /// Reads one page of raw changes, like [`client::Client::raw_changes`]. The caller may leave
     /// the future unpolled for seconds.
     async fn raw_changes(&self, request: RawChangesRequest) -> client::Result<RawChanges>;
+
+    /// Reads one page of commits, like [`client::Client::changes_page`].
+    async fn changes_page(&self, request: ChangesRequest) -> client::Result<ChangesResponse>;
+
+    /// Tells which keys with this prefix have changed.
+    fn changed_ranges(&self, prefix: &Bytes) -> Box<dyn ChangedRanges>;
 
     /// Watches the commits above the timestamp `after`.
     fn watch(&self, prefix: &Bytes, after: u64) -> Box<dyn Watch>;
@@ -106,6 +114,18 @@ pub trait Pages {
     async fn next(&mut self) -> client::Result<Option<Vec<Entry>>>;
 }
 
+/// Asks the stores what has changed, like [`client::ChangedRanges`]. The ranges are in order, and
+/// dropping a future loses nothing.
+#[async_trait(?Send)]
+pub trait ChangedRanges {
+    /// The ranges that may have commits in `(after, up_to]`, or may still get one.
+    async fn with_commits(&mut self, after: u64, up_to: u64) -> Vec<KeyRange>;
+
+    /// The ranges whose raw keys may have been written since the previous call began. The first
+    /// call returns all keys.
+    async fn with_raw_writes(&mut self) -> Vec<KeyRange>;
+}
+
 /// A running watch, which behaves like [`client::Watch`].
 #[async_trait(?Send)]
 pub trait Watch {
@@ -114,6 +134,12 @@ pub trait Watch {
 
     /// Makes the next round begin without waiting for a commit.
     fn read_now(&mut self);
+
+    /// Whether [`Watch::next`] returns without changes if it cannot hold those up to the present.
+    fn stop_when_behind(&mut self, stops: bool);
+
+    /// Whether the last round has left changes that were committed before it.
+    fn is_behind(&self) -> bool;
 
     /// Waits until the cursor has moved, and returns the changes up to it. Dropping the future
     /// loses nothing.

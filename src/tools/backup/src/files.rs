@@ -67,6 +67,11 @@ pub trait Files: Send + Sync {
     /// From now on, all calls give up soon if the storage is unavailable, also those that run.
     fn stop_waiting(&self) {}
 
+    /// Returns the storage if it may keep every version of a file that is replaced.
+    fn versioned(&self) -> Option<&dyn Versioned> {
+        None
+    }
+
     /// Whether the path is known to lead to a directory.
     fn is_directory(&self, path: &Path) -> bool {
         matches!(self.kind(path), Ok(Kind::Directory))
@@ -102,6 +107,17 @@ pub trait Uploads: Sync {
     fn upload(&self, path: &Path) -> io::Result<Arc<dyn File>>;
 }
 
+/// A storage in which a value that changes often is kept with the lock of its directory.
+pub trait Versioned {
+    /// Replaces the note of the lock that this process holds. It becomes durable within seconds,
+    /// and outlasts the lock.
+    fn set_lock_note(&self, note: String);
+
+    /// The last note of a directory's lock. It is empty if there is none, and in a copy of the
+    /// directory.
+    fn lock_note(&self, directory: &Path) -> io::Result<String>;
+}
+
 /// An open file. It has no position, so that several [`Cursor`]s can share it.
 pub trait File: Send + Sync {
     /// Reads some bytes from `offset` on, and returns their number; zero at the end.
@@ -115,6 +131,9 @@ pub trait File: Send + Sync {
 
     /// Keeps only the first `size` bytes.
     fn truncate(&self, size: u64) -> io::Result<()>;
+
+    /// Tells a new file about how large it will become.
+    fn expect_size(&self, _bytes: u64) {}
 
     /// Makes the contents durable.
     fn sync(&self) -> io::Result<()>;

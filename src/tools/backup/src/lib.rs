@@ -44,4 +44,4 @@ pub use barriers::check_no_restore;
 pub use cluster::Cluster;
 pub use error::{Error, Result};
 pub use host::{Host, Observer, Progress};
-pub use notice::{ChainEnd, Loss, Notice, Removal};
+pub use notice::{ChainEnd, CopyProgress, Loss, Notice, Removal};

@@ -5,6 +5,7 @@
 
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use admin::text;
 use proto::flotillapb::HistoryResponse;
@@ -23,7 +24,7 @@ const COPY_BUFFER_BYTES: usize = 1 << 20;
 /// Is called before a save to `destination` is published. If a loss has followed the previous save,
 /// keeps that one under another name, or notes the loss beside it.
 pub(crate) fn keep_previous_save(
-    files: &dyn Files,
+    files: &Arc<dyn Files>,
     destination: &Path,
     new: &Header,
     history: &HistoryResponse,
@@ -33,10 +34,10 @@ pub(crate) fn keep_previous_save(
     }
     let kind = files.kind(destination).map_err(Error::io(destination))?;
     let candidates = match kind {
-        Kind::Directory => location::list(files, destination).map_err(Error::io(destination))?,
+        Kind::Directory => location::list(&**files, destination).map_err(Error::io(destination))?,
         _ => vec![destination.to_owned()],
     };
-    let Some((previous, old)) = newest_of_same_source(files, candidates, new)? else {
+    let Some((previous, old)) = newest_of_same_source(&**files, candidates, new)? else {
         return Ok(None);
     };
     let Some(found) = breaks::loss_after(history, old.created, &new.prefix) else {
@@ -107,7 +108,7 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     path
 }
 
-fn copy(files: &dyn Files, from: &Path, to: &Path) -> Result {
+fn copy(files: &Arc<dyn Files>, from: &Path, to: &Path) -> Result {
     let file = files.open(from).map_err(Error::io(from))?;
     let mut input = BufReader::with_capacity(COPY_BUFFER_BYTES, Cursor::new(&file));
     write_file(files, to, |output| {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::path::Path;
+use std::time::Duration;
 
 use admin::Error::{BelowSafePoint, OtherCluster};
 use admin::text::{self, time};
@@ -59,6 +60,14 @@ pub enum Notice<'a> {
     NotCovered(u64),
     /// A follower begins to save a base.
     SavingBase,
+    /// A follower begins to read the commits above this timestamp as a backlog.
+    ReadingBacklog(u64),
+    /// A follower has got this far with a base or a backlog.
+    Copying(CopyProgress),
+    /// A follower goes on with the base or the backlog of an earlier one.
+    CopyResumed(CopyProgress),
+    /// A follower cannot finish its base, and will begin another.
+    BaseGivenUp(&'a ChainEnd),
     /// A follower has saved this base.
     BaseSaved(&'a Path, &'a Summary),
     /// A follower's files have no restorable moment, because of this gap.
@@ -143,6 +152,10 @@ impl fmt::Display for Notice<'_> {
                 write!(f, "warning: the moments from {} until now are not covered", time(last))
             }
             Notice::SavingBase => f.write_str("saving a base"),
+            Notice::ReadingBacklog(after) => write!(f, "reading the backlog since {}", time(after)),
+            Notice::Copying(progress) => write!(f, "saving {progress}"),
+            Notice::CopyResumed(progress) => write!(f, "continuing {progress}"),
+            Notice::BaseGivenUp(reason) => write!(f, "warning: the base is given up: {reason}"),
             Notice::BaseSaved(path, _) => write!(f, "saved the base {}", text::path(path)),
             Notice::InGap(gap) => {
                 write!(f, "warning: the newest moments are not restorable: {gap}")
@@ -161,6 +174,34 @@ impl fmt::Display for Notice<'_> {
                 write!(f, "warning: old files cannot be read or merged: {error}")
             }
         }
+    }
+}
+
+/// How far a follower has got with a base or a backlog.
+#[derive(Clone, Copy, Debug)]
+pub struct CopyProgress {
+    pub(crate) is_base: bool,
+    /// The size of the keys and values that were read.
+    pub(crate) copied_bytes: u64,
+    pub(crate) estimated_bytes: Option<u64>,
+    pub(crate) time_left: Option<Duration>,
+}
+
+impl fmt::Display for CopyProgress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let what = if self.is_base { "base" } else { "backlog" };
+        write!(f, "the {what}: {}", text::size(self.copied_bytes))?;
+        if let Some(all) = self.estimated_bytes {
+            write!(f, " of about {}", text::size(all))?;
+        }
+        if let Some(left) = self.time_left {
+            write!(
+                f,
+                ", about {} left",
+                text::duration(left.as_secs().saturating_add(1).saturating_mul(1000))
+            )?;
+        }
+        Ok(())
     }
 }
 

@@ -6,32 +6,38 @@
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use crate::error::{Error, Result};
 use crate::files::{Cursor, Files, Kind, Output, Publishing, Renames};
 use crate::location;
 
-pub(crate) struct PartialFile<'a> {
-    files: &'a dyn Files,
+pub(crate) struct PartialFile {
+    files: Arc<dyn Files>,
     pub(crate) output: Output,
     pub(crate) path: PathBuf,
     /// The file or directory for which it is written.
     pub(crate) destination: PathBuf,
 }
 
-impl<'a> PartialFile<'a> {
+impl PartialFile {
     /// Opens or creates the partial file for `destination`, and keeps its contents.
-    pub(crate) fn open(files: &'a dyn Files, destination: &Path) -> Result<PartialFile<'a>> {
+    pub(crate) fn open(files: &Arc<dyn Files>, destination: &Path) -> Result<PartialFile> {
         match files.publishing() {
             Publishing::ByRename(renames) => {
-                location::check_kind(files, destination)?;
+                location::check_kind(&**files, destination)?;
                 PartialFile::lock(files, renames, destination).map_err(Error::io(destination))
             }
             Publishing::ByUpload(uploads) => {
                 let file = uploads.upload(destination).map_err(Error::io(destination))?;
                 let output = Output::new(file, destination);
                 let path = destination.to_owned();
-                Ok(PartialFile { files, output, path: path.clone(), destination: path })
+                Ok(PartialFile {
+                    files: Arc::clone(files),
+                    output,
+                    path: path.clone(),
+                    destination: path,
+                })
             }
         }
     }
@@ -39,10 +45,10 @@ impl<'a> PartialFile<'a> {
     /// Works like [`PartialFile::open`] for a save that begins at `created`, whose destination may
     /// be a directory. An upload needs its final name from the start.
     pub(crate) fn for_save(
-        files: &'a dyn Files,
+        files: &Arc<dyn Files>,
         destination: &Path,
         created: u64,
-    ) -> Result<PartialFile<'a>> {
+    ) -> Result<PartialFile> {
         let is_upload = matches!(files.publishing(), Publishing::ByUpload(_));
         if is_upload && files.kind(destination).map_err(Error::io(destination))? == Kind::Directory
         {
@@ -52,20 +58,25 @@ impl<'a> PartialFile<'a> {
     }
 
     fn lock(
-        files: &'a dyn Files,
+        files: &Arc<dyn Files>,
         renames: &dyn Renames,
         destination: &Path,
-    ) -> io::Result<PartialFile<'a>> {
+    ) -> io::Result<PartialFile> {
         if destination.as_os_str().as_encoded_bytes().ends_with(b"/") {
             files.create_directory(destination)?;
         }
         let destination = renames.follow_link(destination)?;
-        let path = location::partial_path(files, &destination);
+        let path = location::partial_path(&**files, &destination);
         let file = renames.open_locked(&path).map_err(|error| match error.kind() {
             ErrorKind::WouldBlock => io::Error::other("another save is writing there"),
             _ => error,
         })?;
-        Ok(PartialFile { files, output: Output::new(file, &path), path, destination })
+        Ok(PartialFile {
+            files: Arc::clone(files),
+            output: Output::new(file, &path),
+            path,
+            destination,
+        })
     }
 
     /// Keeps the first `bytes`, and returns a cursor behind them.
@@ -110,7 +121,7 @@ impl<'a> PartialFile<'a> {
 
 /// Writes a whole file, and leaves nothing after a failure.
 pub(crate) fn write_file(
-    files: &dyn Files,
+    files: &Arc<dyn Files>,
     path: &Path,
     write: impl FnOnce(&Output) -> Result,
 ) -> Result {

@@ -58,9 +58,6 @@ pub struct Save<'a> {
 /// Wraps an error in writing the backup.
 type WriteError<'a> = &'a dyn Fn(io::Error) -> Error;
 
-/// Tells whether a break that had not ended at the snapshot makes a backup with this header wrong.
-type Spoils = fn(&HistoryBreak, &Header) -> bool;
-
 impl Save<'_> {
     /// Saves into a file, or into a new file of a directory. After a failure, the partial file
     /// stays if it may be worth continuing.
@@ -71,7 +68,7 @@ impl Save<'_> {
         options: Options,
     ) -> Result<Saved> {
         let header = self.begin(scope).await?;
-        let partial = PartialFile::for_save(&*self.host.files, destination, header.created)?;
+        let partial = PartialFile::for_save(&self.host.files, destination, header.created)?;
         let outcome = self.write_and_publish(&partial, destination, header, options).await;
         match &outcome {
             Ok(_) => {}
@@ -86,29 +83,12 @@ impl Save<'_> {
     /// Saves into a stream. After a failure, that has a backup without its end.
     pub async fn to_stream(self, stream: &mut dyn Write, scope: Scope) -> Result<Summary> {
         let header = self.begin(scope).await?;
+        let estimated_bytes = self.cluster.approximate_bytes(&header.prefix).await?;
         let mut writer = Writer::start(&mut *stream, header).map_err(Error::Stream)?;
-        self.copy(&mut writer, &Error::Stream, spoils_save).await?;
+        self.copy(&mut writer, &Error::Stream, estimated_bytes).await?;
         let summary = writer.summary;
         stream.flush().map_err(Error::Stream)?;
         Ok(summary)
-    }
-
-    /// Saves the base of a continuous backup, and leaves nothing after a failure. The breaks that
-    /// do not end its chain become gaps behind it.
-    pub(crate) async fn to_base(self, path: &Path, header: Header) -> Result<Saved> {
-        let partial = PartialFile::open(&*self.host.files, path)?;
-        let save = async {
-            let write_error = partial.output.error();
-            let mut writer = Writer::start(partial.truncate(0)?, header).map_err(&write_error)?;
-            self.copy(&mut writer, &write_error, spoils_base).await?;
-            partial.publish(path)?;
-            Ok(Saved { path: path.to_owned(), summary: writer.summary })
-        };
-        let outcome = save.await;
-        if outcome.is_err() {
-            partial.remove();
-        }
-        outcome
     }
 
     /// Chooses the timestamps of a save that begins now.
@@ -121,10 +101,10 @@ impl Save<'_> {
     }
 
     /// Fails if the backup would mix two histories.
-    async fn check_history(self, header: &Header, spoils: Spoils) -> Result<HistoryResponse> {
+    async fn check_history(self, header: &Header) -> Result<HistoryResponse> {
         let history = breaks::read(self.cluster).await?;
         let later = breaks::after(&history, header.timestamp, &header.prefix);
-        match later.iter().find(|one| spoils(one, header)) {
+        match later.iter().find(|one| spoils_save(one, header)) {
             Some(found) => Err(Error::BrokenHistory(format!(
                 "nothing was saved: the data as of {} cannot be read whole, because the cluster had {}",
                 text::time(header.timestamp),
@@ -136,13 +116,15 @@ impl Save<'_> {
 
     async fn write_and_publish(
         self,
-        partial: &PartialFile<'_>,
+        partial: &PartialFile,
         destination: &Path,
         header: Header,
         options: Options,
     ) -> Result<Saved> {
+        let estimated_bytes = self.cluster.approximate_bytes(&header.prefix).await?;
+        partial.output.file.expect_size(estimated_bytes);
         let mut writer = self.start_or_resume(partial, header, options).await?;
-        let history = match self.copy(&mut writer, &partial.output.error(), spoils_save).await {
+        let history = match self.copy(&mut writer, &partial.output.error(), estimated_bytes).await {
             Ok(history) => history,
             Err(error) => {
                 if matches!(error, Error::BrokenHistory(_)) || writer.summary.keys() == 0 {
@@ -153,7 +135,7 @@ impl Save<'_> {
         };
         let summary = writer.summary;
         let loss =
-            loss::keep_previous_save(&*self.host.files, destination, &summary.header, &history)?;
+            loss::keep_previous_save(&self.host.files, destination, &summary.header, &history)?;
         let path = partial.final_path(summary.header.created);
         partial.publish(&path)?;
         if let Some(loss) = &loss {
@@ -164,7 +146,7 @@ impl Save<'_> {
 
     async fn start_or_resume(
         self,
-        partial: &PartialFile<'_>,
+        partial: &PartialFile,
         header: Header,
         options: Options,
     ) -> Result<Writer<Cursor>> {
@@ -210,11 +192,10 @@ impl Save<'_> {
         self,
         writer: &mut Writer<impl Write>,
         write_error: WriteError<'_>,
-        spoils: Spoils,
+        estimated_bytes: u64,
     ) -> Result<HistoryResponse> {
         let header = writer.summary.header.clone();
-        self.check_history(&header, spoils).await?;
-        let estimated_bytes = self.cluster.approximate_bytes(&header.prefix).await?;
+        self.check_history(&header).await?;
         let first_section = writer.summary.last_section().unwrap_or(Section::Transactional);
         let mut snapshot = self.cluster.snapshot(header.timestamp);
         if first_section == Section::Transactional {
@@ -228,11 +209,11 @@ impl Save<'_> {
                 snapshot.release().await;
             }
             if copied.as_ref().is_err_and(Error::may_be_due_to_break) {
-                self.check_history(&header, spoils).await?;
+                self.check_history(&header).await?;
             }
             copied?;
         }
-        let history = self.check_history(&header, spoils).await?;
+        let history = self.check_history(&header).await?;
         writer.finish().map_err(write_error)?;
         Ok(history)
     }
@@ -286,11 +267,6 @@ impl Save<'_> {
     }
 }
 
-/// A base is spoiled only by a break that would end its chain.
-fn spoils_base(one: &HistoryBreak, _: &Header) -> bool {
-    breaks::ends_chains(one)
-}
-
 /// Every break spoils a single save, except a restore or an import that began after the snapshot
 /// and ended before the save. The transactional data then have none of it, and the raw data all.
 fn spoils_save(one: &HistoryBreak, header: &Header) -> bool {
@@ -299,7 +275,7 @@ fn spoils_save(one: &HistoryBreak, header: &Header) -> bool {
 }
 
 /// The partial file up to its last intact block; `None` if it has none.
-async fn intact_part(partial: &PartialFile<'_>) -> Option<Summary> {
+async fn intact_part(partial: &PartialFile) -> Option<Summary> {
     let mut reader = Reader::start(partial.output.cursor()).ok()?;
     let mut intact = None;
     while let Ok(Some(_)) = reader.next_block() {

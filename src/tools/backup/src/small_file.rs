@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::path::Path;
+use std::sync::Arc;
 
 use crate::error::{Error, Result};
 use crate::files::{Cursor, Files};
@@ -21,6 +22,6 @@ pub(crate) fn read(files: &dyn Files, path: &Path) -> Result<Option<Vec<u8>>> {
     }
 }
 
-pub(crate) fn write(files: &dyn Files, path: &Path, contents: &[u8]) -> Result {
+pub(crate) fn write(files: &Arc<dyn Files>, path: &Path, contents: &[u8]) -> Result {
     write_file(files, path, |output| output.cursor().write_all(contents).map_err(output.error()))
 }

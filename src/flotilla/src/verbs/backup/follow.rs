@@ -31,7 +31,8 @@ pub(super) async fn run(
     if is_pipe(&args.directory) {
         return Err(Failure::Usage("- is no directory".to_owned()));
     }
-    let options = Options { prefix, keep: args.keep, location: location(&args.directory) };
+    let options =
+        Options { prefix, keep: args.keep, location: location(&args.directory), piece_bytes: None };
 
     let mut stop = pin!(shutdown::requested(false));
     // While the follower is blocked in a call to its storage, only another task sees the signal.
@@ -58,6 +59,9 @@ pub(super) async fn run(
     match stopped {
         Stopped::At(last) => {
             note(&format!("stopped; the backup reaches until {} ({last})", text::time(last)));
+        }
+        Stopped::InCopy => {
+            note("stopped within a base or a backlog; the next start goes on with it")
         }
         Stopped::WithoutChain => {
             note("stopped without a last file; the next start saves a new base")

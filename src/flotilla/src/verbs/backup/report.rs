@@ -28,7 +28,7 @@ impl Observer for Stderr {
     }
 
     fn progress(&self, action: &'static str, length: u64) -> Box<dyn Progress> {
-        let template = "{prefix} {bar:32} {percent:>3}%  {msg}  {elapsed}";
+        let template = "{prefix} {bar:32} {percent:>3}%  {msg}  {elapsed}, about {eta} left";
         Box::new(Bar(progress::bar(Some(length.max(1)), template).with_prefix(action)))
     }
 }

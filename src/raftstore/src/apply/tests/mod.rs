@@ -22,6 +22,7 @@ mod compare_and_swap;
 mod lifecycle;
 mod model;
 mod parking;
+mod summary;
 
 const REGION: u64 = 2;
 const EPOCH: Epoch = Epoch { conf_ver: 1, version: 1 };

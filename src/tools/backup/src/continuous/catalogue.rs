@@ -8,7 +8,7 @@ use client::core::txn::physical_ms;
 use serde::{Deserialize, Serialize};
 
 use super::wall_times::WallTimes;
-use crate::format::crc;
+use crate::format::{Gap, GapCause, KeyRange, crc};
 
 /// The format of the catalogue that this release writes and reads.
 pub const CATALOGUE_FORMAT: u32 = 1;
@@ -25,6 +25,18 @@ pub(crate) struct Catalogue {
     /// The oldest outage is first.
     pub(crate) outages: Vec<Outage>,
     pub(crate) wall_times: WallTimes,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    destroyed: Vec<Destroyed>,
+}
+
+/// Keys that were destroyed while a base or a backlog was copied, which may therefore lack them.
+/// The files of the moments in `(after, up_to]` were written before that was known.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Destroyed {
+    start: Vec<u8>,
+    end: Vec<u8>,
+    after: u64,
+    up_to: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,10 +115,33 @@ impl Catalogue {
         self.outages.push(outage);
     }
 
+    pub(crate) fn add_destroyed(&mut self, mut gaps: Vec<Gap>) {
+        gaps.extend(self.gaps());
+        Gap::join_adjacent(&mut gaps);
+        let destroyed = |Gap { keys, after, up_to, .. }| Destroyed {
+            start: keys.start.into(),
+            end: keys.end.into(),
+            after,
+            up_to,
+        };
+        self.destroyed = gaps.into_iter().map(destroyed).collect();
+    }
+
+    /// The gaps that no file records.
+    pub(crate) fn gaps(&self) -> impl Iterator<Item = Gap> {
+        self.destroyed.iter().cloned().map(|Destroyed { start, end, after, up_to }| Gap {
+            cause: GapCause::DestroyedRange,
+            keys: KeyRange { start: start.into(), end: end.into() },
+            after,
+            up_to,
+        })
+    }
+
     /// Drops what concerns only moments before `first`, which have no files any more.
     pub(crate) fn forget_before(&mut self, first: u64) {
         self.chains.retain(|chain| chain.end.as_ref().is_none_or(|end| end.last >= first));
         self.outages.retain(|outage| outage.until >= first);
+        self.destroyed.retain(|destroyed| destroyed.up_to >= first);
         self.wall_times.forget_before(physical_ms(first));
     }
 }

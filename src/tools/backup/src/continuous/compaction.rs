@@ -10,10 +10,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use client::core::txn::physical_ms;
 
-use super::directory::{Directory, Part};
+use super::directory::Directory;
 use super::merge::{self, ChangesFile};
+use super::moment::Moment;
+use super::names::Part;
+use super::pieces::{PieceWriter, piece_bytes_for};
 use crate::error::{Error, Result};
-use crate::format::Outline;
+use crate::format::{Block, Outline, Piece, Version};
 use crate::host::Host;
 use crate::notice::{Notice, Removal};
 
@@ -38,6 +41,8 @@ pub(super) struct Compaction<'a> {
     /// The moments before this one may be removed.
     pub(super) first_kept: u64,
     pub(super) keep_ms: u64,
+    /// The size at which a piece ends; `None` chooses it by the size of the data.
+    pub(super) piece_bytes: Option<u64>,
     /// Is set when the follower ends.
     pub(super) is_cancelled: &'a AtomicBool,
 }
@@ -79,6 +84,7 @@ impl Compaction<'_> {
     /// Fails if the last moment lacks a file, so that the follower does not go on with this chain.
     fn add_newest_base(&self, chain: &mut Directory) -> Result {
         let base = chain.plan(self.last)?.base;
+        chain.open_base(base)?;
         let changes_bytes = changes_between(chain, base.up_to, self.last);
         if changes_bytes > NEW_BASE_RATIO * chain.size_of(base).max(BASE_BYTES_MIN) {
             self.add_base(chain, self.last)?;
@@ -89,9 +95,32 @@ impl Compaction<'_> {
     fn add_base(&self, chain: &mut Directory, at: u64) -> Result<Part> {
         let moment = chain.open(at)?;
         let base = Part::base(moment.header.created, at);
-        chain.write(base, |output| moment.write(output, || self.check_cancelled()))?;
+        let pieces = self.write_pieces(chain, base, &moment)?;
+        chain.write_base(&moment.header, &pieces)?;
         chain.add_to_listing(base)?;
+        chain.pieces.extend(pieces.iter().map(|piece| ((base, piece.number), piece.file_bytes)));
         Ok(base)
+    }
+
+    fn write_pieces(&self, chain: &Directory, base: Part, moment: &Moment) -> Result<Vec<Piece>> {
+        let piece_bytes = self.piece_bytes.unwrap_or(piece_bytes_for(moment.file_bytes));
+        let new_writer =
+            |number: usize| PieceWriter::new(&chain.files, &chain.path, base, number as u64);
+        let mut written = Vec::new();
+        let mut writer = new_writer(0);
+        let mut reader = moment.read()?;
+        while let Some(Block { section, entries }) = reader.next_block()? {
+            self.check_cancelled()?;
+            for entry in entries {
+                if writer.data_bytes() >= piece_bytes {
+                    let full = std::mem::replace(&mut writer, new_writer(written.len() + 1));
+                    written.extend(full.publish()?);
+                }
+                writer.append(&Version::put(section, entry, base.up_to))?;
+            }
+        }
+        written.extend(writer.publish()?);
+        Ok(written.into_iter().map(|written| written.piece).collect())
     }
 
     fn thin_out_bases(&self, chain: &mut Directory) -> Result {

@@ -5,7 +5,8 @@ use std::ops::RangeInclusive;
 
 use admin::text;
 
-use super::directory::{CATALOGUE, Directory, Part};
+use super::directory::Directory;
+use super::names::{CATALOGUE, Part};
 use crate::error::{Error, Result};
 use crate::format::{Gap, GapCause, KeyRange};
 use crate::host::Host;
@@ -34,7 +35,7 @@ impl Directory {
     }
 
     fn gaps_of(&self, parts: impl Iterator<Item = Part>, keys: &KeyRange) -> Result<Vec<Gap>> {
-        let mut gaps = Vec::new();
+        let mut gaps = Vec::from_iter(self.catalogue.gaps());
         for part in parts {
             if !part.is_base() {
                 gaps.append(&mut self.open_changes(part)?.outline.gaps);

@@ -1,8 +1,7 @@
 //! The files of a continuous backup, and which of them make up a moment.
 //!
-//! Bases are named `CHAIN-TIMESTAMP.base`, and files of changes `CHAIN-AFTER-UP_TO.changes`. The
-//! *head* holds the id of the directory and the last moment that was written. Without it, nothing
-//! would show that the newest files are missing.
+//! A listing has the bases and the files of changes, which are its *parts*. The size of a part
+//! includes its pieces.
 
 use std::borrow::Borrow;
 use std::cmp::Reverse;
@@ -19,83 +18,38 @@ use client::core::txn::{LOGICAL_BITS, physical_ms};
 use super::catalogue::Catalogue;
 use super::merge::{self, ChangesFile};
 use super::moment::Moment;
+use super::names::{CheckpointName, HEAD, Name, Part, Revision};
+use super::records::{Head, RecordFiles};
 use crate::error::{Error, Result, unless_damaged};
 use crate::files::{Files, Kind, Output};
-use crate::format::{Header, Outline, Period, Version};
+use crate::format::{Header, Outline, Period, Piece, Version, write_manifest};
 use crate::host::Host;
 use crate::location::PARTIAL_SUFFIX;
 use crate::notice::{Notice, Removal};
 use crate::partial_file::write_file;
-use crate::small_file;
 
-pub(super) const CATALOGUE: &str = "follow.catalogue";
-const HEAD: &str = "follow.head";
 /// An error lists at most this many spans that can be restored.
 const SHOWN_SPANS_MAX: usize = 5;
-
-/// A base or a file of changes. A base has the empty period at its timestamp.
-pub(crate) type Part = Period;
-
-impl Part {
-    pub(super) fn base(chain: u64, timestamp: u64) -> Part {
-        Part { chain, after: timestamp, up_to: timestamp }
-    }
-
-    pub(super) fn is_base(self) -> bool {
-        self.after == self.up_to
-    }
-
-    pub(super) fn has_moment(self, at: u64) -> bool {
-        at == self.up_to || self.contains(at)
-    }
-
-    fn name(self) -> String {
-        let Part { chain, after, up_to } = self;
-        match self.is_base() {
-            true => format!("{chain}-{up_to}.base"),
-            false => format!("{chain}-{after}-{up_to}.changes"),
-        }
-    }
-
-    fn parse(name: &str) -> Option<Part> {
-        let (stem, _) = name.split_once('.')?;
-        let numbers: Option<Vec<u64>> = stem.split('-').map(|number| number.parse().ok()).collect();
-        let part = match numbers?[..] {
-            [chain, timestamp] => Part::base(chain, timestamp),
-            [chain, after, up_to] if after < up_to => Part { chain, after, up_to },
-            _ => return None,
-        };
-        (part.name() == name).then_some(part)
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Head {
-    pub(super) id: u64,
-    /// The last moment that was written; zero until the first base is complete.
-    pub(super) last: u64,
-}
-
-impl Head {
-    fn decode(file: &[u8]) -> Option<Head> {
-        let line = str::from_utf8(file).ok()?;
-        let (id, last) = line.strip_suffix('\n')?.split_once(' ')?;
-        Some(Head { id: id.parse().ok()?, last: last.parse().ok()? })
-    }
-}
 
 /// The listing of a directory.
 #[derive(Clone)]
 pub(crate) struct Directory {
-    files: Arc<dyn Files>,
+    pub(super) files: Arc<dyn Files>,
     pub(crate) path: PathBuf,
     /// `None` if the head is missing or damaged.
     pub(super) head: Option<Head>,
     /// It is empty if its file is missing or damaged.
     pub(crate) catalogue: Catalogue,
     pub(crate) has_catalogue: bool,
-    /// The size of each file.
-    sizes: BTreeMap<Part, u64>,
+    pub(super) records: RecordFiles,
+    /// The size of each part's own file, and of each piece by its owner and number.
+    pub(super) sizes: BTreeMap<Part, u64>,
+    pub(super) pieces: BTreeMap<(Part, u64), u64>,
+    /// The files behind an unfinished copy, in their order. They are not among the parts.
+    pub(super) hidden: Vec<Part>,
+    /// The newest is last.
+    pub(super) checkpoints: Vec<CheckpointName>,
+    pub(super) revisions: Vec<Revision>,
 }
 
 /// The files of one moment.
@@ -106,21 +60,54 @@ pub(crate) struct Plan {
 
 impl Directory {
     pub(crate) fn read(files: &Arc<dyn Files>, path: &Path) -> Result<Directory> {
-        // The follower writes the catalogue, a file and the head in this order.
-        let head = small_file::read(&**files, &path.join(HEAD))?;
-        let names = files.list(path).map_err(Error::io(path))?;
-        let catalogue = small_file::read(&**files, &path.join(CATALOGUE))?;
+        let directory = Directory::read_once(files, path)?;
+        // The follower may have just removed the listed revision of the catalogue.
+        let lacks_revision = directory.records.revision.is_some() && !directory.has_catalogue;
+        if lacks_revision { Directory::read_once(files, path) } else { Ok(directory) }
+    }
 
-        let catalogue = catalogue.and_then(|file| Catalogue::decode(&file));
-        let sizes = names.iter().filter_map(|(name, size)| Some((Part::parse(name)?, *size)));
-        Ok(Directory {
+    fn read_once(files: &Arc<dyn Files>, path: &Path) -> Result<Directory> {
+        let mut directory = Directory {
             files: Arc::clone(files),
             path: path.to_owned(),
-            head: head.and_then(|file| Head::decode(&file)),
-            has_catalogue: catalogue.is_some(),
-            catalogue: catalogue.unwrap_or_default(),
-            sizes: sizes.collect(),
-        })
+            head: None,
+            catalogue: Catalogue::default(),
+            has_catalogue: false,
+            records: RecordFiles::default(),
+            sizes: BTreeMap::new(),
+            pieces: BTreeMap::new(),
+            hidden: Vec::new(),
+            checkpoints: Vec::new(),
+            revisions: Vec::new(),
+        };
+        // The follower writes the catalogue, a file and the head in this order.
+        directory.head = directory.records.read_head(&**files, path)?;
+        directory.list()?;
+        let catalogue = directory.records.read_catalogue(
+            &**files,
+            path,
+            directory.revisions.iter().copied(),
+        )?;
+        directory.has_catalogue = catalogue.is_some();
+        directory.catalogue = catalogue.unwrap_or_default();
+        Ok(directory)
+    }
+
+    fn list(&mut self) -> Result {
+        for (name, size) in self.files.list(&self.path).map_err(Error::io(&self.path))? {
+            match Name::parse(&name) {
+                Some(Name::Part(part)) => self.sizes.extend([(part, size)]),
+                Some(Name::Piece { owner, number }) => {
+                    self.pieces.extend([((owner, number), size)])
+                }
+                Some(Name::Checkpoint(checkpoint)) => self.checkpoints.push(checkpoint),
+                Some(Name::Revision(revision)) => self.revisions.push(revision),
+                None => {}
+            }
+        }
+        self.checkpoints.sort_unstable();
+        self.hide_files_behind_unfinished_copy();
+        Ok(())
     }
 
     /// The continuous backup at this path, if there is one.
@@ -171,7 +158,7 @@ impl Directory {
             _ => Error::io(path)(error),
         })?;
         for (name, _) in files.list(path).map_err(Error::io(path))? {
-            if name.strip_suffix(PARTIAL_SUFFIX).and_then(Part::parse).is_some() {
+            if name.strip_suffix(PARTIAL_SUFFIX).and_then(Name::parse).is_some() {
                 let partial = path.join(name);
                 files.remove(&partial).map_err(Error::io(&partial))?;
                 host.notice(Notice::Removed(&partial, Removal::Unfinished));
@@ -237,15 +224,45 @@ impl Directory {
 
     /// The last moment to which files of changes lead from a base.
     pub(super) fn reach_of(&self, base: Part) -> u64 {
-        self.following(base).last().unwrap_or(base).up_to
+        following(self.parts(), base).last().unwrap_or(base).up_to
     }
 
     pub(super) fn path_of(&self, part: Part) -> PathBuf {
-        self.path.join(part.name())
+        self.path_of_name(Name::Part(part))
+    }
+
+    pub(super) fn path_of_name(&self, name: Name) -> PathBuf {
+        self.path.join(name.to_string())
     }
 
     pub(super) fn size_of(&self, part: Part) -> u64 {
-        self.sizes[&part]
+        self.sizes[&part] + self.pieces_of(part).map(|(_, size)| size).sum::<u64>()
+    }
+
+    /// The numbers and the sizes of the pieces that have the name of this owner.
+    pub(super) fn pieces_of(&self, owner: Part) -> impl Iterator<Item = (u64, u64)> {
+        self.pieces
+            .range((owner, 0)..=(owner, u64::MAX))
+            .map(|((_, number), size)| (*number, *size))
+    }
+
+    pub(super) fn lists_piece(&self, owner: Part, piece: Piece) -> bool {
+        self.pieces.get(&(owner, piece.number)) == Some(&piece.file_bytes)
+    }
+
+    /// Fails if a piece of a manifest is missing, or has another size.
+    fn check_pieces(&self, owner: Part, pieces: &[Piece]) -> Result {
+        // The listing may be older than the manifest's pieces.
+        for piece in pieces.iter().filter(|piece| !self.lists_piece(owner, **piece)) {
+            let path = self.path_of_name(Name::Piece { owner, number: piece.number });
+            let problem = match self.files.kind(&path).map_err(Error::io(&path))? {
+                Kind::File(size) if size == piece.file_bytes => continue,
+                Kind::Missing => "is missing",
+                _ => "has another size than its manifest says",
+            };
+            return Err(Error::Unreadable(format!("{} {problem}", text::path(&path))));
+        }
+        Ok(())
     }
 
     /// The wall time of a moment, in Unix milliseconds.
@@ -268,28 +285,16 @@ impl Directory {
         unless_damaged(self.open_base(base).map(|moment| moment.header))
     }
 
-    pub(super) fn write_head(&mut self, head: Head) -> Result {
-        let line = format!("{} {}\n", head.id, head.last);
-        small_file::write(&*self.files, &self.path.join(HEAD), line.as_bytes())?;
-        self.head = Some(head);
-        Ok(())
-    }
-
-    /// Changes the catalogue, and writes it if that makes a difference.
-    pub(super) fn change_catalogue(&mut self, change: impl FnOnce(&mut Catalogue)) -> Result {
-        let mut changed = self.catalogue.clone();
-        change(&mut changed);
-        if changed != self.catalogue || !self.has_catalogue {
-            small_file::write(&*self.files, &self.path.join(CATALOGUE), &changed.encode())?;
-            self.catalogue = changed;
-            self.has_catalogue = true;
-        }
-        Ok(())
+    /// Writes the manifest of a base, but does not add it to the listing.
+    pub(super) fn write_base(&self, header: &Header, pieces: &[Piece]) -> Result {
+        self.write(Part::base(header.created, header.timestamp), |output| {
+            write_manifest(output.cursor(), header, pieces).map_err(output.error())
+        })
     }
 
     /// Writes a file, but does not [add it to the listing](Self::add_to_listing).
     pub(super) fn write(&self, part: Part, write: impl FnOnce(&Output) -> Result) -> Result {
-        write_file(&*self.files, &self.path_of(part), write)
+        write_file(&self.files, &self.path_of(part), write)
     }
 
     /// Writes a file of changes, but does not add it to the listing. `versions` are sorted.
@@ -318,9 +323,14 @@ impl Directory {
         self.files.sync_directory(&self.path).map_err(Error::io(&self.path))
     }
 
+    /// Removes a part. Its pieces stay, as [unneeded files](Self::unneeded_files).
     pub(super) fn remove(&mut self, part: Part) -> Result {
-        let path = self.path_of(part);
         self.remove_from_listing(part);
+        self.remove_file(Name::Part(part))
+    }
+
+    pub(super) fn remove_file(&self, name: Name) -> Result {
+        let path = self.path_of_name(name);
         match self.files.remove(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io(&path)(error)),
             _ => Ok(()),
@@ -357,16 +367,19 @@ impl Directory {
         let path = self.path_of(base);
         let file =
             self.files.open(&path).map_err(|error| Error::unreadable(&path)(error.into()))?;
-        let moment = Moment::of_base(path.clone(), file)?;
+        let moment = Moment::of_base(&self.files, path.clone(), file)?;
         if Part::base(moment.header.created, moment.header.timestamp) != base {
             let name = text::path(&path);
             return Err(Error::Unreadable(format!("{name} is another backup than its name says")));
         }
+        self.check_pieces(base, moment.base_pieces())?;
         Ok(moment)
     }
 
     pub(super) fn open_changes(&self, part: Part) -> Result<ChangesFile> {
-        ChangesFile::open(&*self.files, self.path_of(part), part)
+        let file = ChangesFile::open(&self.files, self.path_of(part), part)?;
+        self.check_pieces(part, &file.outline.pieces)?;
+        Ok(file)
     }
 
     /// Finds the newest base from which files of changes lead to the moment `at`.
@@ -374,7 +387,7 @@ impl Directory {
         for base in self.bases().rev().filter(|base| base.up_to <= at) {
             let mut changes = Vec::new();
             let mut reached = base.up_to;
-            let mut following = self.following(base);
+            let mut following = following(self.parts(), base);
             while reached < at
                 && let Some(part) = following.next()
             {
@@ -411,18 +424,6 @@ impl Directory {
         first_base.is_none_or(|base| base.up_to <= at)
     }
 
-    /// The fewest files that continue `base` one after the other, in their order.
-    fn following(&self, base: Part) -> impl Iterator<Item = Part> {
-        let is_of_chain = move |part: &Part| part.chain == base.chain && !part.is_base();
-        let mut rest = self.parts().filter(is_of_chain).peekable();
-        let mut reached = base.up_to;
-        std::iter::from_fn(move || {
-            let next = take_furthest(&mut rest, reached)?;
-            reached = next.up_to;
-            Some(next)
-        })
-    }
-
     /// An error that names the moments which can be restored.
     fn error(&self, problem: &str) -> Error {
         let mut message = format!("{}: {problem}", text::path(&self.path));
@@ -433,6 +434,21 @@ impl Directory {
         }
         Error::Unreadable(message)
     }
+}
+
+/// The fewest of the sorted `parts` that continue `first` one after the other, in their order.
+pub(super) fn following(
+    parts: impl Iterator<Item = Part>,
+    first: Part,
+) -> impl Iterator<Item = Part> {
+    let is_of_chain = move |part: &Part| part.chain == first.chain && !part.is_base();
+    let mut rest = parts.filter(is_of_chain).peekable();
+    let mut reached = first.up_to;
+    std::iter::from_fn(move || {
+        let next = take_furthest(&mut rest, reached)?;
+        reached = next.up_to;
+        Some(next)
+    })
 }
 
 /// Takes the files that begin at or before `reached`, and returns the one that leads furthest

@@ -9,6 +9,9 @@ use std::iter::Peekable;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use admin::text;
+
+use super::pieces::Pieces;
 use crate::error::{Error, Result};
 use crate::files::{Cursor, File, Files, Output};
 use crate::format::{ChangesReader, ChangesWriter, Outline, Period, Version};
@@ -28,20 +31,37 @@ pub(super) struct ChangesFile {
     path: PathBuf,
     pub(super) period: Period,
     pub(super) outline: Outline,
+    pieces: Option<Pieces>,
 }
 
 impl ChangesFile {
-    pub(super) fn open(files: &dyn Files, path: PathBuf, period: Period) -> Result<ChangesFile> {
+    pub(super) fn open(
+        files: &Arc<dyn Files>,
+        path: PathBuf,
+        period: Period,
+    ) -> Result<ChangesFile> {
         let file = files.open(&path).map_err(|error| Error::unreadable(&path)(error.into()))?;
         let (_, outline) =
             ChangesReader::start(Cursor::new(&file), period).map_err(Error::unreadable(&path))?;
-        Ok(ChangesFile { file, path, period, outline })
+        let pieces = (!outline.pieces.is_empty())
+            .then(|| Pieces::new(files, &path, period, &outline.pieces));
+        Ok(ChangesFile { file, path, period, outline, pieces })
     }
 
     pub(super) fn versions(&self) -> Result<Versions> {
         let path = self.path.clone();
         let (mut reader, _) = ChangesReader::start(Cursor::new(&self.file), self.period)
             .map_err(Error::unreadable(&path))?;
+        if let Some(pieces) = &self.pieces {
+            if reader.next_version().map_err(Error::unreadable(&path))?.is_some() {
+                return Err(Error::Unreadable(format!(
+                    "{} has versions beside its pieces",
+                    text::path(&path)
+                )));
+            }
+            let mut pieces = pieces.read();
+            return Ok(Box::new(std::iter::from_fn(move || pieces.next_version().transpose())));
+        }
         let next = move || reader.next_version().map_err(Error::unreadable(&path)).transpose();
         Ok(Box::new(std::iter::from_fn(next).fuse()))
     }
@@ -117,7 +137,7 @@ fn condense_groups(
         let outline = Outline::merged(group.iter().map(|input| &input.outline));
         write_all(&output, period, &outline, last_versions(&group, period)?)?;
         let path = "a temporary file".into();
-        condensed.push(ChangesFile { file: output.file, path, period, outline });
+        condensed.push(ChangesFile { file: output.file, path, period, outline, pieces: None });
     }
 }
 

@@ -12,10 +12,12 @@ use client::Entry;
 use rangemap::RangeMap;
 
 use super::merge::{self, ChangesFile, Versions};
+use super::names::Part;
+use super::pieces::{Pieces, PiecesReader};
 use crate::error::{Error, Result};
-use crate::files::{Cursor, File, Output};
+use crate::files::{Cursor, File, Files};
 use crate::format::{
-    BLOCK_BYTES, BLOCK_ENTRIES, Block, Header, Period, Place, Reader, Summary, Version, Writer,
+    BLOCK_BYTES, BLOCK_ENTRIES, Block, Header, Period, Piece, Place, Reader, Version,
 };
 
 /// The open files of a moment. A single save is a moment without changes.
@@ -28,17 +30,42 @@ pub(crate) struct Moment {
     base: Arc<dyn File>,
     base_path: PathBuf,
     base_header: Header,
+    /// This is set if the base is a manifest.
+    base_pieces: Option<Pieces>,
     changes: Vec<ChangesFile>,
 }
 
 impl Moment {
     /// The moment of the base itself.
-    pub(crate) fn of_base(base_path: PathBuf, base: Arc<dyn File>) -> Result<Moment> {
-        let reader = Reader::start(Cursor::new(&base)).map_err(Error::unreadable(&base_path))?;
+    pub(crate) fn of_base(
+        files: &Arc<dyn Files>,
+        base_path: PathBuf,
+        base: Arc<dyn File>,
+    ) -> Result<Moment> {
+        let mut reader =
+            Reader::start(Cursor::new(&base)).map_err(Error::unreadable(&base_path))?;
+        let listed = reader.read_pieces().map_err(Error::unreadable(&base_path))?;
         let base_header = reader.summary.header;
-        let file_bytes = base.size().map_err(Error::io(&base_path))?;
+        let owner = Part::base(base_header.created, base_header.timestamp);
+        let base_pieces = listed.map(|listed| Pieces::new(files, &base_path, owner, &listed));
+        let own_bytes = base.size().map_err(Error::io(&base_path))?;
+        let file_bytes =
+            own_bytes.saturating_add(base_pieces.as_ref().map_or(0, Pieces::file_bytes));
         let header = base_header.clone();
-        Ok(Moment { header, file_bytes, base, base_path, base_header, changes: Vec::new() })
+        Ok(Moment {
+            header,
+            file_bytes,
+            base,
+            base_path,
+            base_header,
+            base_pieces,
+            changes: Vec::new(),
+        })
+    }
+
+    /// The pieces of the base; there are none if it is one file.
+    pub(crate) fn base_pieces(&self) -> &[Piece] {
+        self.base_pieces.as_ref().map_or(&[], |pieces| &pieces.listed)
     }
 
     /// The moment `timestamp`. The files have at least all changes from the base until then.
@@ -58,6 +85,10 @@ impl Moment {
 
     /// Reads the files from their start.
     pub(crate) fn read(&self) -> Result<MomentReader> {
+        if let Some(pieces) = &self.base_pieces {
+            let base = Base { source: BaseSource::Pieces(pieces.read()), block: VecDeque::new() };
+            return Ok(MomentReader(Reading::Computed(Box::new((base, self.overlay()?)))));
+        }
         let path = &self.base_path;
         let base = Reader::start(Cursor::new(&self.base)).map_err(Error::unreadable(path))?;
         // A file that is overwritten later fails the checksums, which include the header.
@@ -65,10 +96,12 @@ impl Moment {
             let name = text::path(path);
             return Err(Error::Unreadable(format!("{name} was overwritten after it was verified")));
         }
-        let base =
-            Base { reader: base, path: path.clone(), block: VecDeque::new(), has_ended: false };
-        let overlay = if self.is_whole_base() { None } else { Some(self.overlay()?) };
-        Ok(MomentReader { base, overlay })
+        let file = BaseFile { reader: base, path: path.clone(), has_ended: false };
+        if self.is_whole_base() {
+            return Ok(MomentReader(Reading::OneFile(Box::new(file))));
+        }
+        let base = Base { source: BaseSource::File(file), block: VecDeque::new() };
+        Ok(MomentReader(Reading::Computed(Box::new((base, self.overlay()?)))))
     }
 
     fn overlay(&self) -> Result<Overlay> {
@@ -96,50 +129,48 @@ impl Moment {
         while reader.next_block()?.is_some() {}
         Ok(())
     }
-
-    /// Writes the moment as one backup. `check_cancelled` is called for each block.
-    pub(super) fn write(&self, output: &Output, check_cancelled: impl Fn() -> Result) -> Result {
-        let mut reader = self.read()?;
-        let mut writer =
-            Writer::start(output.cursor(), self.header.clone()).map_err(output.error())?;
-        while let Some(Block { section, entries }) = reader.next_block()? {
-            check_cancelled()?;
-            writer.append(section, &entries).map_err(output.error())?;
-        }
-        writer.finish().map_err(output.error())
-    }
 }
 
 /// Reads all files of a moment to their ends, which checks them.
-pub(crate) struct MomentReader {
-    base: Base,
-    overlay: Option<Overlay>,
+pub(crate) struct MomentReader(Reading);
+
+enum Reading {
+    /// The moment has exactly the blocks of one file.
+    OneFile(Box<BaseFile>),
+    Computed(Box<(Base, Overlay)>),
 }
 
 impl MomentReader {
     /// Returns `None` at the end.
     pub(crate) fn next_block(&mut self) -> Result<Option<Block>> {
-        match &mut self.overlay {
-            Some(overlay) => overlay.next_block(&mut self.base),
-            None => self.base.next_block(),
+        match &mut self.0 {
+            Reading::OneFile(file) => file.next_block(),
+            Reading::Computed(computed) => {
+                let (base, overlay) = &mut **computed;
+                overlay.next_block(base)
+            }
         }
     }
 
-    /// The part of the base that has been read.
-    pub(crate) fn base_so_far(&self) -> &Summary {
-        &self.base.reader.summary
+    /// How much of the base's files has been read.
+    pub(crate) fn base_bytes_read(&self) -> u64 {
+        match &self.0 {
+            Reading::OneFile(file) => file.reader.summary.file_bytes(),
+            Reading::Computed(computed) => match &computed.0.source {
+                BaseSource::File(file) => file.reader.summary.file_bytes(),
+                BaseSource::Pieces(pieces) => pieces.file_bytes_read(),
+            },
+        }
     }
 }
 
-struct Base {
+struct BaseFile {
     reader: Reader<Cursor>,
     path: PathBuf,
-    /// The rest of the current block, as versions that are older than all changes.
-    block: VecDeque<Version>,
     has_ended: bool,
 }
 
-impl Base {
+impl BaseFile {
     fn next_block(&mut self) -> Result<Option<Block>> {
         if self.has_ended {
             return Ok(None);
@@ -148,12 +179,34 @@ impl Base {
         self.has_ended = block.is_none();
         Ok(block)
     }
+}
 
+enum BaseSource {
+    File(BaseFile),
+    Pieces(PiecesReader),
+}
+
+struct Base {
+    source: BaseSource,
+    /// What was read ahead, as versions that are older than all changes.
+    block: VecDeque<Version>,
+}
+
+impl Base {
     fn peek(&mut self) -> Result<Option<&Version>> {
-        while self.block.is_empty()
-            && let Some(Block { section, entries }) = self.next_block()?
-        {
-            self.block.extend(entries.into_iter().map(|entry| Version::put(section, entry, 0)));
+        match &mut self.source {
+            BaseSource::File(file) => {
+                while self.block.is_empty()
+                    && let Some(Block { section, entries }) = file.next_block()?
+                {
+                    self.block
+                        .extend(entries.into_iter().map(|entry| Version::put(section, entry, 0)));
+                }
+            }
+            BaseSource::Pieces(pieces) if self.block.is_empty() => {
+                self.block.extend(pieces.next_version()?)
+            }
+            BaseSource::Pieces(_) => {}
         }
         Ok(self.block.front())
     }
@@ -234,7 +287,7 @@ fn copied_entry(key: &[u8], value: &[u8], expires_at_ms: u64) -> Entry {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::files::Files;
+    use crate::format::Writer;
     use crate::system::LocalFiles;
 
     #[test]
@@ -245,7 +298,8 @@ mod tests {
             Writer::start(Cursor::new(&file), header).unwrap().finish().unwrap();
         };
         save(1);
-        let moment = Moment::of_base("a".into(), file.clone()).unwrap();
+        let moment =
+            Moment::of_base(&(Arc::new(LocalFiles) as _), "a".into(), file.clone()).unwrap();
         assert!(moment.check().is_ok());
         save(2);
         assert!(moment.check().is_err());

@@ -14,7 +14,9 @@ use proto::limits::LOGICAL_BITS;
 
 use super::catalogue::ChainEntry;
 use super::compaction::Compaction;
-use super::directory::{CATALOGUE, Directory, Head, Part};
+use super::directory::Directory;
+use super::names::{CATALOGUE, Name, Part};
+use super::records::Head;
 use super::wall_times::Reading;
 use crate::error::Result;
 use crate::format::{
@@ -151,6 +153,7 @@ impl Backup {
             last: directory.last_file(),
             first_kept,
             keep_ms: 7 * 60 * MINUTE_MS,
+            piece_bytes: Some(100),
             is_cancelled: &AtomicBool::new(false),
         };
         compaction.run(&mut directory)
@@ -279,6 +282,63 @@ async fn a_missing_or_damaged_file_is_an_error_and_never_a_shorter_history() {
         assert!(backup.error_at(None).await.contains(name));
         backup.open(Some(minute(400)), "").await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_missing_damaged_or_exchanged_piece_is_an_error() {
+    let backup = Backup::with_files(20);
+    backup.compact(minute(150)).unwrap();
+    let directory = backup.directory();
+    let owner = directory.bases().next().unwrap();
+    let path_of = |(number, _)| directory.path_of_name(Name::Piece { owner, number });
+    let paths: Vec<_> = directory.pieces_of(owner).map(path_of).collect();
+    assert!(paths.len() > 1 && directory.unneeded_files().is_empty());
+    for (path, other) in paths.iter().zip(paths.iter().cycle().skip(1)) {
+        let bytes = fs::read(path).unwrap();
+        let mut flipped = bytes.clone();
+        flipped[bytes.len() - 20] ^= 1;
+        for damaged in [&flipped, &bytes[..bytes.len() - 9], &fs::read(other).unwrap()] {
+            fs::write(path, damaged).unwrap();
+            assert!(backup.error_at(None).await.contains(path.to_str().unwrap()));
+        }
+        fs::remove_file(path).unwrap();
+        assert!(backup.error_at(None).await.contains("is missing"));
+        assert_eq!(
+            backup.directory().restorable_spans(&backup.host, &KeyRange::default()).unwrap(),
+            []
+        );
+        fs::write(path, bytes).unwrap();
+    }
+
+    let by_path = Source::Path(directory.path_of(owner));
+    let base =
+        verify::open(&backup.host, Selection { source: by_path, ..backup.selection(None, "") })
+            .await;
+    assert_eq!(read(&base.unwrap()), backup.states[150]);
+    let by_pipe = Source::Stdin(Box::new(fs::File::open(directory.path_of(owner)).unwrap()));
+    let base =
+        verify::open(&backup.host, Selection { source: by_pipe, ..backup.selection(None, "") })
+            .await;
+    assert!(base.err().unwrap().to_string().contains("name its path"));
+
+    fs::remove_file(directory.path_of(owner)).unwrap();
+    assert_eq!(backup.directory().unneeded_files().len(), paths.len());
+}
+
+#[tokio::test]
+async fn files_behind_an_unfinished_backlog_are_hidden_and_those_behind_a_lost_file_are_not() {
+    let backup = Backup::with_files(4);
+    let mut directory = backup.directory();
+    let backlog = directory.fewest_changes()[1];
+    let bytes = fs::read(directory.path_of(backlog)).unwrap();
+    directory.remove(backlog).unwrap();
+    directory.write_head(Head { id: 1, last: backlog.after }).unwrap();
+    assert!(backup.error_at(None).await.contains("needs a file that is missing"));
+
+    directory.write_checkpoint(backlog.up_to, Some(backlog), b"").unwrap();
+    assert_eq!(read(&backup.open(None, "").await.unwrap()), backup.states[10]);
+    fs::write(directory.path_of(backlog), bytes).unwrap();
+    assert_eq!(read(&backup.open(None, "").await.unwrap()), backup.states[40]);
 }
 
 #[tokio::test]

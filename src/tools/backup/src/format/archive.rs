@@ -1,5 +1,5 @@
 //! The format of a backup file: a header, compressed blocks of entries, and an end with the
-//! totals.
+//! totals. The base of a continuous backup is a manifest instead: a header, and its pieces.
 //!
 //! Reader and writer hold one block in memory.
 
@@ -7,18 +7,20 @@ use std::io::{self, Read, Write};
 
 use bytes::{Buf, BufMut, Bytes};
 use client::{Entry, RawCf};
+use crc32fast::Hasher;
 use proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 use super::frames::{
     BLOCK_BYTES, END_FRAME, FileType, Frames, ReadError, Start, compress, crc, decompress, length,
     put_field, take_field,
 };
+use super::pieces::{PIECE_FRAME, Piece};
 
-/// The format of the backups that this release writes and reads.
-pub const ARCHIVE_FORMAT: u32 = 1;
-
-const FILE_TYPE: FileType = FileType { magic: b"FLOTILLA BACKUP\n", format: ARCHIVE_FORMAT };
-
+/// The latest format of a backup, which is that of a manifest.
+pub const ARCHIVE_FORMAT: u32 = 2;
+const MANIFEST: FileType = FileType { magic: b"FLOTILLA BACKUP\n", format: ARCHIVE_FORMAT };
+/// A backup that is one file has the format that every release reads.
+const FILE_TYPE: FileType = FileType { format: 1, ..MANIFEST };
 /// A block also ends with this many entries. It is restored as one write.
 pub(crate) const BLOCK_ENTRIES: usize = 1024;
 
@@ -90,6 +92,11 @@ impl Header {
         Header { timestamp, prefix, ..*self }
     }
 
+    fn fields(&self) -> Vec<u8> {
+        let numbers = [self.cluster_id, self.created, self.timestamp].map(u64::to_be_bytes);
+        [numbers.as_flattened(), &self.prefix].concat()
+    }
+
     /// Whether both are backups of the same keys of one cluster.
     pub(crate) fn has_same_source(&self, other: &Header) -> bool {
         self.cluster_id == other.cluster_id && self.prefix == other.prefix
@@ -105,6 +112,26 @@ pub struct Totals {
     pub bytes: u64,
     /// The CRC-32 of all keys and values, each behind its length.
     pub checksum: u32,
+}
+
+impl Totals {
+    pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) {
+        self.keys += 1;
+        self.bytes += (key.len() + value.len()) as u64;
+        self.checksum = crc(self.checksum, &[&length(key), key, &length(value), value]);
+    }
+
+    /// Adds the totals of entries that follow these.
+    pub(crate) fn append(&mut self, later: Totals) {
+        let length_bytes = later.keys * 2 * size_of::<u32>() as u64;
+        let mut hasher = Hasher::new_with_initial(self.checksum);
+        hasher.combine(&Hasher::new_with_initial_len(later.checksum, later.bytes + length_bytes));
+        *self = Totals {
+            keys: self.keys + later.keys,
+            bytes: self.bytes + later.bytes,
+            checksum: hasher.finalize(),
+        };
+    }
 }
 
 /// The part of a file that has been read or written.
@@ -160,10 +187,7 @@ impl Summary {
     pub(crate) fn add_entry(&mut self, section: Section, entry: &Entry) -> Option<()> {
         let Entry { key, value, .. } = entry;
         let previous = self.last_key.replace((section, key.clone()));
-        let totals = &mut self.totals[section as usize];
-        totals.keys += 1;
-        totals.bytes += (key.len() + value.len()) as u64;
-        totals.checksum = crc(totals.checksum, &[&length(key), key, &length(value), value]);
+        self.totals[section as usize].add(key, value);
         let fits = section.allows_key(key) && value.len() <= VALUE_BYTES_MAX;
         let is_in_order = previous < self.last_key;
         let has_prefix = key.starts_with(&self.header.prefix);
@@ -188,9 +212,7 @@ pub(crate) struct Writer<W> {
 
 impl<W: Write> Writer<W> {
     pub(crate) fn start(mut output: W, header: Header) -> io::Result<Writer<W>> {
-        let numbers = [header.cluster_id, header.created, header.timestamp].map(u64::to_be_bytes);
-        let fields = [numbers.as_flattened(), &header.prefix].concat();
-        let file = Frames::write_start(&mut output, FILE_TYPE, &fields)?;
+        let file = Frames::write_start(&mut output, FILE_TYPE, &header.fields())?;
         Ok(Writer { output, summary: Summary { header, file, ..Summary::default() } })
     }
 
@@ -224,6 +246,19 @@ impl<W: Write> Writer<W> {
     }
 }
 
+/// Writes a whole manifest of a base.
+pub(crate) fn write_manifest(
+    mut output: impl Write,
+    header: &Header,
+    pieces: &[Piece],
+) -> io::Result<()> {
+    let mut frames = Frames::write_start(&mut output, MANIFEST, &header.fields())?;
+    for piece in pieces {
+        frames.write(&mut output, PIECE_FRAME, &piece.to_payload())?;
+    }
+    frames.write(&mut output, END_FRAME, &[])
+}
+
 /// Consecutive entries of one section.
 pub struct Block {
     /// The section of all entries.
@@ -234,16 +269,37 @@ pub struct Block {
 
 pub(crate) struct Reader<R> {
     input: R,
+    format: u32,
     pub(crate) summary: Summary,
 }
 
 impl<R: Read> Reader<R> {
     /// Reads the header.
     pub(crate) fn start(mut input: R) -> Result<Reader<R>, ReadError> {
-        let Start { frames, numbers, rest, .. } = Frames::read_start(&mut input, FILE_TYPE)?;
+        let Start { frames, format, numbers, rest } = Frames::read_start(&mut input, MANIFEST)?;
         let [cluster_id, created, timestamp] = numbers;
         let header = Header { cluster_id, created, timestamp, prefix: rest };
-        Ok(Reader { input, summary: Summary { header, file: frames, ..Summary::default() } })
+        Ok(Reader {
+            input,
+            format,
+            summary: Summary { header, file: frames, ..Summary::default() },
+        })
+    }
+
+    /// Reads the rest of a manifest. Returns `None`, and reads nothing, if the file has blocks.
+    pub(crate) fn read_pieces(&mut self) -> Result<Option<Vec<Piece>>, ReadError> {
+        if self.format != MANIFEST.format {
+            return Ok(None);
+        }
+        let mut pieces = Vec::new();
+        loop {
+            let invalid = ReadError::Damaged(self.summary.file.bytes, "it names no piece");
+            match self.summary.file.read(&mut self.input)? {
+                (PIECE_FRAME, payload) => pieces.push(Piece::from_payload(payload).ok_or(invalid)?),
+                (END_FRAME, _) => return Ok(Some(pieces)),
+                _ => return Err(invalid),
+            }
+        }
     }
 
     /// Returns `None` at the end of a complete file.
@@ -336,6 +392,19 @@ mod tests {
     }
 
     #[test]
+    fn the_totals_of_pieces_add_up_to_those_of_one_file() {
+        let totals = |keys: &[&str]| {
+            let mut totals = Totals::default();
+            keys.iter().for_each(|key| totals.add(key.as_bytes(), b"value"));
+            totals
+        };
+        let mut joined = totals(&["a"]);
+        joined.append(totals(&[]));
+        joined.append(totals(&["bb", "ccc"]));
+        assert_eq!(joined, totals(&["a", "bb", "ccc"]));
+    }
+
+    #[test]
     fn every_truncation_and_every_flipped_bit_is_found() {
         let (file, _) = small_file();
         for at in 0..file.len() {
@@ -373,8 +442,8 @@ mod tests {
             assert!(matches!(read(&writer.output), Err(ReadError::Damaged(..))), "{what}");
         }
         let mut newer = Writer::resume(FILE_TYPE.magic.to_vec(), Summary::default());
-        newer.frame(HEADER_FRAME, &2_u32.to_be_bytes()).unwrap();
-        assert!(matches!(read(&newer.output), Err(ReadError::Format { found: 2, .. })));
+        newer.frame(HEADER_FRAME, &3_u32.to_be_bytes()).unwrap();
+        assert!(matches!(read(&newer.output), Err(ReadError::Format { found: 3, .. })));
     }
 
     /// Damage below the checksums reaches the parsers of the header, of zlib and of the entries.

@@ -4,6 +4,9 @@
 //! Blocks are small and compressed with LZ4, because a merge holds one of each file in memory, and
 //! because every version is written several times. Format 1 has only transactional versions, in
 //! blocks of zlib.
+//!
+//! A piece has the same versions, behind a shorter header. Its blocks are zlib streams, like those
+//! of a single save, because it is written once and kept for long.
 
 use std::io::{self, Read, Write};
 
@@ -13,15 +16,17 @@ use proto::limits::VALUE_BYTES_MAX;
 
 use super::archive::Section;
 use super::frames::{
-    END_FRAME, FileType, Frames, PAYLOAD_BYTES_MAX, ReadError, Start, decompress, put_field,
-    take_field,
+    END_FRAME, FileType, Frames, PAYLOAD_BYTES_MAX, ReadError, Start, compress, decompress,
+    put_field, take_field,
 };
 use super::outline::{ClearedRange, Gap, Outline, RawState};
+use super::pieces::{self, PIECE_FRAME, Piece};
 
-/// The format of the files of changes that this release writes. It also reads the earlier one.
-pub const CHANGES_FORMAT: u32 = 2;
-
-const FILE_TYPE: FileType = FileType { magic: b"FLOTILLA CHANGES\n", format: CHANGES_FORMAT };
+/// The latest format of a file of changes, which is that of a manifest.
+pub const CHANGES_FORMAT: u32 = 3;
+const MANIFEST: FileType = FileType { magic: b"FLOTILLA CHANGES\n", format: CHANGES_FORMAT };
+/// A file without pieces has the format that the previous release reads too.
+const FILE_TYPE: FileType = FileType { format: 2, ..MANIFEST };
 const GAP_FRAME: u8 = b'G';
 const CLEARED_FRAME: u8 = b'C';
 
@@ -44,6 +49,15 @@ pub(crate) struct Period {
 }
 
 impl Period {
+    /// A base has the empty period at its timestamp.
+    pub(crate) fn is_base(self) -> bool {
+        self.after == self.up_to
+    }
+
+    fn numbers(self) -> [u64; 3] {
+        [self.chain, self.after, self.up_to]
+    }
+
     pub(crate) fn contains(self, timestamp: u64) -> bool {
         self.after < timestamp && timestamp <= self.up_to
     }
@@ -74,14 +88,51 @@ impl Version {
         self.section == other.section && self.key == other.key
     }
 
+    /// Whether a file of this period, or a piece of this base, can have the version.
+    pub(crate) fn is_valid_in(&self, period: Period) -> bool {
+        let is_in_period = match period.is_base() {
+            true => self.timestamp == period.up_to && self.value.is_some(),
+            false => period.contains(self.timestamp),
+        };
+        let is_value_allowed =
+            self.value.as_ref().is_none_or(|value| value.len() <= VALUE_BYTES_MAX);
+        is_in_period && is_value_allowed && self.section.allows_key(&self.key)
+    }
+
+    /// The size of the key and the value.
+    pub(crate) fn data_bytes(&self) -> u64 {
+        (self.key.len() + self.value.as_ref().map_or(0, Bytes::len)) as u64
+    }
+
     /// The memory that the version takes.
     pub(crate) fn size_bytes(&self) -> usize {
-        size_of::<Version>() + self.key.len() + self.value.as_ref().map_or(0, Bytes::len)
+        size_of::<Version>() + self.data_bytes() as usize
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Compression {
+    Lz4,
+    Zlib,
+}
+
+impl Outline {
+    /// A file of changes that has only this outline.
+    pub(crate) fn encode(&self, period: Period) -> Vec<u8> {
+        let mut file = Vec::new();
+        let written = ChangesWriter::start(&mut file, period, self).and_then(ChangesWriter::finish);
+        written.expect("a vector grows as needed");
+        file
+    }
+
+    pub(crate) fn decode(file: &[u8], period: Period) -> Option<Outline> {
+        ChangesReader::start(file, period).ok().map(|(_, outline)| outline)
     }
 }
 
 pub(crate) struct ChangesWriter<W> {
     output: W,
+    compression: Compression,
     frames: Frames,
     /// The versions that are not in a frame yet, and their section.
     block: Vec<u8>,
@@ -94,22 +145,47 @@ impl<W: Write> ChangesWriter<W> {
         period: Period,
         outline: &Outline,
     ) -> io::Result<ChangesWriter<W>> {
-        let Outline { largest_entry, raw, gaps, cleared } = outline;
-        let mut fields = [period.chain, period.after, period.up_to].map(u64::to_be_bytes).concat();
+        let Outline { largest_entry, raw, gaps, cleared, pieces } = outline;
+        let mut fields = period.numbers().map(u64::to_be_bytes).concat();
         fields.put_u64(*largest_entry);
-        fields.put_u64((gaps.len() + cleared.len()) as u64);
+        fields.put_u64((gaps.len() + cleared.len() + pieces.len()) as u64);
         if let Some(raw) = raw {
             fields.put_u64(raw.read_after);
             fields.put_u8(raw.has_data.into());
         }
-        let mut frames = Frames::write_start(&mut output, FILE_TYPE, &fields)?;
+        let file_type = if pieces.is_empty() { FILE_TYPE } else { MANIFEST };
+        let mut frames = Frames::write_start(&mut output, file_type, &fields)?;
         for gap in gaps {
             frames.write(&mut output, GAP_FRAME, &gap.encode())?;
         }
         for range in cleared {
             frames.write(&mut output, CLEARED_FRAME, &range.encode())?;
         }
-        Ok(ChangesWriter { output, frames, block: Vec::new(), section: Section::Transactional })
+        for piece in pieces {
+            frames.write(&mut output, PIECE_FRAME, &piece.to_payload())?;
+        }
+        Ok(ChangesWriter::behind_header(output, frames, Compression::Lz4))
+    }
+
+    pub(crate) fn start_piece(
+        mut output: W,
+        owner: Period,
+        number: u64,
+    ) -> io::Result<ChangesWriter<W>> {
+        let mut fields = owner.numbers().map(u64::to_be_bytes).concat();
+        fields.put_u64(number);
+        let frames = Frames::write_start(&mut output, pieces::FILE_TYPE, &fields)?;
+        Ok(ChangesWriter::behind_header(output, frames, Compression::Zlib))
+    }
+
+    fn behind_header(output: W, frames: Frames, compression: Compression) -> ChangesWriter<W> {
+        ChangesWriter {
+            output,
+            compression,
+            frames,
+            block: Vec::new(),
+            section: Section::Transactional,
+        }
     }
 
     /// Adds a version, which sorts behind all earlier ones.
@@ -136,6 +212,16 @@ impl<W: Write> ChangesWriter<W> {
     }
 
     pub(crate) fn finish(mut self) -> io::Result<()> {
+        self.end_file()
+    }
+
+    /// Returns the entry for the manifest.
+    pub(crate) fn finish_piece(mut self, number: u64) -> io::Result<Piece> {
+        self.end_file()?;
+        Ok(Piece { number, file_bytes: self.frames.bytes, checksum: self.frames.checksum })
+    }
+
+    fn end_file(&mut self) -> io::Result<()> {
         self.end_block()?;
         self.frames.write(&mut self.output, END_FRAME, &[])
     }
@@ -144,7 +230,10 @@ impl<W: Write> ChangesWriter<W> {
         if self.block.is_empty() {
             return Ok(());
         }
-        let payload = lz4_flex::block::compress_prepend_size(&self.block);
+        let payload = match self.compression {
+            Compression::Lz4 => lz4_flex::block::compress_prepend_size(&self.block),
+            Compression::Zlib => compress(&self.block)?,
+        };
         self.block.clear();
         self.frames.write(&mut self.output, self.section as u8, &payload)
     }
@@ -153,7 +242,7 @@ impl<W: Write> ChangesWriter<W> {
 pub(crate) struct ChangesReader<R> {
     input: R,
     period: Period,
-    format: u32,
+    compression: Compression,
     frames: Frames,
     /// The unread rest of the current block, and its section.
     block: Bytes,
@@ -170,26 +259,58 @@ impl<R: Read> ChangesReader<R> {
         mut input: R,
         period: Period,
     ) -> Result<(ChangesReader<R>, Outline), ReadError> {
-        let Start { frames, format, numbers: [chain, after, up_to], rest } =
-            Frames::read_start(&mut input, FILE_TYPE)?;
-        if (Period { chain, after, up_to }) != period {
+        let Start { frames, format, numbers, rest } = Frames::read_start(&mut input, MANIFEST)?;
+        if numbers != period.numbers() {
             return Err(ReadError::Damaged(0, "it has another period than the name of the file"));
         }
-        let mut reader = ChangesReader {
-            input,
-            period,
-            format,
-            frames,
-            block: Bytes::new(),
-            section: Section::Transactional,
-            frame_offset: 0,
-            last: None,
-        };
+        let compression = if format == 1 { Compression::Zlib } else { Compression::Lz4 };
+        let mut reader = ChangesReader::behind_header(input, period, frames, compression);
         let outline = match format {
             1 => Outline { largest_entry: ASSUMED_LARGEST_ENTRY, ..Outline::default() },
             _ => reader.read_outline(rest)?,
         };
         Ok((reader, outline))
+    }
+
+    /// Reads the header of a piece, which must name this owner and number.
+    pub(crate) fn start_piece(
+        mut input: R,
+        owner: Period,
+        number: u64,
+    ) -> Result<ChangesReader<R>, ReadError> {
+        let Start { frames, numbers: [of_owner @ .., own_number], .. } =
+            Frames::read_start::<4>(&mut input, pieces::FILE_TYPE)?;
+        if (of_owner, own_number) != (owner.numbers(), number) {
+            return Err(ReadError::Damaged(0, "it is another piece than its name says"));
+        }
+        Ok(ChangesReader::behind_header(input, owner, frames, Compression::Zlib))
+    }
+
+    fn behind_header(
+        input: R,
+        period: Period,
+        frames: Frames,
+        compression: Compression,
+    ) -> ChangesReader<R> {
+        ChangesReader {
+            input,
+            period,
+            compression,
+            frames,
+            block: Bytes::new(),
+            section: Section::Transactional,
+            frame_offset: 0,
+            last: None,
+        }
+    }
+
+    /// The entry of a manifest for what was read so far.
+    pub(crate) fn as_piece(&self, number: u64) -> Piece {
+        Piece { number, file_bytes: self.frames.bytes, checksum: self.frames.checksum }
+    }
+
+    pub(crate) fn file_bytes_read(&self) -> u64 {
+        self.frames.bytes
     }
 
     fn read_outline(&mut self, mut header: Bytes) -> Result<Outline, ReadError> {
@@ -208,6 +329,9 @@ impl<R: Read> ChangesReader<R> {
                 (CLEARED_FRAME, payload) => {
                     outline.cleared.push(ClearedRange::decode(payload).ok_or(self.invalid())?);
                 }
+                (PIECE_FRAME, payload) => {
+                    outline.pieces.push(Piece::from_payload(payload).ok_or(self.invalid())?)
+                }
                 _ => return Err(self.invalid()),
             }
         }
@@ -221,8 +345,10 @@ impl<R: Read> ChangesReader<R> {
             if kind == END_FRAME {
                 return Ok(None);
             }
-            let block =
-                if self.format == 1 { decompress(&payload) } else { decompress_lz4(&payload) };
+            let block = match self.compression {
+                Compression::Lz4 => decompress_lz4(&payload),
+                Compression::Zlib => decompress(&payload),
+            };
             self.block = block.ok_or(self.invalid())?;
             self.section = Section::numbered(kind).ok_or(self.invalid())?;
         }
@@ -246,13 +372,12 @@ impl<R: Read> ChangesReader<R> {
         let kind = rest.try_get_u8().ok()?;
         let value = match kind {
             DELETE => None,
-            _ => Some(take_field(rest).filter(|value| value.len() <= VALUE_BYTES_MAX)?),
+            _ => Some(take_field(rest)?),
         };
         let expires_at_ms = if kind == EXPIRING_PUT { rest.try_get_u64().ok()? } else { 0 };
         let before = self.last.replace((section, key.clone(), timestamp));
-        let is_valid =
-            before < self.last && section.allows_key(&key) && self.period.contains(timestamp);
-        is_valid.then_some(Version { section, key, timestamp, value, expires_at_ms })
+        let version = Version { section, key, timestamp, value, expires_at_ms };
+        (before < self.last && version.is_valid_in(self.period)).then_some(version)
     }
 }
 

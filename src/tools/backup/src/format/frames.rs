@@ -62,7 +62,7 @@ impl From<io::Error> for ReadError {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Frames {
     pub(super) bytes: u64,
-    checksum: u32,
+    pub(super) checksum: u32,
 }
 
 impl Frames {

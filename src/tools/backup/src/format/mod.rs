@@ -1,15 +1,16 @@
 //! The formats of the files, as `docs/reference/backup-format.md` specifies them. An `archive` is a
-//! whole backup, and a file of `changes` one period of a continuous backup. Both consist of
-//! `frames`.
+//! whole backup, and a file of `changes` one period of a continuous backup. Either may have
+//! its data in `pieces`. All consist of `frames`.
 
 mod archive;
 mod changes;
 mod frames;
 mod keys;
 mod outline;
+mod pieces;
 
 pub use archive::{ARCHIVE_FORMAT, Block, Header, Section, Summary, Totals};
-pub(crate) use archive::{BLOCK_ENTRIES, Reader, Writer};
+pub(crate) use archive::{BLOCK_ENTRIES, Reader, Writer, write_manifest};
 pub use changes::CHANGES_FORMAT;
 pub(crate) use changes::{ChangesReader, ChangesWriter, Period, Version};
 pub(crate) use frames::{BLOCK_BYTES, ReadError, crc};
@@ -17,3 +18,5 @@ pub use keys::KeyRange;
 pub(crate) use keys::Place;
 pub(crate) use outline::{ClearedRange, Outline, RawState};
 pub use outline::{Gap, GapCause};
+pub use pieces::PIECE_FORMAT;
+pub(crate) use pieces::Piece;

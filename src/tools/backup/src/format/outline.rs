@@ -9,6 +9,7 @@ use proto::escape::show;
 use super::archive::Section;
 use super::frames::{put_field, take_field};
 use super::keys::KeyRange;
+use super::pieces::Piece;
 
 /// Everything in a file of changes except its versions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,6 +20,8 @@ pub(crate) struct Outline {
     pub(crate) raw: Option<RawState>,
     pub(crate) gaps: Vec<Gap>,
     pub(crate) cleared: Vec<ClearedRange>,
+    /// If the file has pieces, they hold all its versions.
+    pub(crate) pieces: Vec<Piece>,
 }
 
 /// How current the raw data of a chain are.
@@ -65,7 +68,8 @@ pub(crate) struct ClearedRange {
 }
 
 impl Outline {
-    /// The outline of a file that replaces these, which are in the order of their periods.
+    /// The outline of a file that replaces these, which are in the order of their periods. It
+    /// has no pieces.
     pub(crate) fn merged<'a>(outlines: impl Iterator<Item = &'a Outline>) -> Outline {
         let mut merged = Outline::default();
         for outline in outlines {

@@ -2,9 +2,11 @@
 //!
 //! # Guarantees
 //! 1. Whoever applies all pages in order has, after each page, for every key a state that it really
-//!    had. When a pass is complete, that is a state at some instant of the pass.
+//!    had. When a pass is complete, that is a state at some instant of the pass. A pass that has
+//!    deferred a rescan is not complete, and the next one goes on with that.
 //! 2. Within a pass no key is in two pages, so a pass ends however much is written.
-//! 3. Between passes the feed has one cursor for each region.
+//! 3. Between passes the feed has one cursor for each region. A pass reads only the regions that
+//!    the stores name as written.
 //!
 //! A value that expires is no change until a store removes it; its entry has the time. Cursors do
 //! not notice every break in history, so the caller starts a new feed after one.
@@ -25,8 +27,10 @@ use futures::{FutureExt, StreamExt};
 use proto::limits::KEY_BYTES_MAX;
 
 pub use self::pass::RawPage;
-use self::pass::{Pass, ReadId, Span, Wanted};
-use crate::cluster::{Cluster, RawChangesRequest};
+pub(crate) use self::pass::Span;
+use self::pass::{Pass, ReadId, Wanted};
+use crate::cluster::{ChangedRanges, Cluster, RawChangesRequest};
+use crate::format::KeyRange;
 
 type Answer = client::Result<RawChanges>;
 type Source<'a> = Rc<dyn Fn(RawChangesRequest) -> LocalBoxFuture<'a, Answer> + 'a>;
@@ -34,20 +38,34 @@ type Source<'a> = Rc<dyn Fn(RawChangesRequest) -> LocalBoxFuture<'a, Answer> + '
 /// The changes of the raw keys with one prefix, in all column families.
 pub struct RawFeed<'a> {
     source: Source<'a>,
-    pass: Pass,
-    in_flight: FuturesUnordered<LocalBoxFuture<'a, (ReadId, Answer)>>,
+    changed_ranges: Box<dyn ChangedRanges>,
+    /// The spans after the last pass. They are adjacent, and in order.
+    spans: Rc<[Span]>,
+    has_deferred: bool,
+    running: Option<RunningPass<'a>>,
 }
 
 impl<'a> RawFeed<'a> {
-    /// The first pass returns everything, unless `skip_to_present` was called.
+    /// The first passes return everything, unless `skip_to_present` was called.
     pub fn new(cluster: &'a dyn Cluster, prefix: Bytes) -> RawFeed<'a> {
-        RawFeed::of_prefix(Rc::new(|request| cluster.raw_changes(request)), prefix)
+        let changed_ranges = cluster.changed_ranges(&prefix);
+        RawFeed::of_prefix(Rc::new(|request| cluster.raw_changes(request)), changed_ranges, prefix)
+    }
+
+    fn of_prefix(
+        source: Source<'a>,
+        changed_ranges: Box<dyn ChangedRanges>,
+        prefix: Bytes,
+    ) -> RawFeed<'a> {
+        let ScanOptions { start, end, .. } = ScanOptions::prefix(prefix);
+        let spans = [Span { start, end, cursor: Bytes::new() }].into();
+        RawFeed { source, changed_ranges, spans, has_deferred: false, running: None }
     }
 
     /// Lets the first pass read its regions concurrently; otherwise it finds them one after the
     /// other. The keys ascend, and need not be the current starts of regions.
     pub fn split_at(self, keys: Vec<Bytes>) -> RawFeed<'a> {
-        let mut spans = self.pass.spans();
+        let mut spans = self.spans.to_vec();
         for key in keys.into_iter().filter(|key| key.len() <= KEY_BYTES_MAX) {
             let is_split =
                 |last: &mut Span| last.start < key && (last.end.is_empty() || key < last.end);
@@ -56,39 +74,77 @@ impl<'a> RawFeed<'a> {
                 spans.push(Span { start: key, ..last });
             }
         }
-        RawFeed::of_spans(self.source, spans, Wanted::Changes)
+        self.resume(spans)
     }
 
-    fn of_prefix(source: Source<'a>, prefix: Bytes) -> RawFeed<'a> {
-        let ScanOptions { start, end, .. } = ScanOptions::prefix(prefix);
-        let all_keys = Span { start, end, cursor: Bytes::new() };
-        RawFeed::of_spans(source, vec![all_keys], Wanted::Changes)
+    /// Goes on from the [`RawFeed::spans`] of an earlier feed of the same keys.
+    pub(crate) fn resume(self, spans: Vec<Span>) -> RawFeed<'a> {
+        RawFeed { spans: spans.into(), ..self }
     }
 
-    fn of_spans(source: Source<'a>, spans: Vec<Span>, wanted: Wanted) -> RawFeed<'a> {
-        RawFeed { source, pass: Pass::new(spans, wanted), in_flight: FuturesUnordered::new() }
+    /// The cursors after the last pass.
+    pub(crate) fn spans(&self) -> Rc<[Span]> {
+        Rc::clone(&self.spans)
+    }
+
+    /// Whether the last pass has left rescans to the next one.
+    pub fn has_deferred(&self) -> bool {
+        self.has_deferred
     }
 
     /// Takes cursors for all keys without reading them: the caller scans them afterwards itself.
     /// If the call fails or is dropped, the feed is unchanged.
     pub async fn skip_to_present(&mut self) -> client::Result<()> {
-        let source = Rc::clone(&self.source);
-        let mut cursors = RawFeed::of_spans(source, self.pass.spans(), Wanted::Cursors);
+        let mut spans = self.spans.to_vec();
         // The first pass makes the stores note changes. Its cursors may lie just before their
         // notes begin, which would cause a rescan. Neither pass has a page.
-        cursors.next().await?;
-        cursors.next().await?;
-        *self = RawFeed::of_spans(cursors.source, cursors.pass.spans(), Wanted::Changes);
+        for _ in 0..2 {
+            let mut running =
+                RunningPass::new(Pass::new(&spans, &[KeyRange::default()], Wanted::Cursors));
+            running.next_page(&self.source).await?;
+            spans = running.pass.next_spans();
+        }
+        self.spans = spans.into();
+        self.running = None;
         Ok(())
     }
 
-    /// The next non-empty page of the current pass; `None` when the pass is complete. The call
-    /// after that begins a new pass. Dropping the future, or an error, loses nothing: the next call
-    /// goes on.
+    /// The next non-empty page of the current pass; `None` when the pass has ended. The call after
+    /// that begins a new pass. Dropping the future, or an error, loses nothing: the next call goes
+    /// on.
     pub async fn next(&mut self) -> client::Result<Option<RawPage>> {
+        let running = match &mut self.running {
+            Some(running) => running,
+            none => {
+                let written = self.changed_ranges.with_raw_writes().await;
+                none.insert(RunningPass::new(Pass::new(&self.spans, &written, Wanted::Changes)))
+            }
+        };
+        let page = running.next_page(&self.source).await?;
+        if page.is_none() {
+            self.spans = running.pass.next_spans().into();
+            self.has_deferred = running.pass.has_deferred;
+            self.running = None;
+        }
+        Ok(page)
+    }
+}
+
+/// A pass with its requests in flight.
+struct RunningPass<'a> {
+    pass: Pass,
+    in_flight: FuturesUnordered<LocalBoxFuture<'a, (ReadId, Answer)>>,
+}
+
+impl<'a> RunningPass<'a> {
+    fn new(pass: Pass) -> RunningPass<'a> {
+        RunningPass { pass, in_flight: FuturesUnordered::new() }
+    }
+
+    async fn next_page(&mut self, source: &Source<'a>) -> client::Result<Option<RawPage>> {
         loop {
             while let Some((id, request)) = self.pass.start_read() {
-                let answer = (self.source)(request);
+                let answer = source(request);
                 self.in_flight.push(answer.map(move |answer| (id, answer)).boxed_local());
             }
             match self.in_flight.next().await {
@@ -103,10 +159,7 @@ impl<'a> RawFeed<'a> {
                     self.pass.repeat_started_reads();
                     return Err(error);
                 }
-                None => {
-                    self.pass = self.pass.successor();
-                    return Ok(None);
-                }
+                None => return Ok(None),
             }
         }
     }

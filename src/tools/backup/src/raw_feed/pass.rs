@@ -2,6 +2,10 @@
 //!
 //! The first answer of a region gives the cursor for all its pages and column families. The others
 //! are read later, and a cursor that is too early only repeats some changes.
+//!
+//! A *rescan* reads all keys of a region whose changes are not known. While a pass is busy with
+//! rescans, the stores drop the notes of the other regions, which would then need one too. So a pass
+//! begins only as many as its allowance permits, and *defers* the others to the next pass.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,7 +14,7 @@ use client::{Entry, RawCf, RawChanges};
 use proto::kvrpcpb::RawChangesQuery;
 
 use crate::cluster::RawChangesRequest;
-use crate::format::Section;
+use crate::format::{KeyRange, Section};
 
 /// The most requests in flight. With those for large values, their answers have at most 31 MiB.
 const READS_MAX: usize = 16;
@@ -25,6 +29,11 @@ pub(super) const PAGE_BYTES_MAX: usize = 1 << 20;
 const PAGE_KEYS_MAX: u32 = 8_192;
 /// A cursor begins with the id of its region. Those of one region sort by their age.
 const REGION_ID_BYTES: usize = 8;
+/// A cursor of no region. It gets a rescan, except from a region that has never had raw data.
+const BEFORE_ALL_CHANGES: Bytes = Bytes::from_static(&[0; 16]);
+/// The allowance of a pass for rescans, and its increase for each region that is read for changes.
+pub(super) const RESCAN_BYTES: usize = 8 << 20;
+const RESCAN_BYTES_PER_READ: usize = 32 << 10;
 
 /// The changes of some keys of one column family.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,12 +50,24 @@ pub struct RawPage {
 }
 
 /// A range `[start, end)` whose changes were delivered up to a cursor.
-#[derive(Clone, Debug)]
-pub(super) struct Span {
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Span {
+    #[prost(bytes = "bytes", tag = "1")]
     pub(super) start: Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
     pub(super) end: Bytes,
     /// If it is empty, all keys have to be read.
+    #[prost(bytes = "bytes", tag = "3")]
     pub(super) cursor: Bytes,
+}
+
+impl Span {
+    /// Whether it has a key of these ranges, which are in order.
+    fn overlaps_any(&self, ranges: &[KeyRange]) -> bool {
+        let earlier =
+            ranges.partition_point(|range| !range.end.is_empty() && range.end <= self.start);
+        ranges.get(earlier).is_some_and(|range| self.end.is_empty() || range.start < self.end)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +82,8 @@ pub(super) type ReadId = u64;
 enum Step {
     /// The first read of its keys. It gets their next cursor, and finds the changed families.
     First,
+    /// Like `First`, for keys without a cursor.
+    Rescan,
     /// A further page or column family.
     Further,
     /// Like `Further`, where the next value probably exceeds a page.
@@ -71,7 +94,7 @@ impl Step {
     fn reads_max(self) -> usize {
         match self {
             Step::First => READS_MAX,
-            Step::Further => FURTHER_READS_MAX,
+            Step::Rescan | Step::Further => FURTHER_READS_MAX,
             Step::LargeValue => LARGE_READS_MAX,
         }
     }
@@ -86,35 +109,49 @@ struct Read {
 
 pub(super) struct Pass {
     wanted: Wanted,
-    spans: Vec<Span>,
     waiting: VecDeque<Read>,
     started: BTreeMap<ReadId, Read>,
     last_id: ReadId,
     /// The spans for the next pass, by their start.
     next_spans: BTreeMap<Bytes, Span>,
+    rescan_bytes_left: usize,
+    pub(super) has_deferred: bool,
 }
 
 impl Pass {
-    /// The spans must be adjacent and in order.
-    pub(super) fn new(spans: Vec<Span>, wanted: Wanted) -> Pass {
-        let first_read = |span| Read { span, cf: RawCf::Default, step: Step::First };
-        Pass {
+    /// Reads the spans that have no cursor, or a key of the `written` ranges. Both are in order.
+    pub(super) fn new(spans: &[Span], written: &[KeyRange], wanted: Wanted) -> Pass {
+        let mut pass = Pass {
             wanted,
-            waiting: spans.iter().cloned().map(first_read).collect(),
-            spans,
+            waiting: VecDeque::new(),
             started: BTreeMap::new(),
             last_id: 0,
             next_spans: BTreeMap::new(),
+            rescan_bytes_left: RESCAN_BYTES,
+            has_deferred: false,
+        };
+        for span in spans.iter().cloned() {
+            let step = if span.cursor.is_empty() && wanted == Wanted::Changes {
+                Step::Rescan
+            } else if span.overlaps_any(written) {
+                pass.rescan_bytes_left += RESCAN_BYTES_PER_READ;
+                Step::First
+            } else {
+                pass.next_spans.insert(span.start.clone(), span);
+                continue;
+            };
+            pass.waiting.push_back(Read { span, cf: RawCf::Default, step });
         }
-    }
-
-    /// The spans with which the pass has begun.
-    pub(super) fn spans(&self) -> Vec<Span> {
-        self.spans.clone()
+        pass
     }
 
     /// The next request, if there is one and room for its answer.
     pub(super) fn start_read(&mut self) -> Option<(ReadId, RawChangesRequest)> {
+        while self.rescan_bytes_left == 0
+            && let Some(rescan) = self.waiting.pop_front_if(|read| read.step == Step::Rescan)
+        {
+            self.defer(rescan.span);
+        }
         let step = self.waiting.front()?.step;
         let alike = self.started.values().filter(|read| read.step == step);
         if self.started.len() == READS_MAX || alike.count() == step.reads_max() {
@@ -122,12 +159,18 @@ impl Pass {
         }
         let read = self.waiting.pop_front()?;
         let Span { start, end, cursor } = read.span.clone();
-        let query = RawChangesQuery { since: cursor, cursor_only: self.wanted == Wanted::Cursors };
+        let since = if cursor.is_empty() { BEFORE_ALL_CHANGES } else { cursor };
+        let query = RawChangesQuery { since, cursor_only: self.wanted == Wanted::Cursors };
         let limit = if step == Step::LargeValue { 1 } else { PAGE_KEYS_MAX };
         let request = RawChangesRequest { cf: read.cf, start, end, limit, query };
         self.last_id += 1;
         self.started.insert(self.last_id, read);
         Some((self.last_id, request))
+    }
+
+    fn defer(&mut self, span: Span) {
+        self.has_deferred = true;
+        self.next_spans.insert(span.start.clone(), Span { cursor: Bytes::new(), ..span });
     }
 
     /// Puts the started reads behind the waiting ones, whose regions may be available.
@@ -144,7 +187,16 @@ impl Pass {
             self.waiting.push_front(Read { span: later_regions, cf, step });
         }
         let span = Span { end: detached(&answer.end), ..span };
-        if step == Step::First {
+        if self.wanted == Wanted::Changes && !answer.page.has_only_changes {
+            if step == Step::First && self.rescan_bytes_left == 0 {
+                self.defer(span);
+                return None;
+            }
+            let bytes =
+                answer.entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum();
+            self.rescan_bytes_left = self.rescan_bytes_left.saturating_sub(bytes);
+        }
+        if matches!(step, Step::First | Step::Rescan) {
             let cursor = detached(&answer.page.cursor);
             self.next_spans.insert(span.start.clone(), Span { cursor, ..span.clone() });
             if self.wanted == Wanted::Cursors {
@@ -176,19 +228,19 @@ impl Pass {
         }
     }
 
-    /// The pass after this one, which must be complete. The spans of merged regions are joined.
-    pub(super) fn successor(&self) -> Pass {
+    /// The spans after this pass, which must have ended. Those of merged regions are joined.
+    pub(super) fn next_spans(&self) -> Vec<Span> {
         let mut spans: Vec<Span> = Vec::new();
         for span in self.next_spans.values().cloned() {
             match spans.last_mut() {
-                Some(left) if region_of(left) == region_of(&span) => {
+                Some(left) if region_of(left).is_some() && region_of(left) == region_of(&span) => {
                     left.end = span.end;
                     left.cursor = span.cursor.min(left.cursor.clone());
                 }
                 _ => spans.push(span),
             }
         }
-        Pass::new(spans, self.wanted)
+        spans
     }
 }
 

@@ -12,10 +12,12 @@ use client::{
 };
 use futures::FutureExt;
 use proto::flotillapb::{
-    GcResponse, HistoryRequest, HistoryResponse, ListRegionsRequest, gc_request,
+    ChangesRequest, ChangesResponse, GcResponse, HistoryRequest, HistoryResponse,
+    ListRegionsRequest, gc_request,
 };
 
-use crate::cluster::{Cluster, Pages, RawChangesRequest, Snapshot, Watch};
+use crate::cluster::{ChangedRanges, Cluster, Pages, RawChangesRequest, Snapshot, Watch};
+use crate::format::KeyRange;
 
 /// The memory for the changes of one round of a watch.
 const WATCH_BYTES: usize = 24 << 20;
@@ -97,6 +99,14 @@ impl Cluster for Connection {
         answer.await
     }
 
+    async fn changes_page(&self, request: ChangesRequest) -> client::Result<ChangesResponse> {
+        self.client.changes_page(request).await
+    }
+
+    fn changed_ranges(&self, prefix: &Bytes) -> Box<dyn ChangedRanges> {
+        Box::new(self.client.changed_ranges(WatchRange::prefix(prefix.clone())))
+    }
+
     fn watch(&self, prefix: &Bytes, after: u64) -> Box<dyn Watch> {
         // The long time limit of a save would delay the warning that the backup falls behind.
         let client = self.client.with_settings(Settings::default());
@@ -162,6 +172,21 @@ impl Pages for TransactionScanner<'_> {
 }
 
 #[async_trait(?Send)]
+impl ChangedRanges for client::ChangedRanges {
+    async fn with_commits(&mut self, after: u64, up_to: u64) -> Vec<KeyRange> {
+        key_ranges(client::ChangedRanges::with_commits(self, after, up_to).await)
+    }
+
+    async fn with_raw_writes(&mut self) -> Vec<KeyRange> {
+        key_ranges(client::ChangedRanges::with_raw_writes(self).await)
+    }
+}
+
+fn key_ranges(ranges: Vec<WatchRange>) -> Vec<KeyRange> {
+    ranges.into_iter().map(|WatchRange { start, end }| KeyRange { start, end }).collect()
+}
+
+#[async_trait(?Send)]
 impl Watch for client::Watch {
     fn cursor(&self) -> u64 {
         client::Watch::cursor(self)
@@ -169,6 +194,14 @@ impl Watch for client::Watch {
 
     fn read_now(&mut self) {
         client::Watch::read_now(self);
+    }
+
+    fn stop_when_behind(&mut self, stops: bool) {
+        client::Watch::stop_when_behind(self, stops);
+    }
+
+    fn is_behind(&self) -> bool {
+        client::Watch::is_behind(self)
     }
 
     async fn next(&mut self) -> client::Result<Vec<Change>> {

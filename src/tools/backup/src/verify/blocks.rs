@@ -67,6 +67,6 @@ impl Blocks {
     }
 
     pub(super) fn base_bytes_read(&self) -> u64 {
-        self.reader.as_ref().map_or(0, |reader| reader.base_so_far().file_bytes())
+        self.reader.as_ref().map_or(0, MomentReader::base_bytes_read)
     }
 }

@@ -33,6 +33,8 @@ use crate::location;
 use crate::loss;
 use crate::notice::{Loss, Notice};
 
+const STDIN: &str = "-";
+
 /// Where a backup is.
 pub enum Source {
     /// A file, a directory of single saves, or a continuous backup.
@@ -151,7 +153,7 @@ pub(crate) async fn open_for(
         Source::Path(path) => host.in_background(move |host| check.of_path(host, &path)).await,
         Source::Stdin(stream) => {
             let file = copy_to_temporary(host, stream)?;
-            host.in_background(move |host| check.of_file(host, "-".into(), file)).await
+            host.in_background(move |host| check.of_file(host, STDIN.into(), file)).await
         }
     }
 }
@@ -187,7 +189,13 @@ impl Check {
 
     /// Checks one file, which has a single moment.
     fn of_file(&self, host: &Host, path: PathBuf, file: Arc<dyn File>) -> Result<Verified> {
-        let moment = Moment::of_base(path.clone(), file)?.with_prefix(&self.choice.prefix);
+        let moment =
+            Moment::of_base(&host.files, path.clone(), file)?.with_prefix(&self.choice.prefix);
+        if path == Path::new(STDIN) && !moment.base_pieces().is_empty() {
+            let reason =
+                "this base has its data in other files: name its path, or that of its directory";
+            return Err(Error::Usage(format!("{STDIN}: {reason}")));
+        }
         self.choice.check_single(host, &path, moment.header.timestamp)?;
         self.read_all(host, path, Blocks::new(moment, None))
     }

@@ -6,13 +6,14 @@ use bytes::Bytes;
 use client::ScanOptions;
 use proto::flotillapb::HistoryResponse;
 
+use super::checkpoint::Checkpoint;
 use super::commits::Commits;
 use super::gaps::{Readings, ending_break};
 use super::raw::RawChanges;
 use crate::breaks;
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::format::{ClearedRange, GapCause, Outline, Period, Version};
+use crate::format::{ClearedRange, Gap, GapCause, Outline, Period, Version};
 use crate::host::Host;
 use crate::notice::ChainEnd;
 
@@ -99,6 +100,53 @@ impl<'a> Chain<'a> {
         self.position.min(self.raw.state.read_after)
     }
 
+    pub(super) fn may_have_raw_data(&self) -> bool {
+        self.raw.state.has_data
+    }
+
+    /// Whether all commits up to this timestamp were read, and the watch has gone on.
+    pub(super) fn has_passed(&self, timestamp: u64) -> bool {
+        self.commits.cursor() > timestamp
+    }
+
+    /// The checkpoint as of the last file, without a copy.
+    pub(super) fn checkpoint(&self) -> Checkpoint {
+        Checkpoint {
+            chain: self.id,
+            position: self.position,
+            spans: self.raw.written_spans.to_vec(),
+            copy: None,
+        }
+    }
+
+    /// The period that a copy should read, if the watch has stopped at it and all else is written.
+    pub(super) fn backlog(&self) -> Option<Period> {
+        let period =
+            Period { chain: self.id, after: self.position, up_to: self.raw.last_timestamp };
+        let is_ready = self.commits.cursor() == self.position && !self.raw.may_miss_first_data();
+        (self.commits.has_backlog && is_ready && period.after < period.up_to).then_some(period)
+    }
+
+    /// Goes on behind a backlog, whose raw versions are written.
+    pub(super) fn skip(&mut self, backlog: Period) {
+        self.position = backlog.up_to;
+        self.commits = Commits::after(self.cluster, &self.prefix, self.position);
+        self.raw.on_written(self.position);
+        self.make_file_due();
+    }
+
+    /// There is one copy at a time, so the watch must cope with any further backlog.
+    pub(super) fn on_copy_begun(&mut self, has_raw_base: bool) {
+        self.commits.stop_at_backlog(false);
+        self.raw.awaits_base = has_raw_base;
+    }
+
+    pub(super) fn on_copy_finished(&mut self) {
+        self.commits.stop_at_backlog(true);
+        self.raw.awaits_base = false;
+        self.make_file_due();
+    }
+
     /// Makes the next file due at once.
     pub(super) fn make_file_due(&mut self) {
         self.next_pass = Duration::ZERO;
@@ -110,16 +158,21 @@ impl<'a> Chain<'a> {
         if !self.raw.is_in_pass() {
             host.until(self.next_pass, self.read_commits_until_full(host)).await.transpose()?;
         }
-        let is_pass_due = !self.raw.is_in_pass() && host.clock.now() >= self.next_pass;
+        // A backlog ends with the last pass.
+        let is_time = host.clock.now() >= self.next_pass || self.commits.has_backlog;
+        let is_pass_due = !self.raw.is_in_pass() && is_time;
         if is_pass_due {
             self.next_pass = host.clock.now() + FILE_INTERVAL;
         }
         if is_pass_due || self.raw.is_in_pass() {
             self.read_raw_data_and_catch_up(host).await?;
         }
+        if self.raw.has_deferred() {
+            self.make_file_due();
+        }
         self.raw.forget_old_starts(host.clock.now());
         // While a chain has no raw data, an outdated pass causes no gap. So no file is written
-        // until the current pass has shown whether the first raw keys have appeared.
+        // until a pass has shown whether the first raw keys have appeared.
         let up_to =
             if self.raw.may_miss_first_data() { self.position } else { self.commits.cursor() };
         Ok(Period { chain: self.id, after: self.position, up_to })
@@ -154,21 +207,12 @@ impl<'a> Chain<'a> {
         period: Period,
         mut history: HistoryResponse,
     ) -> Result<Checked, Interruption> {
-        let readings = Readings {
-            period,
-            prefix: &self.prefix,
-            commits: &self.commits.reads,
-            raw: self.raw.state,
-            passes: &self.raw.passes,
-            recent_from: self.raw.recent_from(),
-        };
+        let readings = self.readings(period);
         let mut cleared = Vec::new();
         let mut rescanned = Vec::new();
         // A scan is a read like any other, so the breaks are read again behind it.
         loop {
-            if let Some(found) = ending_break(&history, self.position, &self.prefix) {
-                return Err(Interruption::Ended(ChainEnd::Break(found.into())));
-            }
+            self.check_breaks(&history)?;
             let needed = readings.rescans(&history);
             if needed == cleared {
                 break;
@@ -178,16 +222,62 @@ impl<'a> Chain<'a> {
             history = breaks::read(self.cluster).await?;
         }
 
+        let versions = self.commits.versions.iter().chain(&self.raw.versions).chain(&rescanned);
+        let largest_entry = versions.map(Version::size_bytes).max().unwrap_or(0) as u64;
+        let outline =
+            Outline { largest_entry, ..self.outline(period, readings.gaps(&history), cleared) };
+        Ok(Checked { outline, rescanned })
+    }
+
+    /// Works like [`Chain::check`] for a backlog, whose copy scans the ranges that are cleared. It
+    /// does that as of the end of the period, so their gaps last until then.
+    pub(super) fn check_backlog(
+        &self,
+        period: Period,
+        history: &HistoryResponse,
+    ) -> Result<Outline, Interruption> {
+        self.check_breaks(history)?;
+        let readings = self.readings(period);
+        let mut gaps = readings.gaps(history);
+        let mut cleared = readings.rescans(history);
+        for range in &mut cleared {
+            range.timestamp = period.up_to;
+            let keys = range.keys.clone();
+            gaps.push(Gap {
+                cause: GapCause::DestroyedRange,
+                keys,
+                after: period.after,
+                up_to: period.up_to - 1,
+            });
+        }
+        gaps.retain(|gap| gap.after < gap.up_to);
+        Gap::join_adjacent(&mut gaps);
+        Ok(self.outline(period, gaps, cleared))
+    }
+
+    fn check_breaks(&self, history: &HistoryResponse) -> Result<(), Interruption> {
+        match ending_break(history, self.position, &self.prefix) {
+            Some(found) => Err(Interruption::Ended(ChainEnd::Break(found.into()))),
+            None => Ok(()),
+        }
+    }
+
+    fn readings(&self, period: Period) -> Readings<'_> {
+        Readings {
+            period,
+            prefix: &self.prefix,
+            commits: &self.commits.reads,
+            raw: self.raw.state,
+            passes: &self.raw.passes,
+            recent_from: self.raw.recent_from(),
+        }
+    }
+
+    /// Adds what the raw data contribute to an outline.
+    fn outline(&self, period: Period, gaps: Vec<Gap>, mut cleared: Vec<ClearedRange>) -> Outline {
         let of_raw_data = self.raw.cleared.iter().filter(|range| period.contains(range.timestamp));
         cleared.extend(of_raw_data.cloned());
-        let versions = self.commits.versions.iter().chain(&self.raw.versions).chain(&rescanned);
-        let outline = Outline {
-            largest_entry: versions.map(Version::size_bytes).max().unwrap_or(0) as u64,
-            raw: Some(self.raw.state_at(period.up_to)),
-            gaps: readings.gaps(&history),
-            cleared,
-        };
-        Ok(Checked { outline, rescanned })
+        Outline { raw: Some(self.raw.state_at(period.up_to)), gaps, cleared, ..Outline::default() }
     }
 
     async fn scan(&self, ranges: &[ClearedRange]) -> Result<Vec<Version>, Interruption> {
@@ -215,19 +305,29 @@ impl<'a> Chain<'a> {
         let mut scans: Vec<_> = checked.outline.cleared.iter().collect();
         scans.retain(|scan| scan.section.raw_cf().is_none());
         let commits = self.commits.versions.iter().filter(|commit| !is_scanned(commit, &scans));
-        let raw = self.raw.versions.iter().filter(|version| period.contains(version.timestamp));
-        let mut versions: Vec<&Version> = commits.chain(&checked.rescanned).chain(raw).collect();
+        let mut versions: Vec<&Version> = commits.chain(&checked.rescanned).collect();
+        versions.sort();
+        versions.append(&mut self.raw_versions(period));
+        versions
+    }
+
+    /// The raw versions of a period, in the order of its file. They follow all transactional ones.
+    pub(super) fn raw_versions(&self, period: Period) -> Vec<&Version> {
+        let mut versions = Vec::from_iter(
+            self.raw.versions.iter().filter(|version| period.contains(version.timestamp)),
+        );
         versions.sort();
         versions
     }
 
-    pub(super) fn on_written(&mut self, period: Period, outline: &Outline, now: Duration) {
+    /// Returns the size of the raw versions that were written.
+    pub(super) fn on_written(&mut self, period: Period, outline: &Outline, now: Duration) -> usize {
         if outline.gaps.iter().any(|gap| gap.cause == GapCause::DestroyedRange) {
             self.polls_until = now + POLL_TIME;
         }
         self.position = period.up_to;
         self.commits.on_written();
-        self.raw.on_written(period.up_to);
+        self.raw.on_written(period.up_to)
     }
 }
 

@@ -5,7 +5,7 @@
 //! - A *restore* or an *import* is followed like any other writer, but its moments are a gap.
 //! - Any other break ends the chain.
 //!
-//! Moments whose raw data are old are a gap too.
+//! Moments whose raw data are old are a gap too, unless it is known that there were none.
 
 use bytes::Bytes;
 use client::core::txn::physical_ms;
@@ -75,9 +75,7 @@ impl Readings<'_> {
     pub(super) fn gaps(&self, history: &HistoryResponse) -> Vec<Gap> {
         let mut gaps = self.gaps_of_destroyed_ranges(history);
         gaps.append(&mut self.gaps_of_restores(history));
-        if self.raw.has_data {
-            gaps.append(&mut self.gaps_of_raw_data(history));
-        }
+        gaps.append(&mut self.gaps_of_raw_data(history));
         gaps.retain(|gap| gap.after < gap.up_to && !gap.keys.is_empty());
         Gap::join_adjacent(&mut gaps);
         gaps
@@ -134,11 +132,16 @@ impl Readings<'_> {
     /// The raw data of a pass serve the moments from its end until the end of the next pass. Those
     /// moments at which they are too old are a gap.
     fn gaps_of_raw_data(&self, history: &HistoryResponse) -> Vec<Gap> {
-        let earlier = Pass { began: self.raw.read_after, ended: self.period.after };
+        let earlier =
+            Pass { began: self.raw.read_after, ended: self.period.after, has_cleared: false };
         let passes = [&earlier].into_iter().chain(self.passes);
-        let next_ends = self.passes.iter().map(|pass| pass.ended).chain([NOT_YET]);
+        let next_passes = self.passes.iter().map(Some).chain([None]);
         let mut gaps = Vec::new();
-        for (pass, next_end) in passes.zip(next_ends) {
+        for (pass, next) in passes.zip(next_passes) {
+            if !self.raw.has_data && !next.is_some_and(|next| next.has_cleared) {
+                continue;
+            }
+            let next_end = next.map_or(NOT_YET, |next| next.ended);
             let age_max = self.raw_age_max(pass, history);
             let after = pass.began.saturating_add(age_max).max(pass.ended - 1);
             gaps.push(self.gap(GapCause::RawDataNotRead, KeyRange::default(), after, next_end));
@@ -153,9 +156,36 @@ impl Readings<'_> {
     }
 
     fn keys_of(&self, one: &HistoryBreak) -> KeyRange {
-        let keys = KeyRange { start: one.start_key.clone(), end: one.end_key.clone() };
-        keys.intersection(&KeyRange::prefix(self.prefix))
+        keys_of(one, self.prefix)
     }
+}
+
+fn keys_of(one: &HistoryBreak, prefix: &Bytes) -> KeyRange {
+    let keys = KeyRange { start: one.start_key.clone(), end: one.end_key.clone() };
+    keys.intersection(&KeyRange::prefix(prefix))
+}
+
+/// A copy may lack the keys of a range that was destroyed while it was read. That spoils all moments
+/// from its period until the break, where the gap of the chain's own files goes on.
+pub(super) fn destroyed_during_copy(
+    history: &HistoryResponse,
+    period: Period,
+    prefix: &Bytes,
+) -> Vec<Gap> {
+    let after = period.after.min(period.up_to - 1);
+    let mut gaps = Vec::new();
+    for one in breaks::after(history, period.up_to, prefix) {
+        let keys = keys_of(&one, prefix);
+        if one.cause() == Cause::DestroyedRange && !keys.is_empty() {
+            gaps.push(Gap {
+                cause: GapCause::DestroyedRange,
+                keys,
+                after,
+                up_to: period.up_to.max(one.begin),
+            });
+        }
+    }
+    gaps
 }
 
 /// The last moment of a period that is in none of its gaps.
@@ -198,9 +228,9 @@ mod tests {
         raw: RawState { read_after: 99 * SECOND, has_data: false },
         recent_from: 0,
         passes: &[
-            Pass { began: 103 * SECOND, ended: 104 * SECOND },
-            Pass { began: 108 * SECOND, ended: 125 * SECOND },
-            Pass { began: 129 * SECOND, ended: 130 * SECOND },
+            Pass { began: 103 * SECOND, ended: 104 * SECOND, has_cleared: false },
+            Pass { began: 108 * SECOND, ended: 125 * SECOND, has_cleared: false },
+            Pass { began: 129 * SECOND, ended: 130 * SECOND, has_cleared: false },
         ],
     };
 
@@ -250,6 +280,14 @@ mod tests {
         assert_eq!(READINGS.gaps(&no_breaks), []);
         let with_data = Readings { raw: RawState { has_data: true, ..READINGS.raw }, ..READINGS };
         assert_eq!(seconds(&with_data.gaps(&no_breaks)), [(115, 130)]);
+    }
+
+    #[test]
+    fn a_late_rescan_does_not_show_that_there_were_no_raw_data_before_it() {
+        let mut passes = READINGS.passes.to_vec();
+        passes[1].has_cleared = true;
+        let rescanned = Readings { passes: &passes, ..READINGS };
+        assert_eq!(seconds(&rescanned.gaps(&HistoryResponse::default())), [(115, 125)]);
     }
 
     #[test]

@@ -7,10 +7,14 @@
 //! 3. Write the catalogue if it changes (`timekeeper`), and then the file.
 //! 4. Write the head and report the file, which releases its versions for garbage collection.
 //!
+//! A base or a backlog is copied beside step 1 (`bulk`). Step 4 is left out until that is finished.
+//!
 //! Any step may fail or be cancelled, and the next attempt goes on with what was read. After a
-//! restart, the directory and the scheduler have all that is needed (`start`).
+//! restart, the directory and the scheduler have all that is needed (`start`, `checkpoint`).
 
+mod bulk;
 mod chain;
+mod checkpoint;
 mod commits;
 mod gaps;
 mod raw;
@@ -24,18 +28,21 @@ use std::time::Duration;
 
 use admin::text;
 use bytes::Bytes;
-use proto::flotillapb::BackupRegistration;
+use proto::flotillapb::{BackupRegistration, HistoryResponse};
 
-use self::chain::{Chain, Interruption};
+use self::bulk::BulkCopy;
+use self::chain::{Chain, Checked, Interruption};
+use self::checkpoint::LastCheckpoint;
 use self::registration::Registration;
 use self::tidying::Tidying;
 use self::timekeeper::Timekeeper;
 use super::catalogue::End;
-use super::directory::{Directory, Head};
+use super::directory::Directory;
+use super::records::Head;
 use crate::breaks;
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
-use crate::format::{Gap, GapCause, Header};
+use crate::format::{Gap, GapCause, Header, Period};
 use crate::host::Host;
 use crate::notice::{ChainEnd, Notice};
 
@@ -54,6 +61,9 @@ pub struct Options {
     pub keep: Option<Duration>,
     /// Where the directory is, for operators on other machines.
     pub location: String,
+    /// The size of the keys and values at which a piece ends; `None` chooses it by the size of the
+    /// data.
+    pub piece_bytes: Option<u64>,
 }
 
 /// How a follower has left its backup.
@@ -61,6 +71,8 @@ pub struct Options {
 pub enum Stopped {
     /// A last file reaches until this timestamp.
     At(u64),
+    /// A base or a backlog is unfinished. The next start goes on with it.
+    InCopy,
     /// No chain can be continued, so no versions are held. The next start saves a new base.
     WithoutChain,
     /// The cluster or the disk has failed, or was too slow. The barrier stays, for the next start.
@@ -77,6 +89,12 @@ pub struct Follower<'a> {
     timekeeper: Timekeeper,
     tidying: Tidying,
     chain: Option<Chain<'a>>,
+    /// The base or the backlog that the chain still lacks.
+    copy: Option<BulkCopy<'a>>,
+    /// Why the chain has ended during a copy, until that is recorded.
+    end_during_copy: Option<ChainEnd>,
+    last_checkpoint: LastCheckpoint,
+    piece_bytes: Option<u64>,
     /// The chain in which tidying has found a missing or damaged file.
     damaged_chain: Option<u64>,
     /// The position for [`Notice::Following`], which waits until the chain has a restorable moment.
@@ -92,7 +110,7 @@ impl<'a> Follower<'a> {
         cluster: &'a dyn Cluster,
         host: &'a Host,
         path: &Path,
-        Options { prefix, keep, location }: Options,
+        options: Options,
     ) -> Result<Follower<'a>> {
         let lock = Directory::lock(host, path)?;
         let directory = Directory::read(&host.files, path)?;
@@ -100,15 +118,20 @@ impl<'a> Follower<'a> {
             Some(id) => id,
             None => cluster.timestamp().await?,
         };
+        let Options { prefix, location, piece_bytes, .. } = options.clone();
         let registration = BackupRegistration { id, location, prefix, ..Default::default() };
         let follower = Follower {
             cluster,
             host,
             registration: Registration::new(cluster, registration),
             timekeeper: Timekeeper::new(&*host.clock, directory.last_file()),
-            tidying: Tidying::new(path, keep, directory.last_file()),
+            tidying: Tidying::new(path, &options, directory.last_file()),
             directory,
             chain: None,
+            copy: None,
+            end_during_copy: None,
+            last_checkpoint: LastCheckpoint::default(),
+            piece_bytes,
             damaged_chain: None,
             position_to_announce: None,
             last_gap: None,
@@ -144,9 +167,10 @@ impl<'a> Follower<'a> {
     /// Names a break that may have caused an error, so that the step is repeated. The break may be
     /// of any keys, because the primary key of a lock need not have the prefix.
     async fn attribute_to_break(&self, error: Error) -> Error {
-        let position = match &self.chain {
-            Some(chain) => chain.position,
-            None => self.registration.own.read,
+        let position = match (&self.copy, &self.chain) {
+            (Some(copy), _) => copy.period.after,
+            (None, Some(chain)) => chain.position,
+            (None, None) => self.registration.own.read,
         };
         let has_begun_reading = position > 0;
         if !has_begun_reading || !error.may_be_due_to_break() {
@@ -196,16 +220,16 @@ impl<'a> Follower<'a> {
         if self.chain.is_some() {
             self.extend_or_end().await?;
             self.tidy()?;
-        } else {
-            let chain = match self.resume().await? {
-                Some(chain) => chain,
-                None => self.begin_chain().await?,
-            };
-            self.position_to_announce = Some(chain.position);
-            self.chain = Some(chain);
+        } else if !self.resume().await? {
+            self.begin_base().await?;
         }
         self.announce_chain();
         Ok(())
+    }
+
+    fn take_chain(&mut self, chain: Chain<'a>) {
+        self.position_to_announce = Some(chain.position);
+        self.chain = Some(chain);
     }
 
     /// Tells the user once where the chain goes on, as soon as it has a restorable moment.
@@ -225,55 +249,111 @@ impl<'a> Follower<'a> {
             Err(Interruption::Failed(error)) => return Err(error),
             Err(Interruption::Ended(end)) => end,
         };
-        let chain = self.chain.as_ref().expect("only a chain is extended");
-        self.record_end(chain.position, &end)?;
+        if self.copy.take().is_some() {
+            // Only a new listing tells whether an attempt to finish the copy has taken effect.
+            self.end_during_copy = Some(end);
+            self.registration.held_by_copy = None;
+        } else {
+            let chain = self.chain.as_ref().expect("only a chain is extended");
+            self.record_end(chain.position, &end)?;
+        }
         self.chain = None;
         Ok(())
     }
 
     /// Takes the four steps of one period.
     async fn extend(&mut self) -> std::result::Result<(), Interruption> {
+        // 1. Read the changes.
+        let Some(period) = self.read_period().await? else { return Ok(()) };
+
+        // 2. Report the read, and check it against the breaks in the answer.
+        let (history, end_by_registration) = self.report_read(period).await?;
+        let chain = self.chain.as_ref().expect("only a chain is extended");
+        let checked = chain.check(period, history.clone()).await?;
+        if let Some(end) = end_by_registration {
+            return Err(Interruption::Ended(end));
+        }
+
+        if period.after < period.up_to {
+            // 3. Write the catalogue and the file.
+            self.write_file(period, &checked)?;
+
+            // 4. Write the head, and report the file.
+            if self.copy.is_none() {
+                let restorable = gaps::last_restorable(period, &checked.outline.gaps);
+                self.announce_gap(checked.outline.gaps.first().filter(|_| restorable.is_none()));
+                self.finish_file(period.up_to, restorable).await?;
+            }
+        }
+
+        let chain = self.chain.as_ref().expect("the chain has stayed");
+        if let Some(backlog) = chain.backlog() {
+            return self.begin_backlog(backlog).await;
+        }
+        if self
+            .copy
+            .as_ref()
+            .is_some_and(|copy| copy.is_read() && chain.position > copy.period.up_to)
+        {
+            return Ok(self.finish_copy(&history).await?);
+        }
+        Ok(self.write_checkpoint_if_due()?)
+    }
+
+    /// Reads until a file is due, and copies meanwhile. Returns `None` if the copy has ended first.
+    async fn read_period(&mut self) -> std::result::Result<Option<Period>, Interruption> {
         let chain = self.chain.as_mut().expect("only a chain is extended");
         if self.damaged_chain == Some(chain.id) {
             return Err(Interruption::Ended(ChainEnd::Damaged));
         }
+        let may_run = |copy: &&mut BulkCopy<'_>| {
+            !copy.is_read() && (copy.period.is_base() || chain.has_passed(copy.period.up_to))
+        };
+        let Some(copy) = self.copy.as_mut().filter(may_run) else {
+            return Ok(Some(chain.read(self.host).await?));
+        };
+        let outcome = tokio::select! {
+            biased;
+            outcome = copy.run() => outcome,
+            period = chain.read(self.host) => return Ok(Some(period?)),
+        };
+        match outcome {
+            Err(error) if error.is_too_old() => {
+                return Err(Interruption::Ended(ChainEnd::Collected));
+            }
+            outcome => outcome?,
+        }
+        chain.make_file_due();
+        Ok(None)
+    }
 
-        // 1. Read the changes.
-        let period = chain.read(self.host).await?;
-
-        // 2. Report the read, and check it against the breaks in the answer.
+    /// Returns the breaks as of now, and why the scheduler's record of the backup ends the chain.
+    async fn report_read(&mut self, period: Period) -> Result<(HistoryResponse, Option<ChainEnd>)> {
         self.registration.own.read = period.up_to;
         let history = self.registration.report(period.after).await?;
         self.timekeeper.observe(&*self.host.clock, &history, &self.directory.catalogue.wall_times);
-        let end_by_registration = self.registration.check(&history, period.after);
-        let checked = chain.check(period, history).await?;
-        if let Some(end) = end_by_registration {
-            return Err(Interruption::Ended(end));
-        }
-        if period.after == period.up_to {
-            return Ok(());
-        }
+        let end = self.registration.check(&history, period.after);
+        Ok((history, end))
+    }
 
-        // 3. Write the catalogue and the file.
-        let restorable = gaps::last_restorable(period, &checked.outline.gaps);
+    fn write_file(&mut self, period: Period, checked: &Checked) -> Result {
         // The timekeeper must stay unchanged if the catalogue cannot be written.
         let mut timekeeper = self.timekeeper;
         self.directory.change_catalogue(|catalogue| {
             timekeeper.record_wall_time(catalogue);
             let now = self.host.clock.now();
-            timekeeper.record_period(catalogue, period, &checked.outline.gaps, now);
+            match self.copy {
+                Some(_) => timekeeper.skip_period(now),
+                None => timekeeper.record_period(catalogue, period, &checked.outline.gaps, now),
+            }
         })?;
         self.timekeeper = timekeeper;
-        let versions = chain.versions(period, &checked).into_iter().map(Ok);
+        let chain = self.chain.as_mut().expect("only a chain has files");
+        let versions = chain.versions(period, checked).into_iter().map(Ok);
         self.directory.write_changes(period, &checked.outline, versions)?;
-        chain.on_written(period, &checked.outline, self.host.clock.now());
-        match restorable {
-            Some(_) => self.last_gap = None,
-            None => self.announce_gap(checked.outline.gaps.first()),
-        }
-
-        // 4. Write the head, and report the file.
-        Ok(self.finish_file(period.up_to, restorable).await?)
+        let raw_bytes = chain.on_written(period, &checked.outline, self.host.clock.now());
+        self.last_checkpoint.raw_bytes_since += raw_bytes as u64;
+        Ok(())
     }
 
     /// Warns when the files begin to have no restorable moment.
@@ -324,7 +404,7 @@ impl<'a> Follower<'a> {
                 catalogue.forget_before(outcome.first_file.min(catalogue.kept_from));
             })?;
         }
-        self.tidying.start_if_due(self.host);
+        self.tidying.start_if_due(self.host, self.copy.is_some());
         Ok(())
     }
 
@@ -332,21 +412,24 @@ impl<'a> Follower<'a> {
     async fn write_last_file(&mut self) -> Result<Stopped> {
         let now = self.cluster.timestamp().await?;
         if self.chain.is_none() {
-            self.chain = self.resume().await?;
+            self.resume().await?;
         }
-        while let Some(chain) = &mut self.chain
+        while self.copy.is_none()
+            && let Some(chain) = &mut self.chain
             && chain.complete_until() < now
         {
             chain.make_file_due();
             self.extend_or_end().await?;
         }
+        self.write_checkpoint_if_changed()?;
+        self.directory.settle_records()?;
         self.registration.own.is_stopped = true;
         let Some(chain) = &self.chain else {
             self.registration.begin(now).await?;
             return Ok(Stopped::WithoutChain);
         };
         self.registration.report(chain.position).await?;
-        Ok(Stopped::At(chain.position))
+        Ok(if self.copy.is_some() { Stopped::InCopy } else { Stopped::At(chain.position) })
     }
 }
 

@@ -3,12 +3,15 @@
 //! Raw data have no versions. The follower reads the changed keys in *passes* ([`RawFeed`]), and
 //! gives them a timestamp from after the read. So no moment has a value from its future, and none
 //! has a value from before the start of its last complete pass.
+//!
+//! The raw data of a base are read at any time until it is finished. So no pass counts before that.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use crate::cluster::Cluster;
 use crate::format::{ClearedRange, KeyRange, RawState, Version};
-use crate::raw_feed::{RawFeed, RawPage};
+use crate::raw_feed::{RawFeed, RawPage, Span};
 
 /// No more is read while the changes take this much memory.
 const BYTES_MAX: usize = 16 << 20;
@@ -20,6 +23,8 @@ const RECENT: Duration = Duration::from_secs(15);
 pub(super) struct Pass {
     pub(super) began: u64,
     pub(super) ended: u64,
+    /// Whether it has cleared a range, which may have had keys that no pass has seen.
+    pub(super) has_cleared: bool,
 }
 
 /// When a pass began, by the follower's clock and by the cluster's.
@@ -49,12 +54,22 @@ pub(super) struct RawChanges<'a> {
     pub(super) passes: Vec<Pass>,
     /// The starts of the recent passes, the oldest first.
     recent_starts: Vec<PassStart>,
+    /// Whether a page has cleared a range since the last pass that counts.
+    has_cleared: bool,
+    pub(super) awaits_base: bool,
+    /// The last timestamp that was given to pages.
+    pub(super) last_timestamp: u64,
+    /// The files have all changes up to these cursors.
+    pub(super) written_spans: Rc<[Span]>,
+    /// The cursors after the oldest and the newest pass that are not written, with their ends.
+    unwritten_spans: Vec<(u64, Rc<[Span]>)>,
 }
 
 impl<'a> RawChanges<'a> {
     pub(super) fn new(cluster: &'a dyn Cluster, feed: RawFeed<'a>, state: RawState) -> Self {
         RawChanges {
             cluster,
+            written_spans: feed.spans(),
             feed,
             stage: Stage::BetweenPasses,
             pages: Vec::new(),
@@ -64,11 +79,20 @@ impl<'a> RawChanges<'a> {
             cleared: Vec::new(),
             passes: Vec::new(),
             recent_starts: Vec::new(),
+            has_cleared: false,
+            awaits_base: false,
+            last_timestamp: 0,
+            unwritten_spans: Vec::new(),
         }
     }
 
     pub(super) fn is_in_pass(&self) -> bool {
         !matches!(self.stage, Stage::BetweenPasses)
+    }
+
+    /// Whether the last pass has left rescans to the next one.
+    pub(super) fn has_deferred(&self) -> bool {
+        self.feed.has_deferred()
     }
 
     pub(super) fn forget_old_starts(&mut self, now: Duration) {
@@ -80,11 +104,11 @@ impl<'a> RawChanges<'a> {
         self.recent_starts.first().map_or(u64::MAX, |start| start.timestamp)
     }
 
-    /// Whether only the rest of the current pass can tell that there are still no raw data.
+    /// Whether only a further pass can tell that there are still no raw data.
     pub(super) fn may_miss_first_data(&self) -> bool {
         let last_pass_began = self.passes.last().map_or(self.state.read_after, |pass| pass.began);
         let is_outdated = last_pass_began < self.recent_from();
-        !self.state.has_data && self.is_in_pass() && is_outdated
+        !self.state.has_data && is_outdated
     }
 
     /// Begins or continues a pass, until it is complete or the memory is full. Dropping the future
@@ -117,6 +141,7 @@ impl<'a> RawChanges<'a> {
         if !page.entries.is_empty() || !page.deleted.is_empty() {
             self.state.has_data = true;
         }
+        self.has_cleared |= !page.cleared.is_empty();
         self.pages.push(page);
     }
 
@@ -138,8 +163,14 @@ impl<'a> RawChanges<'a> {
             let puts = entries.into_iter().map(|entry| Version::put(section, entry, timestamp));
             self.versions.extend(deletes.chain(puts));
         }
+        self.last_timestamp = timestamp;
         if let Stage::AllRead { began } = self.stage {
-            self.passes.push(Pass { began, ended: timestamp });
+            if !self.has_deferred() && !self.awaits_base {
+                let has_cleared = std::mem::take(&mut self.has_cleared);
+                self.passes.push(Pass { began, ended: timestamp, has_cleared });
+            }
+            self.unwritten_spans.truncate(1);
+            self.unwritten_spans.push((timestamp, self.feed.spans()));
             self.stage = Stage::BetweenPasses;
         }
         Ok(())
@@ -152,11 +183,19 @@ impl<'a> RawChanges<'a> {
         RawState { read_after, ..self.state }
     }
 
-    pub(super) fn on_written(&mut self, up_to: u64) {
+    /// Returns the size of the versions that were written.
+    pub(super) fn on_written(&mut self, up_to: u64) -> usize {
+        if let Some((_, spans)) =
+            self.unwritten_spans.extract_if(.., |(ended, _)| *ended <= up_to).last()
+        {
+            self.written_spans = spans;
+        }
         self.state = self.state_at(up_to);
         let written = self.versions.extract_if(.., |version| version.timestamp <= up_to);
-        self.bytes -= written.map(|version| version.size_bytes()).sum::<usize>();
+        let written_bytes = written.map(|version| version.size_bytes()).sum();
+        self.bytes -= written_bytes;
         self.cleared.retain(|range| range.timestamp > up_to);
         self.passes.retain(|pass| pass.ended > up_to);
+        written_bytes
     }
 }

@@ -16,11 +16,13 @@ pub(super) struct Registration<'a> {
     cluster: &'a dyn Cluster,
     /// What the next report says.
     pub(super) own: BackupRegistration,
+    /// An unfinished copy needs the versions from this timestamp on.
+    pub(super) held_by_copy: Option<u64>,
 }
 
 impl<'a> Registration<'a> {
     pub(super) fn new(cluster: &'a dyn Cluster, own: BackupRegistration) -> Registration<'a> {
-        Registration { cluster, own }
+        Registration { cluster, own, held_by_copy: None }
     }
 
     /// Registers a chain that goes on from `position`, whatever the scheduler knows so far.
@@ -42,7 +44,7 @@ impl<'a> Registration<'a> {
         let report = BackupReport {
             backup: Some(BackupRegistration { reported, ..self.own.clone() }),
             continues: continues.unwrap_or(0),
-            held,
+            held: self.held_by_copy.unwrap_or(held),
         };
         let request = HistoryRequest { backup: Some(report), ..HistoryRequest::default() };
         Ok(self.cluster.history(request).await?)

@@ -1,34 +1,37 @@
-//! How a follower gets a chain: it continues the last one of its directory, or saves a base.
-
-use std::time::Duration;
+//! How a follower gets a chain: it continues the last one of its directory, or prepares a new one.
 
 use admin::text;
-use client::ScanOptions;
 use client::core::txn::physical_ms;
 use proto::barriers::FollowerBarrier;
 use proto::flotillapb::HistoryResponse;
 
 use super::Follower;
 use super::chain::Chain;
+use super::checkpoint::Checkpoint;
 use super::gaps::ending_break;
 use super::raw::RawChanges;
 use crate::continuous::catalogue::{ChainEntry, End, Outage};
 use crate::continuous::coverage::UNKNOWN_END;
-use crate::continuous::directory::{Directory, Head, Part};
+use crate::continuous::directory::Directory;
+use crate::continuous::names::Part;
+use crate::continuous::records::Head;
 use crate::error::{Error, Result, unless_damaged};
 use crate::format::{KeyRange, RawState, Section};
 use crate::notice::{ChainEnd, Notice};
 use crate::raw_feed::RawFeed;
-use crate::save::{Save, Saved};
 use crate::{barriers, breaks};
 
-/// The interval of the reports during a save, which keep the stores noting raw keys.
-const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-
 impl<'a> Follower<'a> {
-    /// Continues the last chain. If that is not possible, the catalogue gets the reason.
-    pub(super) async fn resume(&mut self) -> Result<Option<Chain<'a>>> {
+    /// Continues the last chain, and returns whether that is possible. Otherwise the catalogue gets
+    /// the reason.
+    pub(super) async fn resume(&mut self) -> Result<bool> {
         self.read_directory()?;
+        if let Some(end) = self.end_during_copy.take() {
+            let recorded = self
+                .record_end_during_copy(&end)
+                .and_then(|()| self.directory.give_up_copy(self.host));
+            recorded.inspect_err(|_| self.end_during_copy = Some(end))?;
+        }
         let position = self.directory.last_file();
         let history = self.read_history().await?;
         let earlier_barriers = self.registration.earlier_barriers().await?;
@@ -48,9 +51,13 @@ impl<'a> Follower<'a> {
         let id = if is_copy { self.cluster.timestamp().await? } else { own.id };
         self.directory.write_head(Head { id, last: own.written })?;
         self.registration.own.id = id;
+        if !is_copy && self.resume_copy(&history).await? {
+            return Ok(true);
+        }
+        self.directory.give_up_copy(self.host)?;
 
         let Some(last) = self.directory.parts().find(|part| part.up_to == position) else {
-            return Ok(None);
+            return Ok(false);
         };
         let raw_state = unless_damaged(self.raw_state_after(last))?;
         if let Some(end) = self.end_by_cluster(&history, position, end_by_registration)? {
@@ -58,9 +65,9 @@ impl<'a> Follower<'a> {
         } else if raw_state.is_none() {
             self.record_end(position, &ChainEnd::Damaged)?;
         }
-        let Some(raw_state) = raw_state else { return Ok(None) };
+        let Some(raw_state) = raw_state else { return Ok(false) };
         if self.directory.catalogue.end_of(last.chain).is_some() {
-            return Ok(None);
+            return Ok(false);
         }
 
         self.registration.own.read = position;
@@ -69,8 +76,16 @@ impl<'a> Follower<'a> {
         } else {
             self.registration.report(position).await?;
         }
-        let raw = RawChanges::new(self.cluster, self.raw_feed().await?, raw_state);
-        Ok(Some(Chain::new(self.cluster, self.prefix(), last, raw)))
+        let fits = |checkpoint: &Checkpoint| {
+            checkpoint.chain == last.chain && checkpoint.position <= position
+        };
+        let feed = match Checkpoint::read(&self.directory)?.filter(fits) {
+            Some(checkpoint) => RawFeed::new(self.cluster, self.prefix()).resume(checkpoint.spans),
+            None => self.raw_feed().await?,
+        };
+        let raw = RawChanges::new(self.cluster, feed, raw_state);
+        self.take_chain(Chain::new(self.cluster, self.prefix(), last, raw));
+        Ok(true)
     }
 
     /// Whether the cluster knows this backup's id from another directory, of which this is a copy.
@@ -151,35 +166,20 @@ impl<'a> Follower<'a> {
         }
         // No file has followed raw data yet, so the chain has those of its base.
         let mut reader = self.directory.open_base(base)?.read()?;
-        while let Some(block) = reader.next_block()? {
-            if block.section != Section::Transactional {
-                break;
-            }
+        let mut has_data = false;
+        while !has_data && let Some(block) = reader.next_block()? {
+            has_data = block.section != Section::Transactional;
         }
-        Ok(RawState { read_after: 0, has_data: reader.base_so_far().has_raw_data() })
+        Ok(RawState { read_after: 0, has_data })
     }
 
-    async fn has_raw_data(&self) -> Result<bool> {
-        for cf in Section::ALL.into_iter().filter_map(Section::raw_cf) {
-            let first_key = ScanOptions {
-                limit: Some(1),
-                keys_only: true,
-                ..ScanOptions::prefix(self.prefix())
-            };
-            if self.cluster.scan_raw(cf, first_key).next().await?.is_some() {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
-    async fn raw_feed(&self) -> Result<RawFeed<'a>> {
+    pub(super) async fn raw_feed(&self) -> Result<RawFeed<'a>> {
         let region_starts = self.cluster.region_starts().await?;
         Ok(RawFeed::new(self.cluster, self.prefix()).split_at(region_starts))
     }
 
     /// Registers the backup, and then removes the barriers of an earlier version's follower.
-    async fn register(&mut self, position: u64) -> Result {
+    pub(super) async fn register(&mut self, position: u64) -> Result {
         self.registration.begin(position).await?;
         for barrier in self.registration.earlier_barriers().await? {
             barriers::remove(self.cluster, barrier.name()).await?;
@@ -187,74 +187,30 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    /// Begins a new chain, after [`Follower::resume`] has found none.
-    pub(super) async fn begin_chain(&mut self) -> Result<Chain<'a>> {
-        // Raw keys that the base's moment has may all be deleted before the save reads them.
-        let had_data = self.has_raw_data().await?;
-        let id = self.cluster.timestamp().await?;
-        self.enter_chain(id).await?;
-        self.register(id).await?;
-        self.host.notice(Notice::SavingBase);
-
-        // The first pass then reads only the raw keys that have changed since before the save.
-        let mut feed = self.raw_feed().await?;
-        feed.skip_to_present().await?;
-        let base = Part::base(id, id);
-        let saved = self.save_base(base).await?;
-        self.host.notice(Notice::BaseSaved(&saved.path, &saved.summary));
-
-        let has_data = had_data || saved.summary.has_raw_data();
-        let history = self.registration.report(id).await?;
-        let is_unbroken = breaks::after(&history, id, &self.prefix()).is_empty()
-            && self.registration.check(&history, id).is_none();
-        let is_exact = is_unbroken && !has_data;
-        self.directory.change_catalogue(|catalogue| {
-            catalogue.chains.last_mut().expect("the chain was entered").is_base_exact = is_exact;
-        })?;
-        self.finish_file(id, is_exact.then_some(id)).await?;
-
-        let raw = RawChanges::new(self.cluster, feed, RawState { read_after: 0, has_data });
-        Ok(Chain::new(self.cluster, self.prefix(), base, raw))
-    }
-
-    /// Adds a chain to the catalogue.
-    async fn enter_chain(&mut self, id: u64) -> Result {
+    /// Checks that a chain can begin at the timestamp `now`, and records how the last one has ended.
+    pub(super) async fn prepare_new_chain(&mut self, now: u64) -> Result {
         let last = self.directory.last_file();
-        if id <= last {
+        if now <= last {
             let time = text::time(last);
             return Err(Error::Usage(format!(
                 "the backup reaches until {time}, which is ahead of the cluster: use a new directory"
             )));
         }
+        let history = breaks::read(self.cluster).await?;
         if last > 0 {
             // A loss may have followed whatever has ended the last chain.
-            let history = breaks::read(self.cluster).await?;
             if let Some(loss) = breaks::loss_after(&history, last, &self.prefix()) {
                 self.record_end(last, &ChainEnd::Break(loss.into()))?;
             }
             self.host.notice(Notice::NotCovered(last));
         }
-        self.directory.change_catalogue(|catalogue| {
-            self.timekeeper.record_wall_time(catalogue);
-            catalogue.chains.push(ChainEntry { id, first: id, is_base_exact: false, end: None });
-        })
-    }
-
-    async fn save_base(&self, base: Part) -> Result<Saved> {
-        let path = self.directory.path_of(base);
-        let save = Save { cluster: self.cluster, host: self.host };
-        let keep_reporting = async {
-            loop {
-                self.host.clock.sleep(REPORT_INTERVAL).await;
-                // A failed report costs at most one more scan of the raw data.
-                let _ = self.registration.report(base.up_to).await;
-            }
-        };
-        tokio::select! {
-            biased;
-            saved = save.to_base(&path, self.header(base.up_to)) => saved,
-            never = keep_reporting => never,
+        if let Some(open) = ending_break(&history, now, &self.prefix()) {
+            let what = breaks::describe(&open);
+            return Err(Error::BrokenHistory(format!(
+                "no base can be saved, because the cluster has {what}"
+            )));
         }
+        self.directory.change_catalogue(|catalogue| self.timekeeper.record_wall_time(catalogue))
     }
 }
 

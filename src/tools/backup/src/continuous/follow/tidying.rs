@@ -1,7 +1,8 @@
 //! Runs retention and compaction now and then, beside the follower.
 //!
 //! A run only removes moments that the catalogue has given up. It tells the follower which further
-//! ones have expired, and the next run removes those.
+//! ones have expired, and the next run removes those. While a bulk copy is unfinished, a run removes
+//! only the files that nothing needs.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,6 +13,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
+use super::Options;
 use crate::continuous::compaction::Compaction;
 use crate::continuous::directory::Directory;
 use crate::continuous::retention;
@@ -36,6 +38,8 @@ pub(super) struct Tidying {
 struct Run {
     path: PathBuf,
     keep: Option<Duration>,
+    piece_bytes: Option<u64>,
+    is_during_copy: bool,
     /// The last moment of an earlier follower, whose files are still to be checked.
     unchecked: Option<u64>,
     is_cancelled: Arc<AtomicBool>,
@@ -69,9 +73,16 @@ impl Outcome {
 
 impl Tidying {
     /// `last` is the last moment that the directory has so far.
-    pub(super) fn new(path: &Path, keep: Option<Duration>, last: u64) -> Tidying {
+    pub(super) fn new(path: &Path, options: &Options, last: u64) -> Tidying {
         let unchecked = (last > 0).then_some(last);
-        let next = Run { path: path.to_owned(), keep, unchecked, is_cancelled: Arc::default() };
+        let next = Run {
+            path: path.to_owned(),
+            keep: options.keep,
+            piece_bytes: options.piece_bytes,
+            is_during_copy: false,
+            unchecked,
+            is_cancelled: Arc::default(),
+        };
         Tidying { next, next_start: Duration::ZERO, running: None, warnings: BTreeSet::new() }
     }
 
@@ -86,18 +97,22 @@ impl Tidying {
                 return None;
             }
         };
-        self.next.unchecked = None;
+        if !self.next.is_during_copy {
+            self.next.unchecked = None;
+        }
         for failure in &outcome.failures {
             self.warn_once(host, &failure.error);
         }
         Some(outcome)
     }
 
-    pub(super) fn start_if_due(&mut self, host: &Host) {
+    pub(super) fn start_if_due(&mut self, host: &Host, is_during_copy: bool) {
         let now = host.clock.now();
-        if self.running.is_some() || now < self.next_start {
+        let has_copy_ended = self.next.is_during_copy && !is_during_copy;
+        if self.running.is_some() || (now < self.next_start && !has_copy_ended) {
             return;
         }
+        self.next.is_during_copy = is_during_copy;
         let run = self.next.clone();
         let interval = match run.keep {
             Some(keep) => INTERVAL.min(keep / RUNS_PER_KEEP),
@@ -124,6 +139,10 @@ impl Drop for Tidying {
 impl Run {
     fn execute(&self, host: &Host) -> Result<Outcome> {
         let mut directory = Directory::read(&host.files, &self.path)?;
+        self.remove_unneeded_files(&directory)?;
+        if self.is_during_copy {
+            return Ok(Outcome::default());
+        }
         directory.ignore_files_behind_head();
         let keep_ms = self.keep.and_then(|keep| u64::try_from(keep.as_millis()).ok());
         let keep_ms = keep_ms.unwrap_or(u64::MAX);
@@ -148,6 +167,7 @@ impl Run {
             last: directory.last_file(),
             first_kept: outcome.first_kept.min(directory.catalogue.kept_from),
             keep_ms,
+            piece_bytes: self.piece_bytes,
             is_cancelled: &self.is_cancelled,
         };
         for (id, mut chain) in directory.chains() {
@@ -156,5 +176,16 @@ impl Run {
             }
         }
         Ok(outcome)
+    }
+
+    fn remove_unneeded_files(&self, directory: &Directory) -> Result {
+        let unneeded = directory.unneeded_files();
+        if !unneeded.is_empty() {
+            // What has made them unneeded may not be durable yet.
+            directory.sync()?;
+        }
+        let mut wanted =
+            unneeded.into_iter().take_while(|_| !self.is_cancelled.load(Ordering::Relaxed));
+        wanted.try_for_each(|name| directory.remove_file(name))
     }
 }

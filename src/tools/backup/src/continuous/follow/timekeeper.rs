@@ -116,6 +116,11 @@ impl Timekeeper {
         }
     }
 
+    /// A file behind an unfinished copy is written. Its time is recorded when the copy ends.
+    pub(super) fn skip_period(&mut self, now: Duration) {
+        self.written_at = now;
+    }
+
     /// Records the part of a period that does not count as covered.
     pub(super) fn record_period(
         &mut self,

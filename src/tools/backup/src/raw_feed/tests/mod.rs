@@ -16,6 +16,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use self::stores::{Data, FAMILIES, Stores, is_within};
+use super::pass::RESCAN_BYTES;
 use super::{RawFeed, RawPage};
 
 /// The keys of the random histories.
@@ -27,7 +28,7 @@ fn feed_of<'a>(stores: &'a RefCell<Stores>, prefix: &'static str) -> RawFeed<'a>
         stores.borrow_mut().requests.push((request, sender));
         answer.map(Result::unwrap).boxed_local()
     };
-    RawFeed::of_prefix(Rc::new(source), prefix.into())
+    RawFeed::of_prefix(Rc::new(source), Box::new(stores.borrow().written.clone()), prefix.into())
 }
 
 #[derive(Debug, Default)]
@@ -67,7 +68,7 @@ async fn entries_of_pass(feed: &mut RawFeed<'_>) -> usize {
 }
 
 #[test]
-fn a_pass_asks_each_region_once_and_many_at_a_time() {
+fn a_pass_asks_each_written_region_once_and_many_at_a_time() {
     let stores = RefCell::new(Stores::new());
     (1..3_200).for_each(|number| stores.borrow_mut().split(format!("{number:04}").into()));
     stores.borrow_mut().put(RawCf::Default, "old".into(), "1".into());
@@ -75,12 +76,36 @@ fn a_pass_asks_each_region_once_and_many_at_a_time() {
     serve(&stores, feed.skip_to_present()).0.unwrap();
     stores.borrow_mut().put(RawCf::Lock, "0007".into(), "2".into());
     let (entries, cost) = serve(&stores, entries_of_pass(&mut feed));
-    assert_eq!((entries, cost.requests, cost.round_trips), (1, 3_201, 201));
+    assert_eq!((entries, cost.requests, cost.round_trips), (1, 3_201, 201), "the first asks all");
+    stores.borrow_mut().put(RawCf::Default, "0900".into(), "3".into());
+    let (entries, cost) = serve(&stores, entries_of_pass(&mut feed));
+    assert_eq!((entries, cost.requests), (1, 1));
 
     (1..3_200).for_each(|_| stores.borrow_mut().merge(b""));
     serve(&stores, entries_of_pass(&mut feed));
-    let (entries, cost) = serve(&stores, entries_of_pass(&mut feed));
-    assert_eq!((entries, cost.requests), (0, 1), "the cursors of merged regions are joined");
+    assert_eq!(feed.spans.len(), 1, "the cursors of merged regions are joined");
+}
+
+#[test]
+fn the_changes_of_finished_regions_are_read_between_the_rescans_of_the_others() {
+    let stores = RefCell::new(Stores::new());
+    let value = Bytes::from(vec![7; 512 << 10]);
+    for region in 0..40 {
+        let mut stores = stores.borrow_mut();
+        stores.split(vec![region].into());
+        (0..4).for_each(|key| stores.put(RawCf::Default, vec![region, key].into(), value.clone()));
+    }
+    let mut feed = feed_of(&stores, "");
+    serve(&stores, feed.skip_to_present()).0.unwrap();
+    stores.borrow_mut().put(RawCf::Default, vec![0, 0].into(), value.clone());
+    stores.borrow_mut().lose_notes();
+    let mut passes = Vec::new();
+    while passes.is_empty() || feed.has_deferred() {
+        passes.push(serve(&stores, entries_of_pass(&mut feed)).0);
+        stores.borrow_mut().put(RawCf::Default, vec![0, 0].into(), value.clone());
+    }
+    assert!(passes.iter().all(|entries| entries * value.len() < 3 * RESCAN_BYTES), "{passes:?}");
+    assert_eq!(passes.iter().sum::<usize>(), 160 + passes.len() - 1, "no region is scanned twice");
 }
 
 #[test]
@@ -92,7 +117,15 @@ fn the_largest_values_stay_within_the_memory_for_answers() {
         stores.split(vec![region].into());
         (0..5).for_each(|key| stores.put(RawCf::Default, vec![region, key].into(), value.clone()));
     }
-    let (entries, cost) = serve(&stores, entries_of_pass(&mut feed_of(&stores, "")));
+    let mut feed = feed_of(&stores, "");
+    let all_passes = async {
+        let mut entries = entries_of_pass(&mut feed).await;
+        while feed.has_deferred() {
+            entries += entries_of_pass(&mut feed).await;
+        }
+        entries
+    };
+    let (entries, cost) = serve(&stores, all_passes);
     assert_eq!(entries, 100);
     assert!(cost.bytes_in_flight_max <= 3 * value.len(), "{cost:?}");
 }
@@ -219,7 +252,7 @@ fn run(steps: Vec<Step>, prefix: &'static str, page_keys_max: usize) {
     for _ in 0..2 {
         serve(stores, async { while !follower.read().await {} });
     }
-    assert!(follower.feed.pass.spans().len() <= stores.borrow().regions.len());
+    assert!(follower.feed.spans.len() <= KEYS.len());
 }
 
 proptest! {

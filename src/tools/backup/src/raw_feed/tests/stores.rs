@@ -1,14 +1,18 @@
 //! A model of the stores, written from the protocol. It keeps every state that the data have had,
 //! and answers a request only when the test says so.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
+use async_trait::async_trait;
 use bytes::{Buf, Bytes};
-use client::{Entry, RawCf, RawChanges};
+use client::{Entry, RawCf, RawChanges, WatchRange};
 use futures::channel::oneshot;
 use proto::kvrpcpb::{KeyRange, RawChangesPage};
 
-use crate::cluster::RawChangesRequest;
+use crate::cluster::{ChangedRanges, RawChangesRequest};
+use crate::format;
 use crate::raw_feed::Answer;
 use crate::raw_feed::pass::PAGE_BYTES_MAX;
 
@@ -29,8 +33,33 @@ enum Change {
     Range(Bytes, Bytes),
 }
 
+/// The ranges that were written since the stores were last asked.
+#[derive(Clone)]
+pub(super) struct Written(Rc<RefCell<Vec<format::KeyRange>>>);
+
+impl Default for Written {
+    fn default() -> Written {
+        Written(Rc::new(vec![format::KeyRange::default()].into()))
+    }
+}
+
+#[async_trait(?Send)]
+impl ChangedRanges for Written {
+    async fn with_commits(&mut self, _: u64, _: u64) -> Vec<format::KeyRange> {
+        unreachable!("a feed reads only raw data")
+    }
+
+    async fn with_raw_writes(&mut self) -> Vec<format::KeyRange> {
+        let written = self.0.take().into_iter().filter(|keys| !keys.is_empty());
+        let joined =
+            rangemap::RangeSet::from_iter(written.map(|keys| keys.places(format::Section::Raw)));
+        joined.into_iter().map(format::KeyRange::of_places).collect()
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Stores {
+    pub(super) written: Written,
     /// The state after each number of changes. That number is the index of a cursor.
     pub(super) states: Vec<Data>,
     changes: Vec<(RawCf, Change)>,
@@ -45,7 +74,7 @@ pub(super) struct Stores {
 
 impl Stores {
     pub(super) fn new() -> Stores {
-        let regions = [(Bytes::new(), 0)].into();
+        let regions = [(Bytes::new(), u64::MAX)].into();
         Stores { states: vec![Data::new()], regions, page_keys_max: 1_000, ..Stores::default() }
     }
 
@@ -54,6 +83,11 @@ impl Stores {
     }
 
     fn change(&mut self, cf: RawCf, change: Change) -> &mut Data {
+        let (start, end) = match &change {
+            Change::Key(key) => (key.clone(), WatchRange::key(key.clone()).end),
+            Change::Range(start, end) => (start.clone(), end.clone()),
+        };
+        self.written.0.borrow_mut().push(format::KeyRange { start, end });
         self.states.push(self.states[self.index()].clone());
         self.changes.push((cf, change));
         self.states.last_mut().unwrap()
@@ -83,6 +117,8 @@ impl Stores {
     pub(super) fn merge(&mut self, key: &[u8]) {
         let boundary = self.region_end(key);
         if !boundary.is_empty() {
+            // A store names a new region, and may name any other.
+            self.written.0.borrow_mut().push(format::KeyRange::default());
             self.regions.remove(&boundary);
         }
     }
@@ -131,7 +167,7 @@ impl Stores {
             return RawChanges::new(entries, page, end);
         }
         let since = query.since.get(8..).map(|mut index| index.get_u64() as usize);
-        let since = since.filter(|since| *since >= self.noted_since);
+        let since = since.filter(|since| *since >= self.noted_since && query.since[..8] != [0; 8]);
         let (keys, _) = self.changes_of(cf, &start, &end, since.unwrap_or(0));
         let mut bytes = 0;
         for (count, key) in keys.into_iter().enumerate() {

@@ -13,10 +13,12 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::errors::{explain, unavailable};
+use super::errors::{explain, is_throttled, unavailable};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// Any call is repeated for this long while the storage asks to slow down.
+const THROTTLED_RETRIES: Duration = Duration::from_secs(600);
 /// The time limit of every call after [`Bucket::stop_waiting`].
 const STOPPING_TIMEOUT: Duration = Duration::from_secs(3);
 /// A transfer that is slower than this counts as a broken connection.
@@ -141,7 +143,12 @@ where
         let outcome = timeout(limits.attempt, attempt()).await.unwrap_or_else(|_| {
             Err(unavailable(format!("it has not answered within {} s", limits.attempt.as_secs())))
         });
-        if !is_unavailable(&outcome) || (!is_first && start.elapsed() >= limits.retries) {
+        let retries = if outcome.as_ref().is_err_and(is_throttled) {
+            THROTTLED_RETRIES
+        } else {
+            limits.retries
+        };
+        if !is_unavailable(&outcome) || (!is_first && start.elapsed() >= retries) {
             return outcome;
         }
         sleep(pause).await;

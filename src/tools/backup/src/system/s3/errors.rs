@@ -1,27 +1,38 @@
 //! Turns the errors of `object_store` into those that [`crate::files`] describes. In addition, an
 //! unmet condition of a request is [`ErrorKind::AlreadyExists`].
 //!
-//! Of a server's answer, only the status and the error code are shown. The rest may repeat the
-//! request with its session token.
+//! Of a server's answer, only the status, the error code and the message are shown. The rest may
+//! repeat the request with its session token.
 
 use std::error::Error;
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
 
+use admin::text;
 use object_store::RetryError;
 use object_store::client::{HttpError, HttpErrorKind};
 use reqwest::StatusCode;
 use tokio_rustls::rustls;
 
 /// The codes of temporary errors, whatever the status of the answer is.
-const TEMPORARY_CODES: [&str; 6] = [
+const TEMPORARY_CODES: [&str; 5] = [
     "ConditionalRequestConflict",
     "InternalError",
     "OperationAborted",
     "RequestTimeout",
     "ServiceUnavailable",
-    "SlowDown",
 ];
+/// A longer message of a server is cut.
+const MESSAGE_CHARS_MAX: usize = 300;
+
+/// The storage works, but asks for fewer requests.
+#[derive(Debug, thiserror::Error)]
+#[error("the storage asks to slow down: {0}")]
+struct Throttled(String);
+
+pub(super) fn is_throttled(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<Throttled>())
+}
 
 pub(super) fn unavailable(reason: impl Display) -> io::Error {
     io::Error::new(ErrorKind::HostUnreachable, format!("the storage is unavailable: {reason}"))
@@ -58,13 +69,21 @@ pub(super) fn explain(error: object_store::Error) -> io::Error {
 }
 
 pub(super) fn explain_answer(status: StatusCode, body: &str) -> io::Error {
-    use ErrorKind::{AlreadyExists, InvalidInput, NotFound, Other, PermissionDenied};
+    use ErrorKind::{AlreadyExists, InvalidInput, NotFound, Other, PermissionDenied, Unsupported};
 
-    let code = error_code(body).unwrap_or_default();
-    let answer = if code.is_empty() { status.to_string() } else { format!("{status}, {code}") };
+    let code =
+        element(body, "Code").filter(|code| code.chars().all(|sign| sign.is_ascii_alphanumeric()));
+    let code = code.unwrap_or_default();
+    let mut answer = if code.is_empty() { status.to_string() } else { format!("{status}, {code}") };
+    if let Some(message) = element(body, "Message").filter(|message| !message.is_empty()) {
+        answer += &format!(": {}", readable(message));
+    }
     let (kind, reason) = match (status.as_u16(), code) {
+        (429, _) | (_, "SlowDown" | "SlowDownRead" | "SlowDownWrite") => {
+            return io::Error::new(ErrorKind::HostUnreachable, Throttled(answer));
+        }
         _ if TEMPORARY_CODES.contains(&code) => return unavailable(answer),
-        (408 | 429 | 500 | 502.., _) => return unavailable(answer),
+        (408 | 500 | 502.., _) => return unavailable(answer),
         (_, "NoSuchBucket") => (Other, "there is no such bucket"),
         (_, "NoSuchUpload") => (Other, "the upload was aborted"),
         (_, "InvalidAccessKeyId") => (PermissionDenied, "AWS_ACCESS_KEY_ID is wrong"),
@@ -78,15 +97,34 @@ pub(super) fn explain_answer(status: StatusCode, body: &str) -> io::Error {
         (404, _) => (NotFound, "there is no such object"),
         (304 | 412, _) => (AlreadyExists, "the object has changed"),
         (416, _) => (InvalidInput, "the object is shorter than expected"),
+        (501, _) => (Unsupported, "the storage does not support the request"),
         _ => (Other, "the storage has refused the request"),
     };
     io::Error::new(kind, format!("{reason} ({answer})"))
 }
 
-fn error_code(body: &str) -> Option<&str> {
-    let (_, rest) = body.split_once("<Code>")?;
-    let (code, _) = rest.split_once("</Code>")?;
-    code.chars().all(|sign| sign.is_ascii_alphanumeric()).then_some(code)
+/// The contents of the first XML element with this name.
+fn element<'a>(body: &'a str, name: &str) -> Option<&'a str> {
+    let (_, rest) = body.split_once(&format!("<{name}>"))?;
+    rest.split_once(&format!("</{name}>")).map(|(contents, _)| contents)
+}
+
+/// Makes one short line of the contents of an element.
+fn readable(contents: &str) -> String {
+    let mut message: String = contents.chars().take(MESSAGE_CHARS_MAX).collect();
+    let entities = [
+        ("&lt;", "<"),
+        ("&gt;", ">"),
+        ("&quot;", "\""),
+        ("&#34;", "\""),
+        ("&apos;", "'"),
+        ("&#39;", "'"),
+        ("&amp;", "&"),
+    ];
+    for (entity, sign) in entities {
+        message = message.replace(entity, sign);
+    }
+    text::line(&message)
 }
 
 /// The text of the innermost error. The outer ones add only URLs and the names of libraries.

@@ -29,15 +29,14 @@ use parking_lot::Mutex;
 use self::bucket::{Bucket, Limits, block_on};
 use self::download::{Download, OpenBytes};
 use self::errors::explain;
+use self::lease::objects::LeaseObjects;
 use self::lease::{Fence, Lease};
 use self::upload::Upload;
 use super::files::LocalFiles;
 use crate::error::{Error, Result};
-use crate::files::{File, Files, Kind, Publishing, Uploads};
+use crate::files::{File, Files, Kind, Publishing, Uploads, Versioned};
 
 const SCHEME: &str = "s3://";
-/// The name of the lease in a locked directory.
-const LEASE: &str = "follow.lease";
 
 /// One bucket. Its calls may block any thread but that of a single-threaded tokio runtime.
 /// Temporary files are those of this machine.
@@ -61,6 +60,12 @@ impl S3Files {
         let client = settings::client(name, &settings::environment()).map_err(Error::Usage)?;
         let bucket = Bucket::new(Arc::new(client.clone()));
         Ok(S3Files { client, bucket, open_bytes: OpenBytes::default(), fence: Mutex::default() })
+    }
+
+    fn lease_objects(&self, directory: &Path) -> io::Result<LeaseObjects> {
+        let (bucket, key) = parse_url(directory).map_err(io::Error::other)?;
+        let location = format!("{SCHEME}{bucket}/{key}");
+        Ok(LeaseObjects { bucket: self.bucket.clone(), directory: key, location })
     }
 
     /// One page of the listing of a directory.
@@ -121,8 +126,7 @@ impl Files for S3Files {
     }
 
     fn lock_directory(&self, path: &Path) -> io::Result<Box<dyn Send>> {
-        let key = key_of(&path.join(LEASE))?;
-        let lease = block_on(Lease::acquire(&self.bucket, key, lease::TAKEOVER_TIME))?;
+        let lease = block_on(Lease::acquire(self.lease_objects(path)?, lease::TAKEOVER_TIME))?;
         *self.fence.lock() = Fence::of(&lease);
         Ok(Box::new(lease.keep()))
     }
@@ -160,6 +164,27 @@ impl Files for S3Files {
 
     fn stop_waiting(&self) {
         self.bucket.stop_waiting();
+    }
+
+    /// Versioning can be turned on at any time, so every bucket is treated alike.
+    fn versioned(&self) -> Option<&dyn Versioned> {
+        Some(self)
+    }
+}
+
+impl Versioned for S3Files {
+    fn set_lock_note(&self, note: String) {
+        self.fence.lock().lease().expect("only a follower writes a head").set_note(note);
+    }
+
+    fn lock_note(&self, directory: &Path) -> io::Result<String> {
+        let objects = self.lease_objects(directory)?;
+        if let Some(held) =
+            self.fence.lock().lease().filter(|held| held.objects.location == objects.location)
+        {
+            return Ok(held.note());
+        }
+        block_on(self.bucket.call(Limits::SMALL, || objects.read_note()))
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::{Certificate, ClientOptions, RetryConfig};
 use reqwest::Url;
 use tokio_rustls::rustls::crypto::ring;
@@ -32,7 +32,10 @@ pub(super) fn environment() -> Variables {
 /// Sends no request. An error is a message for the user, without any secret.
 pub(super) fn client(bucket: &str, variables: &Variables) -> Result<AmazonS3, String> {
     check_credentials(variables)?;
-    let mut builder = AmazonS3Builder::new().with_client_options(http_options(variables)?);
+    // A bucket with Object Lock refuses an upload without a checksum.
+    let mut builder = AmazonS3Builder::new()
+        .with_checksum_algorithm(Checksum::SHA256)
+        .with_client_options(http_options(variables)?);
     for (name, value) in variables.iter().filter(|(name, _)| name.starts_with("AWS_")) {
         if let Ok(key) = name.to_ascii_lowercase().parse() {
             builder = builder.with_config(key, value);

@@ -16,8 +16,27 @@ fn bucket() -> Bucket {
     Bucket::new(Arc::new(InMemory::new()))
 }
 
+fn objects(bucket: &Bucket, location: &str) -> LeaseObjects {
+    LeaseObjects {
+        bucket: bucket.clone(),
+        directory: Key::default(),
+        location: location.to_owned(),
+    }
+}
+
 fn acquire(bucket: &Bucket, takeover_time: Duration) -> Arc<Lease> {
-    block_on(Lease::acquire(bucket, LEASE.into(), takeover_time)).unwrap()
+    block_on(Lease::acquire(objects(bucket, "here"), takeover_time)).unwrap()
+}
+
+/// Listing an upload always renews the lease.
+fn renew(lease: &Arc<Lease>) -> io::Result<()> {
+    block_on(lease.objects.bucket.call(Limits::SMALL, || async {
+        Fence::of(lease).record_upload(&"elsewhere/object".into(), "1").await
+    }))
+}
+
+fn put(bucket: &Bucket, name: &str, contents: impl Into<bytes::Bytes>) {
+    block_on(bucket.store.put(&name.into(), contents.into().into())).unwrap();
 }
 
 fn upload(bucket: &Bucket, fence: Fence, bytes: &[u8]) -> Arc<dyn File> {
@@ -33,7 +52,7 @@ fn open(bucket: &Bucket) -> io::Result<Cursor> {
 
 #[test]
 fn an_object_appears_only_when_complete_and_reads_as_written() {
-    let part = upload::part_bytes(0);
+    let part = upload::PART_BYTES_MIN;
     let pattern = (0..251).collect::<Vec<u8>>().repeat(part / 100);
     for size in [0, 1, part, part + 1, 2 * part] {
         let bucket = bucket();
@@ -56,10 +75,12 @@ fn a_reader_notices_a_replaced_object() {
 }
 
 #[test]
-fn parts_are_within_the_limits_of_s3_and_reach_two_tebibytes() {
-    let sizes = || (0..upload::PARTS_MAX).map(upload::part_bytes);
-    assert!(sizes().all(|size| (5 << 20..=5 << 30).contains(&size)));
-    assert!(sizes().sum::<usize>() >= 2 << 40);
+fn parts_are_within_the_limits_of_s3_and_leave_room_for_growth() {
+    for expected in [0, 20 << 30, 1 << 40, 5 << 40] {
+        let part = upload::part_bytes_for(expected);
+        assert!((5 << 20..=5 << 30).contains(&part));
+        assert!((part * upload::PARTS_MAX) as u64 >= (3 * expected).max(78 << 30));
+    }
 }
 
 #[test]
@@ -77,12 +98,43 @@ fn a_lost_lease_allows_no_write_even_after_its_successor_has_gone() {
 fn a_lease_outlasts_a_lost_answer() {
     let bucket = bucket();
     let lease = acquire(&bucket, lease::TAKEOVER_TIME);
-    block_on(async {
-        let json = bucket.store.get(&LEASE.into()).await.unwrap().bytes().await.unwrap();
-        bucket.store.put(&LEASE.into(), json.into()).await.unwrap();
-    });
-    // A multipart upload always renews the lease.
-    upload(&bucket, Fence::of(&lease), &vec![0; upload::part_bytes(0) + 1]).sync().unwrap();
+    let json = block_on(async { bucket.store.get(&"follow.lease.1".into()).await?.bytes().await });
+    put(&bucket, "follow.lease.2", json.unwrap());
+    renew(&lease).unwrap();
+}
+
+#[test]
+fn a_number_that_a_successor_has_freed_does_not_renew_a_lost_lease() {
+    let bucket = bucket();
+    let first = acquire(&bucket, SHORT_TAKEOVER);
+    drop(acquire(&bucket, SHORT_TAKEOVER).keep());
+    assert!(block_on(bucket.head(&"follow.lease.2".into())).is_err());
+    assert!(renew(&first).is_err());
+}
+
+#[test]
+fn the_lease_of_an_earlier_release_is_awaited_and_ends_this_one() {
+    let bucket = bucket();
+    let held = r#"{"holder":"1","writes":7,"is_released":false,"uploads":{}}"#;
+    put(&bucket, lease::objects::NAME, held);
+    let stopped = Bucket::new(Arc::clone(&bucket.store));
+    stopped.stop_waiting();
+    assert!(block_on(Lease::acquire(objects(&stopped, "here"), Duration::MAX)).is_err());
+    let lease = acquire(&bucket, SHORT_TAKEOVER);
+    renew(&lease).unwrap();
+    put(&bucket, lease::objects::NAME, held);
+    assert!(renew(&lease).is_err());
+}
+
+#[test]
+fn a_note_outlasts_its_holder_but_does_not_count_in_a_copy() {
+    let bucket = bucket();
+    let first = acquire(&bucket, Duration::MAX);
+    first.set_note("7 9".to_owned());
+    drop(first.keep());
+    assert_eq!(acquire(&bucket, Duration::MAX).note(), "7 9");
+    assert_eq!(block_on(objects(&bucket, "here").read_note()).unwrap(), "7 9");
+    assert_eq!(block_on(objects(&bucket, "there").read_note()).unwrap(), "");
 }
 
 #[test]
@@ -96,20 +148,27 @@ fn a_released_lease_is_free_at_once_and_allows_no_write() {
 }
 
 #[test]
-fn answers_are_classified_and_their_bodies_are_not_shown() {
+fn answers_are_classified_and_only_their_messages_are_shown() {
     for (status, code, kind) in [
         (503, "SlowDown", ErrorKind::HostUnreachable),
         (502, "", ErrorKind::HostUnreachable),
         (200, "InternalError", ErrorKind::HostUnreachable),
         (409, "ConditionalRequestConflict", ErrorKind::HostUnreachable),
-        (501, "NotImplemented", ErrorKind::Other),
+        (501, "NotImplemented", ErrorKind::Unsupported),
         (404, "NoSuchKey", ErrorKind::NotFound),
         (404, "NoSuchBucket", ErrorKind::Other),
         (400, "ExpiredToken", ErrorKind::PermissionDenied),
     ] {
-        let body = format!("<Error><Code>{code}</Code><Token-0>hidden</Token-0></Error>");
+        let body = format!(
+            "<Error><Code>{code}</Code><Message>a &lt; b\n</Message><Token-0>hidden</Token-0></Error>"
+        );
         let error = errors::explain_answer(StatusCode::from_u16(status).unwrap(), &body);
         assert_eq!(error.kind(), kind, "{error}");
+        assert_eq!(errors::is_throttled(&error), code == "SlowDown");
+        assert!(
+            error.to_string().contains("a < b") && !error.to_string().contains('\n'),
+            "{error}"
+        );
         assert!(error.to_string().contains(code) && !error.to_string().contains("hidden"));
     }
 }

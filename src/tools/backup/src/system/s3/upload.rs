@@ -1,9 +1,11 @@
 //! Writes an object, which appears only when it is complete.
 //!
 //! A small object takes one request. A larger one is a multipart upload, of which one part is sent
-//! while the next is filled. An upload that fails or is dropped is aborted.
+//! while the next is filled. All parts but the last have one size, as some servers demand. An upload
+//! that fails or is dropped is aborted.
 
 use std::io::{self, ErrorKind};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::TryFutureExt;
@@ -19,6 +21,10 @@ use crate::files::File;
 
 /// S3 allows this many parts, of 5 MiB to 5 GiB.
 pub(super) const PARTS_MAX: usize = 10_000;
+pub(super) const PART_BYTES_MIN: usize = 8 << 20;
+const PART_BYTES_MAX: u64 = 5 << 30;
+/// An object may become this many times as large as was expected.
+const SIZE_MARGIN: u64 = 3;
 /// While a larger part is sent, no other is filled.
 const OVERLAPPED_PART_BYTES_MAX: usize = 16 << 20;
 /// A part is collected in allocations of this size.
@@ -26,20 +32,15 @@ const ALLOCATION_BYTES: usize = 256 << 10;
 /// Joining many parts can take minutes.
 const COMPLETION: Limits = Limits { attempt: Duration::from_secs(300), ..Limits::TRANSFER };
 
-/// The size of the part with this index. Parts grow, because the size of the object is not known
-/// in advance. An upload holds at most 32 MiB for its first 171 GiB, and can reach 2 TiB.
-pub(super) fn part_bytes(index: usize) -> usize {
-    let mebibytes = match index {
-        0..2000 => 8,
-        2000..4000 => 16,
-        4000..8000 => 32,
-        _ => 64 << ((index - 8000) / 300),
-    };
-    mebibytes << 20
+/// The size of the parts of an object of about this size.
+pub(super) fn part_bytes_for(expected_bytes: u64) -> usize {
+    let needed = (expected_bytes / PARTS_MAX as u64 * SIZE_MARGIN).next_multiple_of(1 << 20);
+    PART_BYTES_MIN.max(needed.min(PART_BYTES_MAX) as usize)
 }
 
 pub(super) struct Upload {
     target: Target,
+    part_bytes: AtomicUsize,
     /// `None` once the upload has failed or is complete.
     state: Mutex<Option<State>>,
 }
@@ -60,7 +61,7 @@ struct State {
 impl Upload {
     pub(super) fn new(bucket: &Bucket, key: Key, fence: Fence) -> Upload {
         let target = Target { bucket: bucket.clone(), key, fence };
-        Upload { target, state: Mutex::new(Some(State::new())) }
+        Upload { target, part_bytes: PART_BYTES_MIN.into(), state: Mutex::new(Some(State::new())) }
     }
 }
 
@@ -75,7 +76,7 @@ impl File for Upload {
         if offset != state.size {
             return Err(ErrorKind::NotSeekable.into());
         }
-        let count = state.append(&self.target, bytes)?;
+        let count = state.append(&self.target, bytes, self.part_bytes.load(Ordering::Relaxed))?;
         *slot = Some(state);
         Ok(count)
     }
@@ -90,6 +91,11 @@ impl File for Upload {
         }
         *self.state.lock() = Some(State::new());
         Ok(())
+    }
+
+    fn expect_size(&self, bytes: u64) {
+        assert!(matches!(self.size(), Ok(0)), "the size of the parts is chosen before the first");
+        self.part_bytes.store(part_bytes_for(bytes), Ordering::Relaxed);
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -120,22 +126,16 @@ impl State {
         State { size: 0, unsent: empty_part(), multipart: None }
     }
 
-    /// The bytes that the current part still lacks.
-    fn room(&self) -> usize {
-        let index = self.multipart.as_ref().map_or(0, Multipart::next_index);
-        part_bytes(index) - self.unsent.content_length()
-    }
-
     /// A full part is sent only when more bytes follow, so the last part is not empty.
-    fn append(&mut self, target: &Target, bytes: &[u8]) -> io::Result<usize> {
-        if self.room() == 0 && !bytes.is_empty() {
+    fn append(&mut self, target: &Target, bytes: &[u8], part_bytes: usize) -> io::Result<usize> {
+        if self.unsent.content_length() == part_bytes && !bytes.is_empty() {
             let multipart = match &mut self.multipart {
                 Some(multipart) => multipart,
                 none => none.insert(Multipart::begin(target)?),
             };
             multipart.send(std::mem::replace(&mut self.unsent, empty_part()).freeze())?;
         }
-        let count = bytes.len().min(self.room());
+        let count = bytes.len().min(part_bytes - self.unsent.content_length());
         self.unsent.extend_from_slice(&bytes[..count]);
         self.size += count as u64;
         Ok(count)
@@ -172,15 +172,12 @@ impl Multipart {
         Ok(multipart)
     }
 
-    fn next_index(&self) -> usize {
-        self.sent.len() + usize::from(self.sending.is_some())
-    }
-
     fn send(&mut self, part: PutPayload) -> io::Result<()> {
         self.wait()?;
-        let index = self.next_index();
+        let index = self.sent.len();
         if index == PARTS_MAX {
-            return Err(io::Error::new(ErrorKind::FileTooLarge, "an object holds at most 2 TiB"));
+            let reason = "the backup needs more than 10,000 parts, since it has outgrown the size of its regions";
+            return Err(io::Error::new(ErrorKind::FileTooLarge, reason));
         }
         let length = part.content_length();
         let Target { bucket, key, fence } = self.target.clone();

@@ -1,0 +1,210 @@
+//! A *bulk copy* reads a base or a backlog into pieces, while the follower goes on with the files
+//! behind it.
+//!
+//! # Vocabulary
+//! A *backlog* is a period with more commits than a watch holds in memory. A backup needs no commit
+//! order, so a backlog is read once, in the order of its keys. A *portion* is a range of keys that is
+//! still to be read, and a *lane* a sequence of portions that one worker cuts into pieces.
+//!
+//! # Invariants
+//! 1. The written pieces and the lanes have each version exactly once. A lane that is being read
+//!    counts as it was before its current piece, so the [`CopyState`] can be saved at any time.
+//! 2. No key between the first and the last version of a piece is in another lane.
+//!
+//! `plan` makes the lanes, `portions` reads them, and `course` has the follower's steps around a copy.
+
+mod course;
+mod plan;
+mod portions;
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::future::LocalBoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+
+use self::portions::{Copied, Copier, Lane};
+use crate::cluster::Cluster;
+use crate::continuous::names::Part;
+use crate::continuous::pieces::WrittenPiece;
+use crate::error::Result;
+use crate::format::Outline;
+use crate::host::Host;
+use crate::notice::{CopyProgress, Notice};
+
+/// The lanes that are read at once.
+const WORKERS: usize = 4;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// All that a checkpoint needs to continue a copy.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct CopyState {
+    #[prost(message, repeated, tag = "1")]
+    lanes: Vec<Lane>,
+    #[prost(message, repeated, tag = "2")]
+    pieces: Vec<WrittenPiece>,
+    /// The [`Outline`] of the manifest, as a file of changes without versions.
+    #[prost(bytes = "vec", tag = "3")]
+    outline: Vec<u8>,
+    /// The size of the keys and values at which a piece ends.
+    #[prost(uint64, tag = "4")]
+    piece_bytes: u64,
+    /// The size of the regions, and the number of lanes, at the beginning.
+    #[prost(uint64, tag = "5")]
+    estimated_bytes: u64,
+    #[prost(uint64, tag = "6")]
+    first_lanes: u64,
+}
+
+impl CopyState {
+    pub(super) fn piece_count(&self) -> usize {
+        self.pieces.len()
+    }
+}
+
+pub(super) struct BulkCopy<'a> {
+    pub(super) period: Part,
+    /// Of a base's outline, only the state of the raw data is used.
+    outline: Outline,
+    /// Its lanes are those that wait.
+    state: CopyState,
+    /// The lanes that are being read, by the number of their turn.
+    started: BTreeMap<u64, Lane>,
+    turns: u64,
+    workers: FuturesUnordered<LocalBoxFuture<'a, (u64, Result<Copied>)>>,
+    copier: Rc<Copier<'a>>,
+    /// When this process began to copy, and how much was done by then.
+    began: (Duration, f64),
+    next_progress: Duration,
+}
+
+impl<'a> BulkCopy<'a> {
+    fn new(
+        (cluster, host): (&'a dyn Cluster, &'a Host),
+        directory: &Path,
+        period: Part,
+        outline: Outline,
+        state: CopyState,
+    ) -> BulkCopy<'a> {
+        let copier = Copier {
+            cluster,
+            host,
+            directory: directory.to_owned(),
+            period,
+            piece_bytes: state.piece_bytes,
+            unpublished_bytes: Cell::new(0),
+        };
+        let now = host.clock.now();
+        let mut copy = BulkCopy {
+            period,
+            outline,
+            state,
+            started: BTreeMap::new(),
+            turns: 0,
+            workers: FuturesUnordered::new(),
+            copier: Rc::new(copier),
+            began: (now, 0.0),
+            next_progress: now + PROGRESS_INTERVAL,
+        };
+        copy.began.1 = copy.fraction_done();
+        copy
+    }
+
+    /// Whether all pieces are written.
+    pub(super) fn is_read(&self) -> bool {
+        self.state.lanes.is_empty() && self.started.is_empty()
+    }
+
+    /// The size of the pieces that were written after the first `count`.
+    pub(super) fn bytes_of_pieces_after(&self, count: usize) -> u64 {
+        self.state.pieces.iter().skip(count).map(|written| written.piece.file_bytes).sum()
+    }
+
+    pub(super) fn state(&self) -> CopyState {
+        let mut state = self.state.clone();
+        state.lanes.extend(self.started.values().cloned());
+        state
+    }
+
+    /// Copies until all pieces are written. Dropping the future, or an error, loses nothing.
+    pub(super) async fn run(&mut self) -> Result {
+        let host = self.copier.host;
+        while !self.is_read() {
+            self.start_workers();
+            match host.until(self.next_progress, self.workers.next()).await {
+                Some(ended) => {
+                    let (turn, outcome) = ended.expect("a started lane has a worker");
+                    self.on_turn_ended(turn, outcome)?;
+                }
+                None => {
+                    self.next_progress = host.clock.now() + PROGRESS_INTERVAL;
+                    host.notice(Notice::Copying(self.progress()));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn start_workers(&mut self) {
+        while self.started.len() < WORKERS
+            && let Some(lane) = self.state.lanes.pop()
+        {
+            self.turns += 1;
+            let turn = self.turns;
+            self.started.insert(turn, lane.clone());
+            let copier = Rc::clone(&self.copier);
+            self.workers.push(async move { (turn, copier.copy_piece(lane).await) }.boxed_local());
+        }
+    }
+
+    fn on_turn_ended(&mut self, turn: u64, outcome: Result<Copied>) -> Result {
+        let lane = self.started.remove(&turn).expect("the turn was started");
+        let Copied { piece, rest, failure } = outcome.unwrap_or_else(|error| Copied {
+            piece: None,
+            rest: lane,
+            failure: Some(error),
+        });
+        self.state.pieces.extend(piece);
+        if !rest.portions.is_empty() {
+            // A lane whose region is away lets the others go first.
+            let place = if failure.is_some() { 0 } else { self.state.lanes.len() };
+            self.state.lanes.insert(place, rest);
+        }
+        failure.map_or(Ok(()), Err)
+    }
+
+    /// The size of the keys and values that were read.
+    fn copied_bytes(&self) -> u64 {
+        let published: u64 = self.state.pieces.iter().map(|piece| piece.totals().bytes).sum();
+        published + self.copier.unpublished_bytes.get()
+    }
+
+    /// Nothing tells the size of a backlog, so its progress is that through the keys.
+    fn fraction_done(&self) -> f64 {
+        let CopyState { lanes, estimated_bytes, first_lanes, .. } = &self.state;
+        match self.period.is_base() {
+            true => self.copied_bytes() as f64 / *estimated_bytes as f64,
+            false => 1.0 - (lanes.len() + self.started.len()) as f64 / *first_lanes as f64,
+        }
+    }
+
+    fn progress(&self) -> CopyProgress {
+        let (began, done_before) = self.began;
+        let done = self.fraction_done();
+        let elapsed = self.copier.host.clock.now() - began;
+        let seconds_left = elapsed.as_secs_f64() * (1.0 - done) / (done - done_before);
+        let is_base = self.period.is_base();
+        let copied_bytes = self.copied_bytes();
+        CopyProgress {
+            is_base,
+            copied_bytes,
+            estimated_bytes: Some(self.state.estimated_bytes)
+                .filter(|all| is_base && *all > copied_bytes),
+            time_left: Duration::try_from_secs_f64(seconds_left).ok(),
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! Divides the keys of a base or a backlog into lanes.
+
+use bytes::Bytes;
+use client::ScanOptions;
+use futures::{StreamExt, TryStreamExt, stream};
+use proto::boundary::first_key_from;
+use proto::limits::KEY_BYTES_MAX;
+use rangemap::RangeMap;
+
+use super::CopyState;
+use super::portions::{Lane, Portion};
+use crate::cluster::Cluster;
+use crate::continuous::names::Part;
+use crate::continuous::pieces::piece_bytes_for;
+use crate::error::Result;
+use crate::format::{KeyRange, Outline, Section};
+
+/// The most lanes of one section.
+const LANES_MAX: usize = 64;
+/// However few data they have, there is a lane for this many regions.
+const REGIONS_PER_LANE: usize = 16;
+/// The lanes that are searched for a first raw key at once.
+const SEARCHES_MAX: usize = 16;
+
+/// The size of the data with one prefix, and the keys at which their lanes begin.
+pub(super) struct Layout {
+    prefix: Bytes,
+    estimated_bytes: u64,
+    piece_bytes: u64,
+    /// These are the starts of regions, in ascending order.
+    raw_cuts: Vec<Bytes>,
+    transactional_cuts: Vec<Bytes>,
+}
+
+impl Layout {
+    pub(super) async fn read(
+        cluster: &dyn Cluster,
+        prefix: Bytes,
+        piece_bytes: Option<u64>,
+    ) -> Result<Layout> {
+        let estimated_bytes = cluster.approximate_bytes(&prefix).await?;
+        let piece_bytes = piece_bytes.unwrap_or(piece_bytes_for(estimated_bytes));
+        let pieces = (estimated_bytes / piece_bytes) as usize;
+        let starts = cluster.region_starts().await?;
+        let keys = KeyRange::prefix(&prefix);
+        let transactional_starts = starts.iter().map(|start| first_key_from(start)).collect();
+        Ok(Layout {
+            prefix,
+            estimated_bytes,
+            piece_bytes,
+            raw_cuts: choose_cuts(starts, &keys, pieces),
+            transactional_cuts: choose_cuts(transactional_starts, &keys, pieces),
+        })
+    }
+
+    /// The lanes of raw data that have any key now. The others get all their keys as changes.
+    pub(super) async fn find_raw_lanes(&self, cluster: &dyn Cluster) -> Result<Vec<Lane>> {
+        let mut searches = Vec::new();
+        for section in Section::ALL {
+            let Some(cf) = section.raw_cf() else { continue };
+            let all_keys = Portion::of_values(section, KeyRange::prefix(&self.prefix));
+            for lane in cut_into_lanes(vec![all_keys], &self.raw_cuts) {
+                searches.push(async move {
+                    let KeyRange { start, end } = lane.portions[0].keys();
+                    let first_key = ScanOptions {
+                        limit: Some(1),
+                        keys_only: true,
+                        ..ScanOptions::range(start, end)
+                    };
+                    cluster.scan_raw(cf, first_key).next().await.map(|found| found.map(|_| lane))
+                });
+            }
+        }
+        let found: Vec<Option<Lane>> =
+            stream::iter(searches).buffered(SEARCHES_MAX).try_collect().await?;
+        Ok(found.into_iter().flatten().collect())
+    }
+
+    pub(super) fn plan_base(
+        &self,
+        base: Part,
+        outline: &Outline,
+        raw_lanes: Vec<Lane>,
+    ) -> CopyState {
+        let all_keys = Portion::of_values(Section::Transactional, KeyRange::prefix(&self.prefix));
+        let mut lanes = cut_into_lanes(vec![all_keys], &self.transactional_cuts);
+        lanes.extend(raw_lanes);
+        self.state(base, outline, lanes)
+    }
+
+    /// Plans the commits of the `changed` ranges, and the values of those that the outline clears.
+    pub(super) fn plan_backlog(
+        &self,
+        period: Part,
+        outline: &Outline,
+        changed: Vec<KeyRange>,
+    ) -> CopyState {
+        let section = Section::Transactional;
+        let mut is_cleared = RangeMap::new();
+        for keys in changed {
+            is_cleared.insert(keys.places(section), false);
+        }
+        for cleared in outline.cleared.iter().filter(|cleared| cleared.section == section) {
+            is_cleared.insert(cleared.keys.places(section), true);
+        }
+        let portions = is_cleared.into_iter().map(|(places, is_cleared)| match is_cleared {
+            true => Portion::of_values(section, KeyRange::of_places(places)),
+            false => Portion::of_commits(KeyRange::of_places(places), period.after),
+        });
+        self.state(period, outline, cut_into_lanes(portions.collect(), &self.transactional_cuts))
+    }
+
+    fn state(&self, period: Part, outline: &Outline, mut lanes: Vec<Lane>) -> CopyState {
+        // Workers take the last lane first.
+        lanes.reverse();
+        CopyState {
+            first_lanes: lanes.len() as u64,
+            lanes,
+            pieces: Vec::new(),
+            outline: outline.encode(period),
+            piece_bytes: self.piece_bytes,
+            estimated_bytes: self.estimated_bytes,
+        }
+    }
+}
+
+/// Chooses among the starts of regions so that lanes have equally many, and about a piece or more.
+fn choose_cuts(mut starts: Vec<Bytes>, keys: &KeyRange, pieces: usize) -> Vec<Bytes> {
+    starts.retain(|start| {
+        start.len() <= KEY_BYTES_MAX && *start > keys.start && keys.contains(start)
+    });
+    starts.dedup();
+    let regions = starts.len() + 1;
+    let lanes = pieces.max(regions / REGIONS_PER_LANE).clamp(1, LANES_MAX);
+    let regions_per_lane = regions.div_ceil(lanes);
+    starts.into_iter().skip(regions_per_lane - 1).step_by(regions_per_lane).collect()
+}
+
+/// Both the portions and the cuts are in ascending order, and so are the lanes.
+fn cut_into_lanes(mut portions: Vec<Portion>, cuts: &[Bytes]) -> Vec<Lane> {
+    let mut lanes = Vec::new();
+    for cut in cuts.iter().rev().chain([&Bytes::new()]) {
+        let mut lane = Lane::default();
+        while let Some(last) = portions.pop() {
+            let (before, behind) = last.split_at(cut);
+            lane.portions.extend(behind);
+            if let Some(before) = before {
+                portions.push(before);
+                break;
+            }
+        }
+        lanes.extend((!lane.portions.is_empty()).then_some(lane));
+    }
+    lanes.reverse();
+    lanes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn portion(start: &'static str, end: &'static str) -> Portion {
+        Portion::of_values(Section::Raw, KeyRange { start: start.into(), end: end.into() })
+    }
+
+    #[test]
+    fn lanes_have_all_portions_and_end_at_the_cuts() {
+        let portions = vec![portion("", "b"), portion("c", "e"), portion("x", "")];
+        let lanes = cut_into_lanes(portions, &["d".into(), "e".into(), "m".into()]);
+        let expected = [
+            vec![portion("c", "d"), portion("", "b")],
+            vec![portion("d", "e")],
+            vec![portion("x", "")],
+        ];
+        assert_eq!(lanes, expected.map(|portions| Lane { portions }));
+    }
+
+    #[test]
+    fn the_number_of_lanes_follows_the_data_and_the_regions_up_to_a_limit() {
+        let lanes = |regions: usize, pieces| {
+            let starts = (1..regions).map(|number| format!("{number:05}").into()).collect();
+            choose_cuts(starts, &KeyRange::default(), pieces).len() + 1
+        };
+        assert_eq!(
+            [lanes(1, 100), lanes(8, 0), lanes(8, 4), lanes(160, 0), lanes(10_000, 1024)],
+            [1, 1, 4, 10, 64]
+        );
+    }
+}
