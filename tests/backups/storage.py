@@ -10,14 +10,16 @@ from collections import Counter
 
 from commands import wait_until
 from harness import OUTAGE_SECONDS, Case
+from s3_vendors import LOCKED_BUCKET
 from seaweed import SECRET_KEY, running_seaweed
 from toolchains import require, run
 
 # A backup of this many MiB has at least two parts, even if it is compressed.
 LARGE_MIB = 14
+WITHIN_FIRST_PART = 4 << 20
 WITHIN_SECOND_PART = 9 << 20
 # A piece of a base that has two such values is sent in parts.
-LARGE_VALUE_BYTES = 11 << 19
+LARGE_VALUE_BYTES = 23 << 18
 # This is far below the ten minutes for which a transfer waits.
 STOP_SECONDS_MAX = 40
 
@@ -95,7 +97,7 @@ def save_killed_in_upload(case: Case) -> None:
 
 def follower_killed_in_upload(case: Case) -> None:
     case.new_cluster(LARGE_MIB, LARGE_VALUE_BYTES)
-    case.relay.leave_after(WITHIN_SECOND_PART)
+    case.relay.leave_after(WITHIN_FIRST_PART)
     follower = case.start("backup", "follow", case.url)
     wait_until("the upload is interrupted", case.relay.is_away)
     follower.kill()
@@ -130,7 +132,7 @@ def follower_started_in_outage(case: Case) -> None:
 
 def lease_lost_in_upload(case: Case) -> None:
     case.new_cluster(LARGE_MIB, LARGE_VALUE_BYTES)
-    case.relay.leave_after(WITHIN_SECOND_PART)
+    case.relay.leave_after(WITHIN_FIRST_PART)
     follower = case.start("backup", "follow", case.url)
     wait_until("the upload is interrupted", case.relay.is_away)
     [unfinished] = case.s3.uploads(case.prefix)
@@ -229,7 +231,9 @@ def names_are_written_once(case: Case) -> None:
     wait_until("the follower has removed its first base", lambda: follower.has_said(".base: its moments are older"))
     case.check_progress(follower)
     rewritten = {key: count for key, count in Counter(case.s3.versions(case.prefix)).items() if count > 1}
-    assert all(key.endswith(("follow.head", "follow.catalogue")) and count <= 2 for key, count in rewritten.items()), rewritten
+    assert all(key.endswith(("follow.head", "follow.catalogue")) and count <= 2 for key, count in rewritten.items()), (
+        rewritten
+    )
 
     # The lease still tells that the newest files are missing, although the head is old.
     time.sleep(5)
@@ -237,6 +241,18 @@ def names_are_written_once(case: Case) -> None:
     for key in sorted(key for key in case.s3.keys(case.prefix) if key.endswith(".changes"))[-3:]:
         case.s3.request("DELETE", key)
     case.start("backup", "verify", case.url).ends(1, "missing")
+
+
+def locked_bucket_of_ceph(case: Case) -> None:
+    """Ceph 16 ignores the conditions of writes in a bucket with versioning. A later release may not."""
+    case.new_cluster(LARGE_MIB)
+    url = f"s3://{LOCKED_BUCKET}/{case.prefix}"
+    saved = case.json("backup", "save", f"{url}saved")
+    assert case.json("backup", "verify", f"{url}saved")["raw"] == saved["raw"]
+    follower = case.start("backup", "follow", f"{url}followed")
+    wait_until("the follower has begun or ended", lambda: "following" in follower.stderr() or not follower.is_running())
+    if not follower.is_running():
+        follower.ends(1, "the storage ignores If-None-Match")
 
 
 CASES = [

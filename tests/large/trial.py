@@ -106,7 +106,9 @@ class Trial:
 
     def record(self, name: str, cost: Cost) -> None:
         self.costs[name] = cost
-        self.report(f"{name}: {cost.processor_seconds * 1000:.2f} ms of processor time, {cost.file_bytes / 1000:,.1f} kB")
+        self.report(
+            f"{name}: {cost.processor_seconds * 1000:.2f} ms of processor time, {cost.file_bytes / 1000:,.1f} kB"
+        )
 
     def start_store(self, store: Server) -> None:
         store.start(self.binary)
@@ -149,7 +151,7 @@ class Trial:
         counts = [-1]
 
         def has_stayed() -> bool:
-            counts.append(sum(store["regions"] for store in self.stores()))
+            counts.append(sum(int(store["regions"]) for store in self.stores()))
             return abs(counts[-1] - counts[-2]) <= counts[-1] / 100
 
         self.wait_until("the regions have split", has_stayed, 12)
@@ -216,7 +218,7 @@ class Trial:
 
     def grow(self) -> None:
         def is_balanced() -> bool:
-            sizes = [store["region_bytes"] for store in self.stores()]
+            sizes = [int(store["bytes"]) for store in self.stores()]
             return len(sizes) == 5 and min(sizes) >= 0.75 * sum(sizes) / len(sizes)
 
         with self.measuring_snapshots("a MB moved to a new store"):
@@ -231,7 +233,9 @@ class Trial:
         self.lost.append(store)
 
         def is_repaired() -> bool:
-            return all(one["regions"] == 0 for one in self.cluster.json("store", "ls") if one["address"] == store.address)
+            return all(
+                one["regions"] == "0" for one in self.cluster.json("store", "ls") if one["address"] == store.address
+            )
 
         with self.measuring_snapshots("a repaired MB"):
             removal = ["store", "remove", store_id, "--lost", "--yes"]

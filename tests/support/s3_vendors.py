@@ -1,4 +1,4 @@
-"""MinIO and Ceph on loopback. Each has a bucket with versioning and Object Lock."""
+"""MinIO and Ceph on loopback. MinIO's bucket has versioning and Object Lock, and Ceph has a second one with those."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from pathlib import Path
 from seaweed import KEY_ID, SECRET_KEY, START_SECONDS_MAX, S3Server, clean_environment, free_ports
 from toolchains import conda_programs, require, run
 
+LOCKED_BUCKET = "locked"
 CEPH_PACKAGES = ["ceph-mon", "ceph-osd", "radosgw"]
 # Every version of an object stays for a day, whoever asks to remove it.
 RETENTION = b"""<ObjectLockConfiguration xmlns="http://s3.amazonaws.com/doc/2006-03-01/">
@@ -88,7 +89,9 @@ def running_minio() -> Iterator[S3Server]:
         port, console_port = free_ports(2)
         addresses = [f"--address=127.0.0.1:{port}", f"--console-address=127.0.0.1:{console_port}"]
         settings = {"MINIO_BROWSER": "off", "MINIO_UPDATE": "off", "MINIO_CALLHOME_ENABLE": "off"}
-        daemons.start(program, "server", *addresses, "data", MINIO_ROOT_USER=KEY_ID, MINIO_ROOT_PASSWORD=SECRET_KEY, **settings)
+        daemons.start(
+            program, "server", *addresses, "data", MINIO_ROOT_USER=KEY_ID, MINIO_ROOT_PASSWORD=SECRET_KEY, **settings
+        )
         server = S3Server(port)
         daemons.create_locked_bucket(server)
         yield server
@@ -98,7 +101,15 @@ def install_ceph() -> None:
     if not all(map(shutil.which, CEPH_PACKAGES)):
         require(f"the packages {' '.join(CEPH_PACKAGES)}", os.geteuid() == 0 and shutil.which("apt-get"))
         run("apt-get", "update")
-        run("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "install", "--yes", "--no-install-recommends", *CEPH_PACKAGES)
+        run(
+            "env",
+            "DEBIAN_FRONTEND=noninteractive",
+            "apt-get",
+            "install",
+            "--yes",
+            "--no-install-recommends",
+            *CEPH_PACKAGES,
+        )
 
 
 @contextlib.contextmanager
@@ -109,7 +120,9 @@ def running_ceph() -> Iterator[S3Server]:
         daemons = Daemons(stack)
         directory = daemons.directory
         port, monitor_port = free_ports(2)
-        settings = CEPH_SETTINGS.format(cluster_id=uuid.uuid4(), directory=directory, port=port, monitor_port=monitor_port)
+        settings = CEPH_SETTINGS.format(
+            cluster_id=uuid.uuid4(), directory=directory, port=port, monitor_port=monitor_port
+        )
         (directory / "ceph.conf").write_text(settings)
         config = f"--conf={directory}/ceph.conf"
         run("ceph-mon", config, "--id=a", "--mkfs", "--keyring=/dev/null", f"--public-addr=127.0.0.1:{monitor_port}")
@@ -121,6 +134,7 @@ def running_ceph() -> Iterator[S3Server]:
         keys = [f"--access-key={KEY_ID}", f"--secret={SECRET_KEY}"]
         run("radosgw-admin", config, "user", "create", "--uid=test", "--display-name=test", *keys)
         daemons.start("radosgw", config, "-f")
+        daemons.create_locked_bucket(S3Server(port, LOCKED_BUCKET))
         server = S3Server(port)
-        daemons.create_locked_bucket(server)
+        server.request("PUT", "")
         yield server

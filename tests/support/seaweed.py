@@ -73,17 +73,20 @@ def signed_headers(method: str, path: str, query: str, body: bytes, headers: Fie
 class S3Server:
     """A server on loopback that has the bucket, and takes the keys of the tests."""
 
-    def __init__(self, port: int) -> None:
+    def __init__(self, port: int, bucket: str = BUCKET) -> None:
         self.port = port
+        self.bucket = bucket
 
     def variables(self) -> dict[str, str]:
         endpoint = f"http://127.0.0.1:{self.port}"
         return {"AWS_ENDPOINT_URL": endpoint, "AWS_ACCESS_KEY_ID": KEY_ID, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}
 
-    def request(self, method: str, key: str, body: bytes = b"", query: Fields | None = None, headers: Fields | None = None) -> str:
+    def request(
+        self, method: str, key: str, body: bytes = b"", query: Fields | None = None, headers: Fields | None = None
+    ) -> str:
         """Raises `OSError` unless the request succeeds. The empty key means the bucket."""
         host = f"127.0.0.1:{self.port}"
-        path = quote(f"/{BUCKET}/{key}".rstrip("/"))
+        path = quote(f"/{self.bucket}/{key}".rstrip("/"))
         encoded = urlencode(sorted((query or {}).items()), quote_via=quote)
         signed = signed_headers(method, path, encoded, body, {"host": host, **(headers or {})})
         with contextlib.closing(http.client.HTTPConnection(host, timeout=START_SECONDS_MAX)) as connection:
