@@ -262,7 +262,7 @@ class Trial:
         last_commit = 0
         deletes = 0
         with output.open() as lines:
-            for change in map(json.loads, lines):
+            for change in (record for record in map(json.loads, lines) if record["op"] != "cursor"):
                 assert int(change["commit_ts"]) >= last_commit, f"the watch has delivered {change} too late"
                 last_commit = int(change["commit_ts"])
                 deletes += change["key"].startswith(PREFIXES[-1])

@@ -1,6 +1,6 @@
-//! The reader's side of `ChangedRanges`: for which keys some store has vouched.
+//! The reader's side of `ChangedRanges`: to which keys some store has attested.
 //!
-//! A *round* is one question to the stores. A store *vouches* for the ranges that it leads and does
+//! A *round* is one question to the stores. A store *attests* to the ranges that it leads and does
 //! not name as changed. The reader must read all other keys from their regions.
 //!
 //! # Invariants
@@ -135,16 +135,16 @@ impl Coverage {
         self.gaps().is_empty()
     }
 
-    /// Ends the round. Returns the keys for which no store has vouched.
-    pub fn take_unvouched(&mut self) -> KeySet {
-        let mut unvouched = std::mem::take(&mut self.named);
-        unvouched.insert_all(self.gaps());
-        unvouched.clip(&self.start, &self.end);
+    /// Ends the round. Returns the keys to which no store has attested.
+    pub fn take_unattested(&mut self) -> KeySet {
+        let mut unattested = std::mem::take(&mut self.named);
+        unattested.insert_all(self.gaps());
+        unattested.clip(&self.start, &self.end);
         if self.gaps().is_empty() {
             // The other stores lead nothing any more, so the next round does not wait for them.
             self.lists.retain(|store, list| list.keys.is_empty() || self.answered.contains(store));
         }
-        unvouched
+        unattested
     }
 
     fn gaps(&mut self) -> &KeySet {
@@ -190,7 +190,7 @@ mod tests {
         for (store, answer) in answers {
             coverage.on_answer((*store).into(), answer);
         }
-        coverage.take_unvouched().ranges().collect()
+        coverage.take_unattested().ranges().collect()
     }
 
     #[test]

@@ -5,7 +5,8 @@
 //! fields, and may embed released messages. A field number still never changes.
 //!
 //! [`version`] has the cluster's version and its features, and [`upgrade`] says what the versions
-//! of the servers mean for an upgrade. [`coverage`] adds up the stores' answers about changed ranges.
+//! of the servers mean for an upgrade. [`coverage`] adds up the stores' answers about changed
+//! ranges.
 
 #![warn(missing_docs)]
 

@@ -4,17 +4,21 @@
 //! left. [`internal::coverage`] adds up their answers. A store that fails only makes the result
 //! larger, so the calls here have no errors.
 //!
-//! Tests: `tests/cluster/changed_ranges.rs` of the crate `server`.
+//! No round waits for a store that has failed. A *probe* asks it in the background until it
+//! answers.
+//!
+//! Tests: `src/server/tests/cluster/changed_ranges.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::FutureExt;
+use futures::future::{BoxFuture, RemoteHandle};
 use futures::stream::{FuturesUnordered, StreamExt};
 use internal::coverage::{Coverage, Question};
-use internal::internalpb::ChangedRangesResponse;
 use internal::internalpb::changes_client::ChangesClient;
+use internal::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use proto::ids::StoreId;
 use proto::kvrpcpb::Context;
 use tonic::Code;
@@ -23,21 +27,37 @@ use crate::client::Client;
 use crate::core::Instant;
 use crate::driver::Driver;
 use crate::link::{RESPONSE_BYTES_MAX, identify};
-use crate::watch::WatchRange;
+use crate::watch_range::WatchRange;
 
 /// The longest wait for a store. To read all its regions instead would burden it more.
 const WAIT_MAX: Duration = Duration::from_secs(2);
+/// Beside a store that refuses the call, the answers never tell that a silent one leads nothing any
+/// more. So the wait is then this short.
+const WAIT_BESIDE_REFUSAL: Duration = Duration::from_millis(100);
 /// While a store is awaited, the others are asked again at this interval: they may have taken its
 /// regions over.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(50);
-/// The pause before a store is asked again that has failed, and one that does not know the call.
-const FAILURE_PAUSE: Duration = Duration::from_millis(500);
-const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
+/// A probe doubles its pause between these limits.
+const PROBE_PAUSE_MIN: Duration = Duration::from_millis(100);
+const PROBE_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// While keys are left, the scheduler is asked for new stores at most at this interval.
 const STORES_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A store's answer, or the pause before it is asked again.
-type Outcome = Result<ChangedRangesResponse, Duration>;
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Failure {
+    /// The store has not answered, or is busy.
+    Unavailable,
+    /// The store does not know the call, or does not allow it.
+    Refused,
+}
+
+type Outcome = Result<ChangedRangesResponse, Failure>;
+
+/// Ends when its store answers again or is removed, and is cancelled when it is dropped.
+struct Probe {
+    failure: Failure,
+    task: RemoteHandle<()>,
+}
 
 impl Client {
     /// Tells which parts of a range have changed. That takes one request for each store, however
@@ -59,8 +79,8 @@ impl Client {
 pub struct ChangedRanges {
     driver: Arc<Driver>,
     coverage: Coverage,
-    /// The stores whose last request has failed, and when they may be asked again.
-    failed: BTreeMap<StoreId, Instant>,
+    /// The stores whose last request has failed.
+    failed: BTreeMap<StoreId, Probe>,
     next_listing: Instant,
 }
 
@@ -97,7 +117,9 @@ impl ChangedRanges {
     }
 
     async fn ask(&mut self, question: Question) -> Vec<WatchRange> {
-        let deadline = self.driver.now() + WAIT_MAX;
+        self.failed.retain(|_, probe| (&mut probe.task).now_or_never().is_none());
+        let has_refusal = self.failed.values().any(|probe| probe.failure == Failure::Refused);
+        let deadline = self.driver.now() + if has_refusal { WAIT_BESIDE_REFUSAL } else { WAIT_MAX };
         let mut requests = Requests::default();
         let leading = self.coverage.begin_round(question);
         self.send(&mut requests, leading, question);
@@ -108,14 +130,15 @@ impl ChangedRanges {
             self.send(&mut requests, others, question);
             self.await_answers(&mut requests, question, deadline).await;
         }
-        let unvouched = self.coverage.take_unvouched();
-        unvouched
+        let unattested = self.coverage.take_unattested();
+        unattested
             .ranges()
             .map(|range| WatchRange { start: range.start_key, end: range.end_key })
             .collect()
     }
 
-    /// Waits until all keys have a leader, or each store that was asked has answered once or failed.
+    /// Waits until all keys have a leader, or each store that was asked has answered once or
+    /// failed.
     async fn await_answers(
         &mut self,
         requests: &mut Requests,
@@ -130,10 +153,10 @@ impl ChangedRanges {
                 () = self.driver.sleep_until(next_repeat.min(deadline)) => None,
             };
             if let Some((store, outcome)) = outcome {
-                self.on_outcome(requests, store, outcome);
+                self.on_outcome(requests, store, question, outcome);
             } else if self.driver.now() >= deadline {
                 for store in requests.awaited.difference(&requests.answered) {
-                    self.on_failure(*store, FAILURE_PAUSE);
+                    self.on_failure(*store, question, Failure::Unavailable);
                 }
                 return;
             } else {
@@ -157,58 +180,80 @@ impl ChangedRanges {
         known
     }
 
-    /// Asks those of the stores that are neither awaited nor in their pause.
+    /// Asks those of the stores that are not awaited, and have not failed.
     fn send(&self, requests: &mut Requests, stores: Vec<StoreId>, question: Question) {
-        let now = self.driver.now();
         for store in stores {
-            let failed_until = self.failed.get(&store);
-            if failed_until.is_some_and(|until| now < *until) || !requests.awaited.insert(store) {
+            if self.failed.contains_key(&store) || !requests.awaited.insert(store) {
                 continue;
             }
-            let driver = Arc::clone(&self.driver);
-            let has_failed = failed_until.is_some();
-            let mut request = self.coverage.request(store, question);
-            let cluster_id = driver.scheduler.cluster_id();
-            request.context = Some(Context { cluster_id, ..Context::default() });
-            let call = async move {
-                let link = driver.stores.link(store).await.map_err(|_| FAILURE_PAUSE)?;
-                // A store that is away must not delay every round by an attempt to connect.
-                let channel = if has_failed { link.open_channel() } else { link.channel().await };
-                let channel = channel.ok_or(FAILURE_PAUSE)?;
-                let mut client = ChangesClient::with_interceptor(channel, identify)
-                    .max_decoding_message_size(RESPONSE_BYTES_MAX);
-                outcome_of(client.changed_ranges(request).await)
-            };
-            requests.running.push(Box::pin(async move { (store, call.await) }));
+            // The call outlasts its round, so that a late answer ends the silence of its link.
+            let call = tokio::spawn(call(
+                Arc::clone(&self.driver),
+                store,
+                self.coverage.request(store, question),
+            ));
+            let outcome =
+                call.map(move |ended| (store, ended.unwrap_or(Err(Failure::Unavailable))));
+            requests.running.push(outcome.boxed());
         }
     }
 
-    fn on_outcome(&mut self, requests: &mut Requests, store: StoreId, outcome: Outcome) {
+    fn on_outcome(
+        &mut self,
+        requests: &mut Requests,
+        store: StoreId,
+        question: Question,
+        outcome: Outcome,
+    ) {
         requests.awaited.remove(&store);
         match outcome {
             Ok(answer) => {
-                self.failed.remove(&store);
                 requests.answered.insert(store);
                 self.coverage.on_answer(store, &answer);
             }
-            Err(pause) => self.on_failure(store, pause),
+            Err(failure) => self.on_failure(store, question, failure),
         }
     }
 
-    fn on_failure(&mut self, store: StoreId, pause: Duration) {
-        self.failed.insert(store, self.driver.now() + pause);
+    fn on_failure(&mut self, store: StoreId, question: Question, failure: Failure) {
+        let probe = probe(Arc::clone(&self.driver), store, self.coverage.request(store, question));
+        let (remote, task) = probe.remote_handle();
+        tokio::spawn(remote);
+        self.failed.insert(store, Probe { failure, task });
     }
 }
 
-fn outcome_of(response: tonic::Result<tonic::Response<ChangedRangesResponse>>) -> Outcome {
-    match response.map(tonic::Response::into_inner) {
-        Ok(answer) if answer.region_error.is_some() => Err(FAILURE_PAUSE),
+/// The answer is not used, so the next round asks from the same version.
+async fn probe(driver: Arc<Driver>, store: StoreId, request: ChangedRangesRequest) {
+    let mut pause = PROBE_PAUSE_MIN;
+    loop {
+        driver.sleep_until(driver.now() + pause).await;
+        if !driver.stores.known_ids().contains(&store)
+            || call(Arc::clone(&driver), store, request.clone()).await.is_ok()
+        {
+            return;
+        }
+        pause = PROBE_PAUSE_MAX.min(2 * pause);
+    }
+}
+
+async fn call(driver: Arc<Driver>, store: StoreId, mut request: ChangedRangesRequest) -> Outcome {
+    request.context =
+        Some(Context { cluster_id: driver.scheduler.cluster_id(), ..Context::default() });
+    let send = async |channel| {
+        let client = ChangesClient::with_interceptor(channel, identify);
+        client.max_decoding_message_size(RESPONSE_BYTES_MAX).changed_ranges(request).await
+    };
+    let answer = async { driver.stores.link(store).await.ok()?.call(send).await };
+    let answer = tokio::time::timeout(WAIT_MAX, answer).await.ok().flatten();
+    match answer.ok_or(Failure::Unavailable)?.map(tonic::Response::into_inner) {
+        Ok(answer) if answer.region_error.is_some() => Err(Failure::Unavailable),
         // The reads of the regions will report what is wrong.
-        Ok(answer) if !answer.error.is_empty() => Err(REFUSAL_PAUSE),
+        Ok(answer) if !answer.error.is_empty() => Err(Failure::Refused),
         Ok(answer) => Ok(answer),
         Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
-            Err(REFUSAL_PAUSE)
+            Err(Failure::Refused)
         }
-        Err(_) => Err(FAILURE_PAUSE),
+        Err(_) => Err(Failure::Unavailable),
     }
 }

@@ -58,6 +58,7 @@ mod test_server;
 mod transaction;
 mod tso;
 mod watch;
+mod watch_range;
 
 pub use self::core::txn::resolve_locks::{ResolveLocksOptions, ResolveLocksReport, StuckLock};
 pub use self::core::txn::watch::Change;

@@ -33,6 +33,7 @@
 //! | [`config`], [`error`], `status` | settings, errors for clients, reports for operators |
 
 pub mod apply;
+mod apply_state;
 pub mod command;
 pub mod config;
 pub mod error;

@@ -98,8 +98,8 @@ impl RecentCommits {
         (after >= region.floor && region.covers(range)).then(|| read(region))
     }
 
-    /// Covers a whole region before a write is proposed, so that the write costs its readers no scan.
-    /// `summary` returns the region's newest commit if it has no lock, and otherwise `None`.
+    /// Covers a whole region before a write is proposed, so that the write costs its readers no
+    /// scan. `summary` returns the region's newest commit if it has no lock, and otherwise `None`.
     pub fn cover_by_summary(
         &self,
         leadership: Leadership,

@@ -273,7 +273,7 @@ impl Cluster for Connection {
         }
     }
 
-    /// The size decides only into how many lanes a copy is divided.
+    /// The size decides only into how many tasks a copy is divided.
     async fn approximate_bytes(&self, _: &Bytes) -> std::result::Result<u64, admin::Error> {
         Ok(self.world.between(0, DATA_BYTES_MAX))
     }

@@ -27,7 +27,7 @@ use super::source::{Backup, CONTINUES, DURABLE, EXACT, Source};
 use crate::failure::Failure;
 
 pub(super) const KEEP_MS_MAX: u64 = 16_000;
-/// A piece ends after one page, after a few, or with its lane.
+/// A piece ends after one page, after a few, or with its task.
 const PIECE_BYTES: [u64; 3] = [1, 200, 1 << 20];
 /// Without faults, retention must remove a moment within this time.
 const EXPIRY_TIME_MAX: Duration = Duration::from_secs(90);

@@ -1,7 +1,7 @@
-//! Asks the stores which ranges have changed, and compares all that they vouch for with their data.
+//! Asks the stores which ranges have changed, and compares all that they attest to with their data.
 //!
 //! A round takes no time here, and each request or answer may be lost. That nothing is committed
-//! later in a period for which a store has vouched is checked by the readers, which would miss it.
+//! later in a period to which a store has attested is checked by the readers, which would miss it.
 
 use bytes::Bytes;
 use engine::{Cf, Engine, KeyRange, Snapshot};
@@ -12,14 +12,14 @@ use proto::boundary::first_key_from;
 use proto::codec::encode;
 use proto::kvrpcpb;
 use txn::Key;
-use txn::read::memory_locks_for_vouching;
+use txn::read::memory_locks_for_attesting;
 use txn::record::{Write, WriteKind};
 
 use super::Cluster;
 use crate::invariants::Failure;
 use crate::layout::store_id;
 
-const PROPERTY: &str = "I12 a store vouches only for what it knows to be unchanged";
+const PROPERTY: &str = "I12 a store attests only for what it knows to be unchanged";
 /// A real store checks its locks beside its answers, and not before each.
 const LOCK_CHECK_PER_MILLE: u64 = 700;
 
@@ -37,30 +37,30 @@ impl Cluster {
         let ChangedRangesRequest { start_key, end_key, .. } =
             coverage.request(store_id(0), question);
         let mut skipped = KeySet::of_range(&start_key, &end_key);
-        let mut vouched = KeySet::default();
+        let mut attested = KeySet::default();
         for store in stores {
             if coverage.is_complete() {
                 break;
             }
             let request = coverage.request(store_id(store), question);
             let Some(answer) = self.answer_changed_ranges(store, &request) else { continue };
-            let by_this_store = self.vouched_keys(store, &request, &answer);
-            self.check_vouched(store, &request, &by_this_store)?;
+            let by_this_store = self.attested_keys(store, &request, &answer);
+            self.check_attested(store, &request, &by_this_store)?;
             if !self.loses_message() {
                 coverage.on_answer(store_id(store), &answer);
-                vouched.insert_all(&by_this_store);
+                attested.insert_all(&by_this_store);
             }
         }
-        let unvouched = coverage.take_unvouched();
-        skipped.remove_all(&unvouched);
-        skipped.remove_all(&vouched);
+        let unattested = coverage.take_unattested();
+        skipped.remove_all(&unattested);
+        skipped.remove_all(&attested);
         if !skipped.is_empty() {
             return Err(Failure::new(
                 PROPERTY,
-                format!("a reader skips {skipped:?}, for which no store has vouched"),
+                format!("a reader skips {skipped:?}, to which no store has attested"),
             ));
         }
-        Ok(unvouched.ranges().map(|range| (range.start_key, range.end_key)).collect())
+        Ok(unattested.ranges().map(|range| (range.start_key, range.end_key)).collect())
     }
 
     /// Answers as `server::kv::changed_ranges` does.
@@ -80,14 +80,14 @@ impl Cluster {
         let memory_locks = match request.raw {
             true => Vec::new(),
             false => {
-                memory_locks_for_vouching(&*running.txn.concurrency, &keys, request.up_to.into())
+                memory_locks_for_attesting(&*running.txn.concurrency, &keys, request.up_to.into())
             }
         };
         Some(index.answer(request, &memory_locks, || process.clock.read(self.now())))
     }
 
     /// What an answer means, without relying on the reader's list.
-    fn vouched_keys(
+    fn attested_keys(
         &self,
         store: usize,
         request: &ChangedRangesRequest,
@@ -107,16 +107,16 @@ impl Cluster {
         keys
     }
 
-    fn check_vouched(
+    fn check_attested(
         &self,
         store: usize,
         request: &ChangedRangesRequest,
-        vouched: &KeySet,
+        attested: &KeySet,
     ) -> Result<(), Failure> {
         let fail = |what: String| {
-            Err(Failure::new(PROPERTY, format!("store {} vouches for {what}", store + 1)))
+            Err(Failure::new(PROPERTY, format!("store {} attests to {what}", store + 1)))
         };
-        let mut without_lease = vouched.clone();
+        let mut without_lease = attested.clone();
         for (region, _) in self.leases(store) {
             match request.raw {
                 true => without_lease.remove(&region.start_key, &region.end_key),
@@ -134,7 +134,7 @@ impl Cluster {
             return Ok(());
         }
         let snapshot = self.processes[store].engine.snapshot();
-        for range in vouched.ranges() {
+        for range in attested.ranges() {
             // An engine that fails stops its store.
             if let Ok(Some(found)) = find_change(&*snapshot, &range, request.after) {
                 return fail(format!("{range:?} after {}, but has {found}", request.after));

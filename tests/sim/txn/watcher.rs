@@ -158,7 +158,7 @@ impl Watcher {
         Some(Question::Commits { after: feed.cursor(), up_to: feed.reach(self.present?) })
     }
 
-    /// Takes the ranges for which no store has vouched. The next event begins to read them.
+    /// Takes the ranges to which no store has attested. The next event begins to read them.
     pub fn on_ranges_found(&mut self, ranges: Vec<(Bytes, Bytes)>, now: Instant) {
         let (feed, present) = self.feed.take().zip(self.present.take()).expect("it has asked");
         let round = Round::of_ranges(feed, self.settings.budget, present, ranges);

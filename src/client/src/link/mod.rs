@@ -109,6 +109,10 @@ struct Outbox {
 }
 
 impl Outbox {
+    fn note_request(&mut self) {
+        self.silence.on_request(self.clock.now());
+    }
+
     fn note_answer(&mut self) {
         let are_more_due = !self.in_flight.is_empty() || !self.waiting.is_empty();
         self.silence.on_answer(self.clock.now(), are_more_due);
@@ -169,15 +173,19 @@ impl Link {
         Ok(Pending { tracker: Tracker { link: self, id }, response, time_to_silence })
     }
 
-    /// Waits for the connection, for calls beside the stream. Returns `None` if the link breaks.
-    pub(crate) async fn channel(&self) -> Option<Channel> {
-        let mut channel = self.0.0.0.lock().channel.as_ref()?.subscribe();
-        channel.wait_for(Option::is_some).await.ok()?.clone()
-    }
-
-    /// The connection, if the store serves it already.
-    pub(crate) fn open_channel(&self) -> Option<Channel> {
-        self.0.0.0.lock().channel.as_ref()?.borrow().clone()
+    /// Makes a call beside the stream. Returns `None` if the link breaks before it has a
+    /// connection. The wait counts as silence, like that for a request of the stream.
+    pub(crate) async fn call<F: Future>(
+        &self,
+        call: impl FnOnce(Channel) -> F,
+    ) -> Option<F::Output> {
+        let Shared(outbox) = &self.0.0;
+        let mut connection = outbox.lock().channel.as_ref()?.subscribe();
+        let channel = connection.wait_for(Option::is_some).await.ok()?.clone()?;
+        outbox.lock().note_request();
+        let answer = call(channel).await;
+        outbox.lock().note_answer();
+        Some(answer)
     }
 
     /// Breaks the link, and fails its requests.

@@ -12,58 +12,25 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
-use proto::limits::KEY_BYTES_MAX;
 
 pub use self::raw::RawWatch;
 use self::round::Rounds;
 pub use self::signal::WriteSignal;
 use self::wakeups::Wakeups;
-use crate::client::{Client, check_bound};
+use crate::client::Client;
 use crate::core::Instant;
 use crate::core::breaks::check_watch;
-use crate::core::route_key::successor;
-use crate::core::scan::prefix_range;
 use crate::core::txn::watch::{Change, Feed};
 use crate::error::{Error, Result};
 use crate::readers::{Reader, ReaderKind};
+pub use crate::watch_range::WatchRange;
 
 /// A batch ends with the commit timestamp at which it has this many changes.
 const BATCH_CHANGES: usize = 1024;
 
 /// What a round gives back: the feed for the next one, and the changes.
 type EndedRound = (Rounds, (Feed, Result<Vec<Change>>));
-
-/// The keys of a watch.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct WatchRange {
-    /// First key of the range.
-    pub start: Bytes,
-    /// End of the range, exclusive; empty is +inf.
-    pub end: Bytes,
-}
-
-impl WatchRange {
-    /// One key.
-    pub fn key(key: impl Into<Bytes>) -> WatchRange {
-        match key.into() {
-            // No longer key begins with it, and its successor would be too long for a bound.
-            key if key.len() >= KEY_BYTES_MAX => WatchRange::prefix(key),
-            key => WatchRange { end: successor(&key), start: key },
-        }
-    }
-
-    /// All keys with this prefix.
-    pub fn prefix(prefix: impl Into<Bytes>) -> WatchRange {
-        let (start, end) = prefix_range(prefix.into());
-        WatchRange { start, end }
-    }
-
-    fn check(&self) -> Result<()> {
-        check_bound(&self.start).and_then(|()| check_bound(&self.end))
-    }
-}
 
 impl Client {
     /// Watches transactional data for the commits above the timestamp `after`, which is that of a
@@ -159,9 +126,10 @@ impl Watch {
         self.feed.bytes_max = bytes.clamp(1, usize::MAX / 4);
     }
 
-    /// Makes [`Watch::next`] return no changes, and leave the cursor where it is, if those up to the
-    /// present exceed the memory limit. This is for a caller that has a cheaper way to read a backlog:
-    /// to deliver it in commit order, a watch scans its regions once for each fill of the memory.
+    /// Makes [`Watch::next`] return no changes, and leave the cursor where it is, if those up to
+    /// the present exceed the memory limit. This is for a caller that has a cheaper way to read a
+    /// backlog: to deliver it in commit order, a watch scans its regions once for each fill of the
+    /// memory.
     pub fn stop_when_behind(&mut self, stops: bool) {
         self.feed.stops_when_full = stops;
     }

@@ -12,10 +12,10 @@ use super::batch::ApplyBatch;
 use super::error::ApplyError;
 use super::region::{Blocked, Content, Context, Parked, Parking, RegionApply, Source};
 use super::session::Sessions;
-use super::state::ApplyState;
 use super::task::{
     ApplyOutput, ApplyResult, ApplyTask, Effect, HashTask, Proposal, SnapshotMeta, SnapshotReady,
 };
+use crate::apply_state::ApplyState;
 use crate::command::WriteResult;
 use crate::keys::Key;
 use crate::membership::conf_state;

@@ -3,7 +3,7 @@
 use proto::ids::RegionId;
 use raft::LogIndex;
 
-use super::state::ApplyState;
+use crate::apply_state::ApplyState;
 use crate::command::CommandDecodeError;
 use crate::records::{Corruption, ReadError};
 

@@ -51,11 +51,11 @@ mod region;
 mod replay;
 mod session;
 pub(crate) mod split;
-mod state;
 mod task;
 #[cfg(test)]
 mod tests;
 
+pub use crate::apply_state::ApplyState;
 pub use applier::Applier;
 pub use error::ApplyError;
 pub(crate) use lifecycle::put_tombstone;
@@ -64,7 +64,6 @@ pub use prefetch::Prefetch;
 pub(crate) use replay::Replay;
 pub use session::SESSIONS_MAX;
 pub(crate) use session::is_session;
-pub use state::ApplyState;
 pub use task::{
     ApplyOutput, ApplyResult, ApplyTask, Effect, Growth, HashTask, Proposal, ReplyWithResult,
     SnapshotMeta, SnapshotReady,

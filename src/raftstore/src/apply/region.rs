@@ -13,8 +13,8 @@ use super::batch::ApplyBatch;
 use super::error::ApplyError;
 use super::hash::StateHash;
 use super::session::{RequestCheck, Sessions};
-use super::state::ApplyState;
 use super::task::{Effect, Growth, Proposal, ReplyWithResult};
+use crate::apply_state::ApplyState;
 use crate::command::{
     BY_MAJORITY, Command, Epoch, Mutation, RENUMBER_SESSIONS, Request, WriteResult,
 };

@@ -20,7 +20,7 @@ use super::merge::merged_region;
 use super::region::{Content, Context, RegionApply};
 use super::session::Sessions;
 use super::split::parts;
-use super::state::ApplyState;
+use crate::apply_state::ApplyState;
 use crate::command::Command;
 use crate::records::RegionRecord;
 use crate::summary::{Summarizer, Summary};

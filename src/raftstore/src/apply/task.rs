@@ -11,7 +11,7 @@ use proto::metapb;
 use raft::{ConfState, Entry, LogIndex, Term};
 
 use super::prefetch::Prefetch;
-use super::state::ApplyState;
+use crate::apply_state::ApplyState;
 use crate::command::WriteResult;
 use crate::error::RegionError;
 use crate::keys::region_key;

@@ -8,7 +8,7 @@
 //! Cf::Raft      0x01                          StoreIdent       cluster id and store id
 //!               0x02 region                   RegionState      range, epoch, peers, state
 //!               0x03 region                   PendingSnapshot  an unfinished snapshot installation
-//!               0x04 region                   ApplyState       applied and truncated index, hash, summary
+//!               0x04 region                   ApplyState       progress, hash and summary
 //!               0x05 region                   HardState        term, vote, commit
 //!               0x06 region index             LogEntry         one entry of the Raft log
 //!               0x07 region client            Session          replicated state of one client

@@ -1,4 +1,4 @@
-//! Answers `ChangedRanges`: names the led regions that a reader has to read, and so vouches for the
+//! Answers `ChangedRanges`: names the led regions that a reader has to read, and so attests to the
 //! others.
 //!
 //! For transactional data, a region that is not named has no commit above `after`, and gets none up

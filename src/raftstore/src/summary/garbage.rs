@@ -1,15 +1,13 @@
 //! Estimates a region's garbage, and decides whether that is worth a scan.
 //!
 //! Work is counted in *rows*; a large record counts as several. A scan is worthwhile if it reads at
-//! most [`SCANNED_ROWS_PER_ROW`] rows for each that may be garbage. So upkeep costs in proportion to
-//! the writes. Less garbage waits for more, but no longer than a day.
+//! most [`SCANNED_ROWS_PER_ROW`] rows for each that may be garbage. So upkeep costs in proportion
+//! to the writes. Less garbage waits for more, but no longer than a day.
 
 use std::collections::BTreeMap;
 
 use internal::internalpb;
 use proto::limits::LOGICAL_BITS;
-
-use crate::status::RegionStatus;
 
 const ROW_BYTES: u64 = 256;
 const SCANNED_ROWS_PER_ROW: u64 = 64;
@@ -33,14 +31,13 @@ pub enum GarbageKind {
 }
 
 impl GarbageKind {
-    /// The rows that a scan of a region reads; `None` until its size has been measured.
-    pub fn rows_to_scan(self, status: &RegionStatus) -> Option<u64> {
-        let rows = match self {
+    /// The rows that a scan reads in a region of this size.
+    pub fn rows_to_scan(self, keys: u64, bytes: u64) -> u64 {
+        match self {
             // A search for old versions reads no long values.
-            GarbageKind::Versions => status.approximate_keys,
-            GarbageKind::Expiries => status.approximate_keys + status.approximate_bytes / ROW_BYTES,
-        };
-        status.is_measured.then_some(rows)
+            GarbageKind::Versions => keys,
+            GarbageKind::Expiries => keys + bytes / ROW_BYTES,
+        }
     }
 
     fn patience(self) -> u64 {

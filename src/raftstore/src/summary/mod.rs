@@ -35,7 +35,7 @@ pub(crate) use self::index::AppliedRegion;
 pub use self::index::{ChangeIndex, Writes};
 pub(crate) use self::mark::Summarizer;
 pub use self::mark::{ScanMark, ScanResult};
-use crate::apply::ApplyState;
+use crate::apply_state::ApplyState;
 use crate::keys::TIMESTAMP_BYTES;
 use crate::raw_value;
 

@@ -86,12 +86,14 @@ impl Node {
         let shared: Arc<dyn Engine> = engine.clone();
         format(shared.as_ref(), CLUSTER, id).unwrap();
         let store = Store::open(config.clone(), shared.clone(), &files).unwrap();
+        let applier =
+            Applier::new(shared).with_change_index(store.local_reader().change_index().clone());
         Node {
             id,
             engine,
             files,
             store,
-            applier: Applier::new(shared),
+            applier,
             stall_log: false,
             stall_apply: false,
             stall_reads: false,

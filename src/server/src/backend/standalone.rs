@@ -83,7 +83,7 @@ impl Backend for StandaloneBackend {
         &self.change_index
     }
 
-    /// It keeps no summary, and so vouches for nothing.
+    /// It keeps no summary, and so attests to nothing.
     fn changed_ranges(&self, _: &ChangedRangesRequest, _: &[Bytes]) -> ChangedRangesResponse {
         ChangedRangesResponse { is_whole_list: true, ..ChangedRangesResponse::default() }
     }

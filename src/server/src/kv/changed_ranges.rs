@@ -1,17 +1,16 @@
-//! `ChangedRanges`: names the ranges that a reader of changes has to read, and vouches for the other
-//! ones that this store leads. [`raftstore::summary`] decides the answer. It reads no region, and so
-//! wakes none.
+//! `ChangedRanges`: names the ranges that a reader of changes has to read, and attests to the other
+//! ones that this store leads. [`raftstore::summary`] decides the answer. It reads no region, and
+//! so wakes none.
 //!
 //! Tests: `tests/cluster/changed_ranges.rs`.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use internal::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
-use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 use txn::TimeStamp;
-use txn::read::memory_locks_for_vouching;
+use txn::read::memory_locks_for_attesting;
 
 use super::handlers::KvHandlers;
 use super::sink::ResponseSink;
@@ -20,9 +19,6 @@ use crate::limits::{InvalidRequest, check_bounds};
 
 /// A check of locks is followed by a pause that is this many times as long.
 const CHECK_PAUSE_FACTOR: u32 = 7;
-
-/// Is held during a check of locks, and during its pause.
-pub(super) type LockCheckTurn = Arc<Mutex<()>>;
 
 impl KvHandlers {
     pub(crate) fn changed_ranges(
@@ -65,8 +61,8 @@ impl KvHandlers {
         let keys = encoded_range(&request.start_key, &request.end_key);
         // Without the memory, the regions of the range are scanned when they are first written.
         let memory = self.memory_for(sink.origin());
-        self.txn_runner.watched_ranges().subscribe(keys, DataKind::Vouched, memory);
-        sink.send(self.vouch(request));
+        self.txn_runner.watched_ranges().subscribe(keys, DataKind::Attested, memory);
+        sink.send(self.attest(request));
         if self.backend.change_index().has_locks_to_check()
             && let Ok(turn) = self.lock_check_turn.clone().try_lock_owned()
         {
@@ -84,14 +80,14 @@ impl KvHandlers {
         let handlers = self.clone();
         tokio::spawn(async move {
             handlers.check_locks(handlers.lock_check_turn.clone().lock_owned().await).await;
-            sink.send(handlers.vouch(&request));
+            sink.send(handlers.attest(&request));
         });
     }
 
-    fn vouch(&self, request: &ChangedRangesRequest) -> ChangedRangesResponse {
+    fn attest(&self, request: &ChangedRangesRequest) -> ChangedRangesResponse {
         let keys = encoded_range(&request.start_key, &request.end_key);
         let concurrency = self.txn_runner.concurrency();
-        let memory_locks = memory_locks_for_vouching(concurrency, &keys, request.up_to.into());
+        let memory_locks = memory_locks_for_attesting(concurrency, &keys, request.up_to.into());
         self.backend.changed_ranges(request, &memory_locks)
     }
 

@@ -24,7 +24,6 @@ use raftstore::{RegionError, Reply, RequestHeader};
 use tonic::Status;
 use transport::Identity;
 
-use super::changed_ranges::LockCheckTurn;
 use super::context::KvRequest;
 use super::long_reads::{Limits, LongReads};
 use super::origin::{ClientKind, Origin};
@@ -141,7 +140,8 @@ pub(crate) struct KvHandlers {
     pub(super) disk_space: Arc<DiskSpace>,
     pub(super) clock: UnixClock,
     pub(super) shutdown: Shutdown,
-    pub(super) lock_check_turn: LockCheckTurn,
+    /// Is held during a check of locks, and during its pause.
+    pub(super) lock_check_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// What is needed to answer a raw write once it has ended.
@@ -218,7 +218,7 @@ impl KvHandlers {
             disk_space: Arc::default(),
             clock: unix_now,
             shutdown: Shutdown::default(),
-            lock_check_turn: LockCheckTurn::default(),
+            lock_check_turn: Arc::default(),
         })
     }
 

@@ -25,7 +25,7 @@ impl KvHandlers {
         let checked = self.check_cluster(context.as_ref()).and(check_bounds(&start_key, &end_key));
         let encoding = checked.and_then(|()| match kind {
             DataKind::Raw => KeyEncoding::for_api_version(context.unwrap_or_default().api_version),
-            DataKind::Transactional | DataKind::Vouched => Ok(KeyEncoding::Memcomparable),
+            DataKind::Transactional | DataKind::Attested => Ok(KeyEncoding::Memcomparable),
         });
         let encoding = match encoding {
             Ok(encoding) => encoding,

@@ -33,9 +33,9 @@ const MARKS_PER_MS: u64 = 1 << 20;
 pub(super) enum DataKind {
     Raw,
     Transactional,
-    /// Transactional data for which this store has lately vouched. Nobody waits for their mark, but
+    /// Transactional data to which this store has lately attested. Nobody waits for their mark, but
     /// their writes will be read.
-    Vouched,
+    Attested,
 }
 
 /// The encoded keys of a range of user keys, whose empty end is unbounded. The bounds do not share
@@ -142,7 +142,7 @@ fn common_prefix(KeyRange { lower, upper }: &KeyRange) -> Bytes {
 pub(crate) struct WatchedRanges {
     transactional: RwLock<RangeIndex>,
     raw: RwLock<RangeIndex>,
-    vouched: RwLock<RangeIndex>,
+    attested: RwLock<RangeIndex>,
 }
 
 impl WatchedRanges {
@@ -150,15 +150,15 @@ impl WatchedRanges {
         match kind {
             DataKind::Raw => &self.raw,
             DataKind::Transactional => &self.transactional,
-            DataKind::Vouched => &self.vouched,
+            DataKind::Attested => &self.attested,
         }
     }
 
-    /// Whether one of these encoded keys lies in a range of the kind [`DataKind::Vouched`].
-    pub(super) fn has_vouched_for_any(&self, keys: &[Bytes]) -> bool {
-        let index = self.vouched.read();
-        let is_vouched = |key: &Bytes| index.candidates(key).any(|range| range.keys.contains(key));
-        !index.is_empty() && keys.iter().any(is_vouched)
+    /// Whether one of these encoded keys lies in a range of the kind [`DataKind::Attested`].
+    pub(super) fn has_attested_to_any(&self, keys: &[Bytes]) -> bool {
+        let index = self.attested.read();
+        let is_attested = |key: &Bytes| index.candidates(key).any(|range| range.keys.contains(key));
+        !index.is_empty() && keys.iter().any(is_attested)
     }
 
     /// What a raw write changes. Its keys are not copied while nobody watches.

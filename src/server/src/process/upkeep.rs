@@ -1,8 +1,8 @@
 //! What the expiry of raw values and garbage collection have in common: they scan the led regions
 //! whose summaries show enough garbage, the worst first, and record what each scan has left.
 //!
-//! The record goes through the region's log ([`raftstore::summary`]). So neither a restart nor a new
-//! leader causes a scan.
+//! The record goes through the region's log ([`raftstore::summary`]). So neither a restart nor a
+//! new leader causes a scan.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -58,8 +58,15 @@ impl Upkeep {
         thorough_before: u64,
     ) -> Option<u64> {
         let is_requested = garbage.earliest().is_some_and(|earliest| earliest < thorough_before);
-        let priority = garbage.priority(self.kind, now, self.kind.rows_to_scan(status));
+        let priority = garbage.priority(self.kind, now, self.rows_to_scan(status));
         priority.or(is_requested.then_some(0))
+    }
+
+    /// Returns `None` until the size of the region has been measured.
+    fn rows_to_scan(&self, status: &RegionStatus) -> Option<u64> {
+        status
+            .is_measured
+            .then(|| self.kind.rows_to_scan(status.approximate_keys, status.approximate_bytes))
     }
 
     /// Begins the scan of a region, which must read nothing before this has returned.
@@ -68,7 +75,7 @@ impl Upkeep {
         status: &'a RegionStatus,
     ) -> Result<Scan<'a>, String> {
         let id = getrandom::u64().map_err(|error| error.to_string())?;
-        let leftovers = Leftovers::new(self.kind.rows_to_scan(status));
+        let leftovers = Leftovers::new(self.rows_to_scan(status));
         self.mark(status, ScanMark { kind: self.kind, scan_id: id, result: None }).await?;
         Ok(Scan { upkeep: self, status, id, leftovers, newest_commit: 0 })
     }

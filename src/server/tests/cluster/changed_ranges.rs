@@ -35,7 +35,7 @@ async fn commit(client: &Client, number: usize) {
 
 /// Waits until exactly these ranges are named as having commits above `after`.
 async fn await_commits(client: &Client, after: u64, expected: &[WatchRange]) {
-    eventually("the stores vouch for all other ranges", async || {
+    eventually("the stores attest to all other ranges", async || {
         let now = client.timestamp().await.unwrap();
         let named = client.changed_ranges(WatchRange::default()).with_commits(after, now).await;
         (named == expected).then_some(())

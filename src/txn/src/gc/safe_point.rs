@@ -67,7 +67,7 @@ pub enum AdvanceStep {
     /// Ask the stores for the ranges with locks, then call [`SafePointAdvancer::on_ranges_found`].
     /// This is the first step of a new round.
     FindLocks {
-        /// The timestamp up to which the stores vouch for the other ranges.
+        /// The timestamp up to which the stores attest to the other ranges.
         up_to: TimeStamp,
     },
     /// Resolve these locks, then call [`SafePointAdvancer::on_page_resolved`]. If that fails, call
@@ -227,7 +227,7 @@ mod tests {
         }
     }
 
-    /// Starts a round in which no store vouches for anything.
+    /// Starts a round in which no store attests to anything.
     fn first_page(advancer: &mut SafePointAdvancer, status: &GcStatus) -> LockPage {
         assert!(matches!(advancer.start_round(status), Some(AdvanceStep::FindLocks { .. })));
         page(advancer.on_ranges_found(vec![Default::default()]))

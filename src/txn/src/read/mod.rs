@@ -9,15 +9,15 @@
 //! because versions that it should see may be gone. A read at [`TimeStamp::MAX`] sees the newest
 //! committed version and does not raise `max_ts`.
 
+mod attesting;
 mod changes;
 mod points;
 mod ranges;
-mod vouching;
 
+pub use attesting::memory_locks_for_attesting;
 pub use changes::Changes;
 pub use points::{BatchGet, Get, MvccGet};
 pub use ranges::{Scan, ScanLock};
-pub use vouching::memory_locks_for_vouching;
 
 use crate::concurrency::Concurrency;
 use crate::error::Error;

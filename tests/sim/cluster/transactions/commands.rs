@@ -277,7 +277,7 @@ impl Cluster {
         let Leadership { region, term, version } = leadership;
         let header = RequestHeader::in_term(region, version, raft::Term(term));
         self.sometimes_begin_scan(store, &header);
-        // A real store does this only for the writes of ranges for which it has lately vouched.
+        // A real store does this only for the writes of ranges to which it has lately attested.
         if let Some(running) =
             self.processes[store].running.as_ref().filter(|_| id.0.is_multiple_of(3))
         {

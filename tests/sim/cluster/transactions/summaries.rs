@@ -1,4 +1,5 @@
-//! Scans regions as upkeep does, which lowers their summaries, and compares summaries with the data.
+//! Scans regions as upkeep does, which lowers their summaries, and compares summaries with the
+//! data.
 //!
 //! A scan here removes nothing: the collector does that. It begins after some of the writes.
 

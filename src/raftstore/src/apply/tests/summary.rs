@@ -40,7 +40,8 @@ fn a_region_without_a_summary_counts_as_changed_until_it_is_scanned() {
     fixture.mark(1, nothing_left());
     assert_eq!(fixture.summary().expiries.earliest(), None);
     assert_eq!(fixture.summary().versions.earliest(), Some(0), "that needs a scan of its own");
-    assert_eq!(fixture.crash(usize::MAX).summary(), fixture.summary());
+    let before = fixture.summary();
+    assert_eq!(fixture.crash(usize::MAX).summary(), before);
 }
 
 #[test]
@@ -58,9 +59,9 @@ fn a_scan_keeps_what_was_written_since_it_began() {
 fn the_result_of_a_scan_whose_beginning_is_unknown_is_ignored() {
     let mut fixture = Fixture::new();
     fixture.mark(1, None);
-    let mut restarted = fixture.crash(usize::MAX);
-    restarted.mark(1, nothing_left());
-    assert_eq!(restarted.summary().expiries.earliest(), Some(0));
+    let mut fixture = fixture.crash(usize::MAX);
+    fixture.mark(1, nothing_left());
+    assert_eq!(fixture.summary().expiries.earliest(), Some(0));
     fixture.mark(2, None);
     fixture.mark(1, nothing_left());
     assert_eq!(fixture.summary().expiries.earliest(), Some(0));

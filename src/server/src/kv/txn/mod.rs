@@ -304,7 +304,7 @@ impl Inner {
         // replaces them by commit records.
         written_keys.extend(put_keys(&modifies, Cf::Lock));
 
-        if self.watched_ranges.has_vouched_for_any(&written_keys) {
+        if self.watched_ranges.has_attested_to_any(&written_keys) {
             self.concurrency.recent_commits().cover_by_summary(leadership, || {
                 let writes = writes_of(self.backend.change_index(), leadership)?;
                 (!writes.may_hold_locks).then_some(writes.newest_commit.into())

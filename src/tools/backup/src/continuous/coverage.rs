@@ -5,9 +5,9 @@ use std::ops::RangeInclusive;
 
 use admin::text;
 
-use super::directory::Directory;
+use super::directory::{Directory, following};
 use super::names::{CATALOGUE, Part};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, unless_damaged};
 use crate::format::{Gap, GapCause, KeyRange};
 use crate::host::Host;
 use crate::notice::Notice;
@@ -39,7 +39,7 @@ impl Directory {
         for part in parts {
             if !part.is_base() {
                 gaps.append(&mut self.open_changes(part)?.outline.gaps);
-            } else if self.catalogue.chain(part.up_to).is_some_and(|chain| !chain.is_base_exact) {
+            } else if !self.is_base_exact(part)? {
                 let cause = GapCause::BaseNotExact;
                 let after = part.up_to.saturating_sub(1);
                 gaps.push(Gap { cause, keys: KeyRange::default(), after, up_to: part.up_to });
@@ -47,6 +47,21 @@ impl Directory {
         }
         gaps.retain(|gap| gap.keys.overlaps(keys));
         Ok(gaps)
+    }
+
+    /// Whether the moment of a base has no raw data from later. Without the catalogue, the file
+    /// that follows a saved base tells whether it may have any.
+    pub(super) fn is_base_exact(&self, base: Part) -> Result<bool> {
+        if let Some(entry) = self.catalogue.chain(base.up_to) {
+            return Ok(entry.is_base_exact);
+        }
+        match following(self.parts(), base).next() {
+            Some(next) if base.up_to == base.chain => {
+                let raw = unless_damaged(self.open_changes(next))?.map(|file| file.outline.raw);
+                Ok(raw.is_some_and(|raw| raw.is_none_or(|raw| !raw.has_data)))
+            }
+            _ => Ok(true),
+        }
     }
 
     /// Whether the follower of this moment has covered raw data, as all since version 0.1.2 do.

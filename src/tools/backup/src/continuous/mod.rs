@@ -37,6 +37,7 @@ mod merge;
 mod moment;
 mod names;
 mod pieces;
+mod record_writes;
 mod records;
 mod retention;
 #[cfg(test)]

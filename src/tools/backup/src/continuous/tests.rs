@@ -342,6 +342,19 @@ async fn files_behind_an_unfinished_backlog_are_hidden_and_those_behind_a_lost_f
 }
 
 #[tokio::test]
+async fn without_the_catalogue_a_base_with_raw_data_is_still_not_exact() {
+    let backup = Backup::with_files(0);
+    let mut directory = backup.directory();
+    let period = Period { chain: START, after: START, up_to: minute(1) };
+    let outline =
+        Outline { raw: Some(RawState { read_after: START, has_data: true }), ..Outline::default() };
+    directory.write_changes(period, &outline, std::iter::empty::<Result<Version>>()).unwrap();
+    directory.write_head(Head { id: 1, last: period.up_to }).unwrap();
+    fs::remove_file(backup.dir.path().join(CATALOGUE)).unwrap();
+    assert!(backup.error_at(Some(START)).await.contains("while the base was saved"));
+}
+
+#[tokio::test]
 async fn a_moment_in_a_gap_is_refused_and_not_listed_also_once_it_is_a_base() {
     let mut backup = Backup::with_files(10);
     let keys = KeyRange::prefix(&"k1".into());

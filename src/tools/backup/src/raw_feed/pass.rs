@@ -4,8 +4,8 @@
 //! are read later, and a cursor that is too early only repeats some changes.
 //!
 //! A *rescan* reads all keys of a region whose changes are not known. While a pass is busy with
-//! rescans, the stores drop the notes of the other regions, which would then need one too. So a pass
-//! begins only as many as its allowance permits, and *defers* the others to the next pass.
+//! rescans, the stores drop the notes of the other regions, which would then need one too. So a
+//! pass begins only as many as its allowance permits, and *defers* the others to the next pass.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -71,8 +71,8 @@ pub struct Feed {
     pub bytes_max: usize,
     /// The longest time between two rounds.
     pub interval_max: Duration,
-    /// Whether a round whose changes exceed the memory gives up at once, and leaves the cursor where
-    /// it is. Otherwise it reads on, and returns the oldest changes.
+    /// Whether a round whose changes exceed the memory gives up at once, and leaves the cursor
+    /// where it is. Otherwise it reads on, and returns the oldest changes.
     pub stops_when_full: bool,
     /// If the watch is behind: how far the next round reads beyond the cursor.
     window: Option<u64>,

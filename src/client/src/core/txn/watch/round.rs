@@ -92,8 +92,9 @@ impl Round {
         }
     }
 
-    /// A round that reads only some ranges `[start, end)`, which ascend. The stores must have vouched
-    /// for the other keys, from the cursor up to [`Feed::reach`] of the timestamp `present`.
+    /// A round that reads only some ranges `[start, end)`, which ascend. The stores must have
+    /// attested to the other keys, from the cursor up to [`Feed::reach`] of the timestamp
+    /// `present`.
     pub fn of_ranges(
         feed: Feed,
         budget: Duration,

@@ -1,8 +1,8 @@
 //! What a follower saves so that its successor repeats little: the cursors of the raw data, and the
 //! state of a bulk copy.
 //!
-//! No moment depends on a checkpoint. Without one, the raw data are read again and a copy begins
-//! anew; an older one only repeats more.
+//! No restorable moment depends on a checkpoint. Without one, the raw data are read again, and an
+//! unfinished backlog counts as a lost file. An older one only repeats more.
 
 use std::time::Duration;
 

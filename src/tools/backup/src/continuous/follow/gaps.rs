@@ -165,8 +165,8 @@ fn keys_of(one: &HistoryBreak, prefix: &Bytes) -> KeyRange {
     keys.intersection(&KeyRange::prefix(prefix))
 }
 
-/// A copy may lack the keys of a range that was destroyed while it was read. That spoils all moments
-/// from its period until the break, where the gap of the chain's own files goes on.
+/// A copy may lack the keys of a range that was destroyed while it was read. That spoils all
+/// moments from its period until the break, where the gap of the chain's own files goes on.
 pub(super) fn destroyed_during_copy(
     history: &HistoryResponse,
     period: Period,

@@ -7,7 +7,8 @@
 //! 3. Write the catalogue if it changes (`timekeeper`), and then the file.
 //! 4. Write the head and report the file, which releases its versions for garbage collection.
 //!
-//! A base or a backlog is copied beside step 1 (`bulk`). Step 4 is left out until that is finished.
+//! A base or a backlog is copied beside step 1 (`bulk`, `copying`). Step 4 is left out until that
+//! is finished.
 //!
 //! Any step may fail or be cancelled, and the next attempt goes on with what was read. After a
 //! restart, the directory and the scheduler have all that is needed (`start`, `checkpoint`).
@@ -16,6 +17,7 @@ mod bulk;
 mod chain;
 mod checkpoint;
 mod commits;
+mod copying;
 mod gaps;
 mod raw;
 mod registration;
@@ -236,7 +238,7 @@ impl<'a> Follower<'a> {
     fn announce_chain(&mut self) {
         let Some(chain) = &self.chain else { return };
         // The id of a chain is the timestamp of its first base.
-        let is_restorable = self.registration.own.restorable >= chain.id;
+        let is_restorable = self.registration.own.restorable >= chain.id && self.copy.is_none();
         if is_restorable && let Some(position) = self.position_to_announce.take() {
             self.host.notice(Notice::Following(position));
         }

@@ -187,7 +187,8 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    /// Checks that a chain can begin at the timestamp `now`, and records how the last one has ended.
+    /// Checks that a chain can begin at the timestamp `now`, and records how the last one has
+    /// ended.
     pub(super) async fn prepare_new_chain(&mut self, now: u64) -> Result {
         let last = self.directory.last_file();
         if now <= last {
@@ -226,5 +227,6 @@ fn entry_of(id: u64, chain: &Directory, last_of_all: u64) -> ChainEntry {
     } else {
         None
     };
-    ChainEntry { id, first, is_base_exact: true, end }
+    let is_base_exact = chain.is_base_exact(Part::base(id, id)).unwrap_or(false);
+    ChainEntry { id, first, is_base_exact, end }
 }

@@ -1,8 +1,8 @@
 //! Runs retention and compaction now and then, beside the follower.
 //!
 //! A run only removes moments that the catalogue has given up. It tells the follower which further
-//! ones have expired, and the next run removes those. While a bulk copy is unfinished, a run removes
-//! only the files that nothing needs.
+//! ones have expired, and the next run removes those. While a bulk copy is unfinished, a run
+//! removes only the files that nothing needs.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,8 @@
 //! Writes an object, which appears only when it is complete.
 //!
 //! A small object takes one request. A larger one is a multipart upload, of which one part is sent
-//! while the next is filled. All parts but the last have one size, as some servers demand. An upload
-//! that fails or is dropped is aborted.
+//! while the next is filled. All parts but the last have one size, as some servers demand. An
+//! upload that fails or is dropped is aborted.
 
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicUsize, Ordering};

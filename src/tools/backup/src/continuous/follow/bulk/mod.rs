@@ -3,17 +3,16 @@
 //!
 //! # Vocabulary
 //! A *backlog* is a period with more commits than a watch holds in memory. A backup needs no commit
-//! order, so a backlog is read once, in the order of its keys. A *portion* is a range of keys that is
-//! still to be read, and a *lane* a sequence of portions that one worker cuts into pieces.
+//! order, so a backlog is read once, in the order of its keys. A *portion* is a range of keys that
+//! is still to be read, and a *task* a sequence of portions that one worker cuts into pieces.
 //!
 //! # Invariants
-//! 1. The written pieces and the lanes have each version exactly once. A lane that is being read
+//! 1. The written pieces and the tasks have each version exactly once. A task that is being read
 //!    counts as it was before its current piece, so the [`CopyState`] can be saved at any time.
-//! 2. No key between the first and the last version of a piece is in another lane.
+//! 2. No key between the first and the last version of a piece is in another task.
 //!
-//! `plan` makes the lanes, `portions` reads them, and `course` has the follower's steps around a copy.
+//! `plan` makes the tasks, and `portions` reads them.
 
-mod course;
 mod plan;
 mod portions;
 
@@ -27,7 +26,8 @@ use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
-use self::portions::{Copied, Copier, Lane};
+pub(super) use self::plan::Layout;
+use self::portions::{Copied, Copier, Task};
 use crate::cluster::Cluster;
 use crate::continuous::names::Part;
 use crate::continuous::pieces::WrittenPiece;
@@ -36,28 +36,28 @@ use crate::format::Outline;
 use crate::host::Host;
 use crate::notice::{CopyProgress, Notice};
 
-/// The lanes that are read at once.
+/// The tasks that are read at once.
 const WORKERS: usize = 4;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// All that a checkpoint needs to continue a copy.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct CopyState {
+pub(crate) struct CopyState {
     #[prost(message, repeated, tag = "1")]
-    lanes: Vec<Lane>,
+    tasks: Vec<Task>,
     #[prost(message, repeated, tag = "2")]
-    pieces: Vec<WrittenPiece>,
+    pub(super) pieces: Vec<WrittenPiece>,
     /// The [`Outline`] of the manifest, as a file of changes without versions.
     #[prost(bytes = "vec", tag = "3")]
-    outline: Vec<u8>,
+    pub(super) outline: Vec<u8>,
     /// The size of the keys and values at which a piece ends.
     #[prost(uint64, tag = "4")]
     piece_bytes: u64,
-    /// The size of the regions, and the number of lanes, at the beginning.
+    /// The size of the regions, and the number of tasks, at the beginning.
     #[prost(uint64, tag = "5")]
     estimated_bytes: u64,
     #[prost(uint64, tag = "6")]
-    first_lanes: u64,
+    first_tasks: u64,
 }
 
 impl CopyState {
@@ -69,11 +69,11 @@ impl CopyState {
 pub(super) struct BulkCopy<'a> {
     pub(super) period: Part,
     /// Of a base's outline, only the state of the raw data is used.
-    outline: Outline,
-    /// Its lanes are those that wait.
-    state: CopyState,
-    /// The lanes that are being read, by the number of their turn.
-    started: BTreeMap<u64, Lane>,
+    pub(super) outline: Outline,
+    /// Its tasks are those that wait.
+    pub(super) state: CopyState,
+    /// The tasks that are being read, by the number of their turn.
+    started: BTreeMap<u64, Task>,
     turns: u64,
     workers: FuturesUnordered<LocalBoxFuture<'a, (u64, Result<Copied>)>>,
     copier: Rc<Copier<'a>>,
@@ -83,7 +83,7 @@ pub(super) struct BulkCopy<'a> {
 }
 
 impl<'a> BulkCopy<'a> {
-    fn new(
+    pub(super) fn new(
         (cluster, host): (&'a dyn Cluster, &'a Host),
         directory: &Path,
         period: Part,
@@ -116,7 +116,7 @@ impl<'a> BulkCopy<'a> {
 
     /// Whether all pieces are written.
     pub(super) fn is_read(&self) -> bool {
-        self.state.lanes.is_empty() && self.started.is_empty()
+        self.state.tasks.is_empty() && self.started.is_empty()
     }
 
     /// The size of the pieces that were written after the first `count`.
@@ -126,7 +126,7 @@ impl<'a> BulkCopy<'a> {
 
     pub(super) fn state(&self) -> CopyState {
         let mut state = self.state.clone();
-        state.lanes.extend(self.started.values().cloned());
+        state.tasks.extend(self.started.values().cloned());
         state
     }
 
@@ -137,7 +137,7 @@ impl<'a> BulkCopy<'a> {
             self.start_workers();
             match host.until(self.next_progress, self.workers.next()).await {
                 Some(ended) => {
-                    let (turn, outcome) = ended.expect("a started lane has a worker");
+                    let (turn, outcome) = ended.expect("a started task has a worker");
                     self.on_turn_ended(turn, outcome)?;
                 }
                 None => {
@@ -151,28 +151,28 @@ impl<'a> BulkCopy<'a> {
 
     fn start_workers(&mut self) {
         while self.started.len() < WORKERS
-            && let Some(lane) = self.state.lanes.pop()
+            && let Some(task) = self.state.tasks.pop()
         {
             self.turns += 1;
             let turn = self.turns;
-            self.started.insert(turn, lane.clone());
+            self.started.insert(turn, task.clone());
             let copier = Rc::clone(&self.copier);
-            self.workers.push(async move { (turn, copier.copy_piece(lane).await) }.boxed_local());
+            self.workers.push(async move { (turn, copier.copy_piece(task).await) }.boxed_local());
         }
     }
 
     fn on_turn_ended(&mut self, turn: u64, outcome: Result<Copied>) -> Result {
-        let lane = self.started.remove(&turn).expect("the turn was started");
+        let task = self.started.remove(&turn).expect("the turn was started");
         let Copied { piece, rest, failure } = outcome.unwrap_or_else(|error| Copied {
             piece: None,
-            rest: lane,
+            rest: task,
             failure: Some(error),
         });
         self.state.pieces.extend(piece);
         if !rest.portions.is_empty() {
-            // A lane whose region is away lets the others go first.
-            let place = if failure.is_some() { 0 } else { self.state.lanes.len() };
-            self.state.lanes.insert(place, rest);
+            // A task whose region is away lets the others go first.
+            let place = if failure.is_some() { 0 } else { self.state.tasks.len() };
+            self.state.tasks.insert(place, rest);
         }
         failure.map_or(Ok(()), Err)
     }
@@ -185,14 +185,14 @@ impl<'a> BulkCopy<'a> {
 
     /// Nothing tells the size of a backlog, so its progress is that through the keys.
     fn fraction_done(&self) -> f64 {
-        let CopyState { lanes, estimated_bytes, first_lanes, .. } = &self.state;
+        let CopyState { tasks, estimated_bytes, first_tasks, .. } = &self.state;
         match self.period.is_base() {
             true => self.copied_bytes() as f64 / *estimated_bytes as f64,
-            false => 1.0 - (lanes.len() + self.started.len()) as f64 / *first_lanes as f64,
+            false => 1.0 - (tasks.len() + self.started.len()) as f64 / *first_tasks as f64,
         }
     }
 
-    fn progress(&self) -> CopyProgress {
+    pub(super) fn progress(&self) -> CopyProgress {
         let (began, done_before) = self.began;
         let done = self.fraction_done();
         let elapsed = self.copier.host.clock.now() - began;

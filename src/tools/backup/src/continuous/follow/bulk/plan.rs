@@ -1,4 +1,4 @@
-//! Divides the keys of a base or a backlog into lanes.
+//! Divides the keys of a base or a backlog into tasks.
 
 use bytes::Bytes;
 use client::ScanOptions;
@@ -8,22 +8,22 @@ use proto::limits::KEY_BYTES_MAX;
 use rangemap::RangeMap;
 
 use super::CopyState;
-use super::portions::{Lane, Portion};
+use super::portions::{Portion, Task};
 use crate::cluster::Cluster;
 use crate::continuous::names::Part;
 use crate::continuous::pieces::piece_bytes_for;
 use crate::error::Result;
 use crate::format::{KeyRange, Outline, Section};
 
-/// The most lanes of one section.
-const LANES_MAX: usize = 64;
-/// However few data they have, there is a lane for this many regions.
-const REGIONS_PER_LANE: usize = 16;
-/// The lanes that are searched for a first raw key at once.
+/// The most tasks of one section.
+const TASKS_MAX: usize = 64;
+/// However few data they have, there is a task for this many regions.
+const REGIONS_PER_TASK: usize = 16;
+/// The tasks that are searched for a first raw key at once.
 const SEARCHES_MAX: usize = 16;
 
-/// The size of the data with one prefix, and the keys at which their lanes begin.
-pub(super) struct Layout {
+/// The size of the data with one prefix, and the keys at which their tasks begin.
+pub(crate) struct Layout {
     prefix: Bytes,
     estimated_bytes: u64,
     piece_bytes: u64,
@@ -33,7 +33,7 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    pub(super) async fn read(
+    pub(crate) async fn read(
         cluster: &dyn Cluster,
         prefix: Bytes,
         piece_bytes: Option<u64>,
@@ -53,43 +53,43 @@ impl Layout {
         })
     }
 
-    /// The lanes of raw data that have any key now. The others get all their keys as changes.
-    pub(super) async fn find_raw_lanes(&self, cluster: &dyn Cluster) -> Result<Vec<Lane>> {
+    /// The tasks of raw data that have any key now. The others get all their keys as changes.
+    pub(crate) async fn find_raw_tasks(&self, cluster: &dyn Cluster) -> Result<Vec<Task>> {
         let mut searches = Vec::new();
         for section in Section::ALL {
             let Some(cf) = section.raw_cf() else { continue };
             let all_keys = Portion::of_values(section, KeyRange::prefix(&self.prefix));
-            for lane in cut_into_lanes(vec![all_keys], &self.raw_cuts) {
+            for task in cut_into_tasks(vec![all_keys], &self.raw_cuts) {
                 searches.push(async move {
-                    let KeyRange { start, end } = lane.portions[0].keys();
+                    let KeyRange { start, end } = task.portions[0].keys();
                     let first_key = ScanOptions {
                         limit: Some(1),
                         keys_only: true,
                         ..ScanOptions::range(start, end)
                     };
-                    cluster.scan_raw(cf, first_key).next().await.map(|found| found.map(|_| lane))
+                    cluster.scan_raw(cf, first_key).next().await.map(|found| found.map(|_| task))
                 });
             }
         }
-        let found: Vec<Option<Lane>> =
+        let found: Vec<Option<Task>> =
             stream::iter(searches).buffered(SEARCHES_MAX).try_collect().await?;
         Ok(found.into_iter().flatten().collect())
     }
 
-    pub(super) fn plan_base(
+    pub(crate) fn plan_base(
         &self,
         base: Part,
         outline: &Outline,
-        raw_lanes: Vec<Lane>,
+        raw_tasks: Vec<Task>,
     ) -> CopyState {
         let all_keys = Portion::of_values(Section::Transactional, KeyRange::prefix(&self.prefix));
-        let mut lanes = cut_into_lanes(vec![all_keys], &self.transactional_cuts);
-        lanes.extend(raw_lanes);
-        self.state(base, outline, lanes)
+        let mut tasks = cut_into_tasks(vec![all_keys], &self.transactional_cuts);
+        tasks.extend(raw_tasks);
+        self.state(base, outline, tasks)
     }
 
     /// Plans the commits of the `changed` ranges, and the values of those that the outline clears.
-    pub(super) fn plan_backlog(
+    pub(crate) fn plan_backlog(
         &self,
         period: Part,
         outline: &Outline,
@@ -107,15 +107,15 @@ impl Layout {
             true => Portion::of_values(section, KeyRange::of_places(places)),
             false => Portion::of_commits(KeyRange::of_places(places), period.after),
         });
-        self.state(period, outline, cut_into_lanes(portions.collect(), &self.transactional_cuts))
+        self.state(period, outline, cut_into_tasks(portions.collect(), &self.transactional_cuts))
     }
 
-    fn state(&self, period: Part, outline: &Outline, mut lanes: Vec<Lane>) -> CopyState {
-        // Workers take the last lane first.
-        lanes.reverse();
+    fn state(&self, period: Part, outline: &Outline, mut tasks: Vec<Task>) -> CopyState {
+        // Workers take the last task first.
+        tasks.reverse();
         CopyState {
-            first_lanes: lanes.len() as u64,
-            lanes,
+            first_tasks: tasks.len() as u64,
+            tasks,
             pieces: Vec::new(),
             outline: outline.encode(period),
             piece_bytes: self.piece_bytes,
@@ -124,35 +124,35 @@ impl Layout {
     }
 }
 
-/// Chooses among the starts of regions so that lanes have equally many, and about a piece or more.
+/// Chooses among the starts of regions so that tasks have equally many, and about a piece or more.
 fn choose_cuts(mut starts: Vec<Bytes>, keys: &KeyRange, pieces: usize) -> Vec<Bytes> {
     starts.retain(|start| {
         start.len() <= KEY_BYTES_MAX && *start > keys.start && keys.contains(start)
     });
     starts.dedup();
     let regions = starts.len() + 1;
-    let lanes = pieces.max(regions / REGIONS_PER_LANE).clamp(1, LANES_MAX);
-    let regions_per_lane = regions.div_ceil(lanes);
-    starts.into_iter().skip(regions_per_lane - 1).step_by(regions_per_lane).collect()
+    let tasks = pieces.max(regions / REGIONS_PER_TASK).clamp(1, TASKS_MAX);
+    let regions_per_task = regions.div_ceil(tasks);
+    starts.into_iter().skip(regions_per_task - 1).step_by(regions_per_task).collect()
 }
 
-/// Both the portions and the cuts are in ascending order, and so are the lanes.
-fn cut_into_lanes(mut portions: Vec<Portion>, cuts: &[Bytes]) -> Vec<Lane> {
-    let mut lanes = Vec::new();
+/// Both the portions and the cuts are in ascending order, and so are the tasks.
+fn cut_into_tasks(mut portions: Vec<Portion>, cuts: &[Bytes]) -> Vec<Task> {
+    let mut tasks = Vec::new();
     for cut in cuts.iter().rev().chain([&Bytes::new()]) {
-        let mut lane = Lane::default();
+        let mut task = Task::default();
         while let Some(last) = portions.pop() {
             let (before, behind) = last.split_at(cut);
-            lane.portions.extend(behind);
+            task.portions.extend(behind);
             if let Some(before) = before {
                 portions.push(before);
                 break;
             }
         }
-        lanes.extend((!lane.portions.is_empty()).then_some(lane));
+        tasks.extend((!task.portions.is_empty()).then_some(task));
     }
-    lanes.reverse();
-    lanes
+    tasks.reverse();
+    tasks
 }
 
 #[cfg(test)]
@@ -164,25 +164,25 @@ mod tests {
     }
 
     #[test]
-    fn lanes_have_all_portions_and_end_at_the_cuts() {
+    fn tasks_have_all_portions_and_end_at_the_cuts() {
         let portions = vec![portion("", "b"), portion("c", "e"), portion("x", "")];
-        let lanes = cut_into_lanes(portions, &["d".into(), "e".into(), "m".into()]);
+        let tasks = cut_into_tasks(portions, &["d".into(), "e".into(), "m".into()]);
         let expected = [
             vec![portion("c", "d"), portion("", "b")],
             vec![portion("d", "e")],
             vec![portion("x", "")],
         ];
-        assert_eq!(lanes, expected.map(|portions| Lane { portions }));
+        assert_eq!(tasks, expected.map(|portions| Task { portions }));
     }
 
     #[test]
-    fn the_number_of_lanes_follows_the_data_and_the_regions_up_to_a_limit() {
-        let lanes = |regions: usize, pieces| {
+    fn the_number_of_tasks_follows_the_data_and_the_regions_up_to_a_limit() {
+        let tasks = |regions: usize, pieces| {
             let starts = (1..regions).map(|number| format!("{number:05}").into()).collect();
             choose_cuts(starts, &KeyRange::default(), pieces).len() + 1
         };
         assert_eq!(
-            [lanes(1, 100), lanes(8, 0), lanes(8, 4), lanes(160, 0), lanes(10_000, 1024)],
+            [tasks(1, 100), tasks(8, 0), tasks(8, 4), tasks(160, 0), tasks(10_000, 1024)],
             [1, 1, 4, 10, 64]
         );
     }

@@ -1,4 +1,4 @@
-//! Reads the portions of a lane into one piece.
+//! Reads the portions of a task into one piece.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -67,12 +67,12 @@ impl Portion {
 
 /// Portions of one section, in descending order.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Lane {
+pub(crate) struct Task {
     #[prost(message, repeated, tag = "1")]
     pub(super) portions: Vec<Portion>,
 }
 
-impl Lane {
+impl Task {
     /// Replaces the first portion by others, which are in ascending order.
     fn replace_first(&mut self, portions: Vec<Portion>) {
         self.portions.pop();
@@ -80,10 +80,10 @@ impl Lane {
     }
 }
 
-/// The result of one turn of a lane.
+/// The result of one turn of a task.
 pub(super) struct Copied {
     pub(super) piece: Option<WrittenPiece>,
-    pub(super) rest: Lane,
+    pub(super) rest: Task,
     /// Why the piece has ended early.
     pub(super) failure: Option<Error>,
 }
@@ -100,42 +100,42 @@ pub(super) struct Copier<'a> {
 }
 
 impl Copier<'_> {
-    /// Reads a lane until a piece is full. If the cluster fails, the piece ends with what was read.
-    /// After any other error, the lane has to be read again.
-    pub(super) async fn copy_piece(&self, mut lane: Lane) -> Result<Copied> {
+    /// Reads a task until a piece is full. If the cluster fails, the piece ends with what was read.
+    /// After any other error, the task has to be read again.
+    pub(super) async fn copy_piece(&self, mut task: Task) -> Result<Copied> {
         // No other piece has this number, whatever became of earlier followers.
         let number = self.cluster.timestamp().await?;
         let writer = PieceWriter::new(&self.host.files, &self.directory, self.period, number);
         let mut sink =
             Sink { copier: self, writer: ready(Ok(writer)).boxed(), bytes: 0, has_failed: false };
-        let failure = self.fill(&mut sink, &mut lane).await.err();
+        let failure = self.fill(&mut sink, &mut task).await.err();
         let piece = sink.publish().await?;
-        Ok(Copied { piece, rest: lane, failure: failure.map(Error::from) })
+        Ok(Copied { piece, rest: task, failure: failure.map(Error::from) })
     }
 
-    async fn fill(&self, sink: &mut Sink<'_>, lane: &mut Lane) -> client::Result<()> {
+    async fn fill(&self, sink: &mut Sink<'_>, task: &mut Task) -> client::Result<()> {
         while sink.has_room()
-            && let Some(first) = lane.portions.last().cloned()
+            && let Some(first) = task.portions.last().cloned()
         {
             match first.commits_after {
                 Some(after) => {
                     let page = self.read_commits(&first, after).await?;
                     let (versions, rest) = take_commits(first, page, self.period.up_to)?;
                     sink.append(versions).await;
-                    lane.replace_first(rest);
+                    task.replace_first(rest);
                 }
-                None => self.copy_values(first, sink, lane).await?,
+                None => self.copy_values(first, sink, task).await?,
             }
         }
         Ok(())
     }
 
-    /// Scans the first portion of a lane until its end, or until the piece is full.
+    /// Scans the first portion of a task until its end, or until the piece is full.
     async fn copy_values(
         &self,
         mut portion: Portion,
         sink: &mut Sink<'_>,
-        lane: &mut Lane,
+        task: &mut Task,
     ) -> client::Result<()> {
         let section = Section::ALL[portion.section as usize];
         let timestamp = self.period.up_to;
@@ -150,7 +150,7 @@ impl Copier<'_> {
             )
             .await;
             let (_, rest) = portion.split_at_end(&read_until.unwrap_or_default());
-            lane.replace_first(Vec::from_iter(rest.clone()));
+            task.replace_first(Vec::from_iter(rest.clone()));
             let Some(rest) = rest else { break };
             portion = rest;
         }
@@ -184,7 +184,8 @@ impl Copier<'_> {
 /// Returns the versions of a page that can be written now, and what is left of its portion.
 ///
 /// A store ends a page below `up_to` if it has too many versions of its keys. Such a page is of no
-/// use unless it has only one key, so its keys are divided around the one in the middle of its bytes.
+/// use unless it has only one key, so its keys are divided around the one in the middle of its
+/// bytes.
 fn take_commits(
     portion: Portion,
     page: ChangesResponse,

@@ -1,15 +1,16 @@
 //! The lock of a directory: a sequence of numbered [`objects`], each created only if it is absent.
 //!
-//! Its holder adds one every [`RENEWAL_INTERVAL`]. Another process takes the lease over by adding the
-//! next one, once it has seen no new one for [`TAKEOVER_TIME`]. Each measures durations with its own
-//! clock, and the objects hold no time. They also list the holder's multipart uploads, which a
-//! successor aborts, and have the note of [`crate::files::Versioned`].
+//! Its holder adds one every [`RENEWAL_INTERVAL`]. Another process takes the lease over by adding
+//! the next one, once it has seen no new one for [`TAKEOVER_TIME`]. Each measures durations with
+//! its own clock, and the objects hold no time. They also list the holder's multipart uploads,
+//! which a successor aborts, and have the note of [`crate::files::Versioned`].
 //!
 //! # Invariants
 //! 1. A write or removal is sent only within a third of [`TAKEOVER_TIME`] after a successful
 //!    renewal was sent. So it has the other two thirds to arrive before a successor begins.
-//! 2. Old objects are removed in ascending order, and a renewal counts only if the holder's previous
-//!    object still exists after it. So no number that a successor has used is taken for a free one.
+//! 2. Old objects are removed in ascending order, and a renewal counts only if the holder's
+//!    previous object still exists after it. So no number that a successor has used is taken for a
+//!    free one.
 //! 3. A lease is lost only if another holder has appeared, or its objects were removed. An outage
 //!    does not end it.
 //! 4. A lease that is lost or released is never held again.
@@ -249,8 +250,8 @@ impl Lease {
     }
 }
 
-/// Waits until no holder renews the lease. Returns the last object of an earlier release and that of
-/// this one, with their numbers, as far as they exist.
+/// Waits until no holder renews the lease. Returns the last object of an earlier release and that
+/// of this one, with their numbers, as far as they exist.
 async fn wait_until_free(
     objects: &LeaseObjects,
     takeover_time: Duration,

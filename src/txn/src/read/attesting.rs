@@ -1,6 +1,6 @@
-//! The first step of a store that vouches for ranges without reading them.
+//! The first step of a store that attests to ranges without reading them.
 //!
-//! To vouch for a range up to a timestamp is to read it at that timestamp. So the same order holds
+//! To attest to a range up to a timestamp is to read it at that timestamp. So the same order holds
 //! as for any read ([`crate::concurrency`]): `max_ts`, the memory locks, and then the stored data,
 //! for which the summaries of the regions stand here.
 
@@ -11,8 +11,8 @@ use crate::concurrency::Concurrency;
 use crate::time_stamp::TimeStamp;
 
 /// Raises `max_ts` to `up_to`. Returns the encoded keys of the memory locks in a range, whose
-/// regions must not be vouched for.
-pub fn memory_locks_for_vouching(
+/// regions must not be attested to.
+pub fn memory_locks_for_attesting(
     concurrency: &dyn Concurrency,
     range: &KeyRange,
     up_to: TimeStamp,

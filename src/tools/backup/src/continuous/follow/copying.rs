@@ -1,20 +1,20 @@
 //! How the follower begins a bulk copy, takes it up after a restart, and finishes it.
 //!
 //! A copy begins with a checkpoint, before any file behind it. Until it is finished, the head stays
-//! as it is, the catalogue lacks it, and the backup's barrier holds the versions that the copy needs.
+//! as it is, the catalogue lacks it, and the backup's barrier holds the versions that the copy
+//! needs.
 
 use client::core::txn::physical_ms;
 use proto::flotillapb::HistoryResponse;
 
-use super::plan::Layout;
-use super::{BulkCopy, CopyState};
+use super::Follower;
+use super::bulk::{BulkCopy, CopyState, Layout};
+use super::chain::{Chain, Interruption};
+use super::checkpoint::Checkpoint;
+use super::gaps::{destroyed_during_copy, ending_break};
+use super::raw::RawChanges;
 use crate::breaks;
 use crate::continuous::catalogue::{Catalogue, ChainEntry, Outage};
-use crate::continuous::follow::Follower;
-use crate::continuous::follow::chain::{Chain, Interruption};
-use crate::continuous::follow::checkpoint::Checkpoint;
-use crate::continuous::follow::gaps::{destroyed_during_copy, ending_break};
-use crate::continuous::follow::raw::RawChanges;
 use crate::continuous::names::Part;
 use crate::continuous::pieces::{PieceWriter, WrittenPiece};
 use crate::error::{Result, unless_damaged};
@@ -24,7 +24,7 @@ use crate::raw_feed::RawFeed;
 
 impl<'a> Follower<'a> {
     /// Begins a new chain, whose base is still to be copied.
-    pub(in crate::continuous::follow) async fn begin_base(&mut self) -> Result {
+    pub(super) async fn begin_base(&mut self) -> Result {
         // From now on the stores note changed raw keys, and the versions are held.
         let now = self.cluster.timestamp().await?;
         self.prepare_new_chain(now).await?;
@@ -35,14 +35,14 @@ impl<'a> Follower<'a> {
         let mut feed = self.raw_feed().await?;
         feed.skip_to_present().await?;
         let layout = Layout::read(self.cluster, self.prefix(), self.piece_bytes).await?;
-        let raw_lanes = layout.find_raw_lanes(self.cluster).await?;
-        let raw_state = RawState { read_after: 0, has_data: !raw_lanes.is_empty() };
+        let raw_tasks = layout.find_raw_tasks(self.cluster).await?;
+        let raw_state = RawState { read_after: 0, has_data: !raw_tasks.is_empty() };
 
         let id = self.cluster.timestamp().await?;
         self.registration.begin(id).await?;
         let base = Part::base(id, id);
         let outline = Outline { raw: Some(raw_state), ..Outline::default() };
-        let state = layout.plan_base(base, &outline, raw_lanes);
+        let state = layout.plan_base(base, &outline, raw_tasks);
         let chain = Chain::new(
             self.cluster,
             self.prefix(),
@@ -58,7 +58,7 @@ impl<'a> Follower<'a> {
 
     /// Leaves the commits that the chain's watch has not read to a copy, and lets the chain go on
     /// from the present.
-    pub(in crate::continuous::follow) async fn begin_backlog(
+    pub(super) async fn begin_backlog(
         &mut self,
         period: Part,
     ) -> std::result::Result<(), Interruption> {
@@ -106,10 +106,7 @@ impl<'a> Follower<'a> {
 
     /// Goes on with the unfinished copy of the directory, and with the chain behind it, if both are
     /// intact and the cluster allows it. Returns whether they are.
-    pub(in crate::continuous::follow) async fn resume_copy(
-        &mut self,
-        history: &HistoryResponse,
-    ) -> Result<bool> {
+    pub(super) async fn resume_copy(&mut self, history: &HistoryResponse) -> Result<bool> {
         let Some(period) = self.directory.unfinished_copy() else { return Ok(false) };
         let Some(mut checkpoint) = Checkpoint::read(&self.directory)? else { return Ok(false) };
         let Some(state) = checkpoint.copy.take() else { return Ok(false) };
@@ -145,10 +142,7 @@ impl<'a> Follower<'a> {
 
     /// The files that readers see end the last chain. A chain without a base is none of the
     /// catalogue, so a loss during its base is recorded for the chain before it.
-    pub(in crate::continuous::follow) fn record_end_during_copy(
-        &mut self,
-        end: &ChainEnd,
-    ) -> Result {
+    pub(super) fn record_end_during_copy(&mut self, end: &ChainEnd) -> Result {
         if self.directory.unfinished_copy().is_some_and(Part::is_base) {
             self.host.notice(Notice::BaseGivenUp(end));
         }
@@ -189,10 +183,7 @@ impl<'a> Follower<'a> {
 
     /// Makes the copy a part of the backup, and with it the files behind it. `history` was read
     /// after all pieces were, and has no break that ends the chain.
-    pub(in crate::continuous::follow) async fn finish_copy(
-        &mut self,
-        history: &HistoryResponse,
-    ) -> Result {
+    pub(super) async fn finish_copy(&mut self, history: &HistoryResponse) -> Result {
         let (chain, copy) = self.chain.as_ref().zip(self.copy.as_ref()).expect("a copy is read");
         let period = copy.period;
         let position = chain.position;
