@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use client::Client;
 use nix::sys::signal::Signal;
+use security::Security;
 use serde_json::Value;
 
 use crate::harness::background::Background;
@@ -265,6 +266,29 @@ async fn raw_data_are_followed_from_their_first_key_and_across_a_restart() {
         cluster.run("put b unfollowed").ends(0);
     }
     assert_eq!(followed.files("base").len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restart_copies_a_backlog_in_pieces_and_no_unchanged_raw_data() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(patient()).await;
+    let dir = &directory(&cluster);
+    let followed = Followed { cluster: &cluster, dir };
+    cluster.run("load --generate 100 --value-bytes 20000").ends(0);
+    followed.follow(&[]).stop(Signal::SIGTERM).ends(0);
+    assert!(followed.files("piece").is_empty(), "a small base is one file");
+    cluster.run("load --generate 1600 --value-bytes 20000 --txn").ends(0);
+    cluster.run("put changed value").ends(0);
+
+    let mut follower = followed.follow(&[]);
+    followed.check_now(&client).await;
+    follower.prints("reading the backlog", 1);
+    follower.stop(Signal::SIGTERM).ends(0).says("the backup reaches until");
+    assert!(followed.files("piece").len() >= 4);
+    assert_eq!(cluster.json(&["backup", "verify", dir])["raw"]["keys"], 101);
+    assert_eq!(followed.files("base").len(), 1);
+    let metrics = Security::default().get(cluster.stores[0].address(), "/metrics").await.unwrap();
+    assert!(metrics.contains("flotilla_raw_rescan_keys_total 0\n"), "{metrics}");
 }
 
 #[test]

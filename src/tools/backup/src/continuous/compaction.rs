@@ -14,9 +14,9 @@ use super::directory::Directory;
 use super::merge::{self, ChangesFile};
 use super::moment::Moment;
 use super::names::Part;
-use super::pieces::{PieceWriter, piece_bytes_for};
+use super::pieces::{PieceWriter, WrittenPiece, piece_bytes_for};
 use crate::error::{Error, Result};
-use crate::format::{Block, Outline, Piece, Version};
+use crate::format::{Block, Outline, Version};
 use crate::host::Host;
 use crate::notice::{Notice, Removal};
 
@@ -95,15 +95,25 @@ impl Compaction<'_> {
     fn add_base(&self, chain: &mut Directory, at: u64) -> Result<Part> {
         let moment = chain.open(at)?;
         let base = Part::base(moment.header.created, at);
-        let pieces = self.write_pieces(chain, base, &moment)?;
-        chain.write_base(&moment.header, &pieces)?;
+        let piece_bytes = self.piece_bytes.unwrap_or(piece_bytes_for(moment.file_bytes));
+        let written = self.write_pieces(chain, &moment, piece_bytes)?;
+        let unneeded = chain.write_base(&moment.header, &written, piece_bytes)?;
         chain.add_to_listing(base)?;
-        chain.pieces.extend(pieces.iter().map(|piece| ((base, piece.number), piece.file_bytes)));
+        if unneeded.is_empty() {
+            let sizes = written.iter().map(|one| ((base, one.piece.number), one.piece.file_bytes));
+            chain.pieces.extend(sizes);
+        }
+        unneeded.into_iter().try_for_each(|name| chain.remove_file(name))?;
         Ok(base)
     }
 
-    fn write_pieces(&self, chain: &Directory, base: Part, moment: &Moment) -> Result<Vec<Piece>> {
-        let piece_bytes = self.piece_bytes.unwrap_or(piece_bytes_for(moment.file_bytes));
+    fn write_pieces(
+        &self,
+        chain: &Directory,
+        moment: &Moment,
+        piece_bytes: u64,
+    ) -> Result<Vec<WrittenPiece>> {
+        let base = Part::base(moment.header.created, moment.header.timestamp);
         let new_writer =
             |number: usize| PieceWriter::new(&chain.files, &chain.path, base, number as u64);
         let mut written = Vec::new();
@@ -120,7 +130,7 @@ impl Compaction<'_> {
             }
         }
         written.extend(writer.publish()?);
-        Ok(written.into_iter().map(|written| written.piece).collect())
+        Ok(written)
     }
 
     fn thin_out_bases(&self, chain: &mut Directory) -> Result {

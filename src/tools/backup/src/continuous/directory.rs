@@ -19,6 +19,7 @@ use super::catalogue::Catalogue;
 use super::merge::{self, ChangesFile};
 use super::moment::Moment;
 use super::names::{CheckpointName, HEAD, Name, Part, Revision};
+use super::pieces::{Pieces, WrittenPiece};
 use super::records::{Head, RecordFiles};
 use crate::error::{Error, Result, unless_damaged};
 use crate::files::{Files, Kind, Output};
@@ -285,11 +286,29 @@ impl Directory {
         unless_damaged(self.open_base(base).map(|moment| moment.header))
     }
 
-    /// Writes the manifest of a base, but does not add it to the listing.
-    pub(super) fn write_base(&self, header: &Header, pieces: &[Piece]) -> Result {
-        self.write(Part::base(header.created, header.timestamp), |output| {
-            write_manifest(output.cursor(), header, pieces).map_err(output.error())
-        })
+    /// Writes a base of these pieces, but does not add it to the listing. Returns the pieces that
+    /// it does not need.
+    ///
+    /// Data of less than `piece_bytes` become an ordinary backup, which every release reads, also
+    /// from a pipe. Otherwise the base is a manifest.
+    pub(super) fn write_base(
+        &self,
+        header: &Header,
+        written: &[WrittenPiece],
+        piece_bytes: u64,
+    ) -> Result<Vec<Name>> {
+        let owner = Part::base(header.created, header.timestamp);
+        let pieces = Vec::from_iter(written.iter().map(|written| written.piece));
+        let data_bytes: u64 = written.iter().map(|written| written.totals().bytes).sum();
+        if data_bytes >= piece_bytes {
+            self.write(owner, |output| {
+                write_manifest(output.cursor(), header, &pieces).map_err(output.error())
+            })?;
+            return Ok(Vec::new());
+        }
+        let stored = Pieces::new(&self.files, &self.path_of(owner), owner, &pieces);
+        self.write(owner, |output| stored.write_as_one_file(output, header))?;
+        Ok(pieces.iter().map(|piece| Name::Piece { owner, number: piece.number }).collect())
     }
 
     /// Writes a file, but does not [add it to the listing](Self::add_to_listing).

@@ -2,7 +2,7 @@
 //!
 //! Terms:
 //! - A *base* has all data of one moment. A *file of changes* has the versions of a period
-//!   (`format/changes.rs`). A base, and a large file of changes, is a *manifest* that lists the
+//!   (`format/changes.rs`). A large base or file of changes is a *manifest* that lists the
 //!   [`pieces`] in which its data are.
 //! - A *chain* is a base that was saved from the cluster, the periods that follow it, and the bases
 //!   that were computed from these. It is named by the timestamp of its first base.

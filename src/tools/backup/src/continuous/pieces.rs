@@ -3,17 +3,21 @@
 //! A piece belongs to the backup only once a manifest lists it. Pieces are opened one after the
 //! other, so a base of any size takes one open file.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use admin::text;
 use bytes::Bytes;
+use client::Entry;
 
 use super::names::{Name, Part};
 use crate::error::{Error, Result};
-use crate::files::{Cursor, Files};
-use crate::format::{ChangesReader, ChangesWriter, Piece, Section, Totals, Version};
+use crate::files::{Cursor, Files, Output};
+use crate::format::{
+    ChangesReader, ChangesWriter, Header, Piece, Section, Totals, Version, Writer,
+};
 use crate::partial_file::PartialFile;
 
 /// Such a piece is one request to an object store.
@@ -187,6 +191,23 @@ impl Pieces {
 
     pub(super) fn file_bytes(&self) -> u64 {
         self.listed.iter().map(|piece| piece.file_bytes).fold(0, u64::saturating_add)
+    }
+
+    /// Writes the pieces of a small base as an ordinary backup.
+    pub(super) fn write_as_one_file(&self, output: &Output, header: &Header) -> Result {
+        let mut reader = self.read();
+        let mut entries: BTreeMap<Section, Vec<Entry>> = BTreeMap::new();
+        while let Some(Version { section, key, value, expires_at_ms, .. }) =
+            reader.next_version()?
+        {
+            let value = value.expect("a base has no deletes");
+            entries.entry(section).or_default().push(Entry { key, value, expires_at_ms });
+        }
+        let mut writer = Writer::start(output.cursor(), header.clone()).map_err(output.error())?;
+        for (section, entries) in entries {
+            writer.append(section, &entries).map_err(output.error())?;
+        }
+        writer.finish().map_err(output.error())
     }
 
     pub(super) fn read(&self) -> PiecesReader {

@@ -1,5 +1,5 @@
 //! The format of a backup file: a header, compressed blocks of entries, and an end with the
-//! totals. The base of a continuous backup is a manifest instead: a header, and its pieces.
+//! totals. A large base of a continuous backup is a manifest instead: a header, and its pieces.
 //!
 //! Reader and writer hold one block in memory.
 

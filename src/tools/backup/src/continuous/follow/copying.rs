@@ -15,7 +15,7 @@ use super::gaps::{destroyed_during_copy, ending_break};
 use super::raw::RawChanges;
 use crate::breaks;
 use crate::continuous::catalogue::{Catalogue, ChainEntry, Outage};
-use crate::continuous::names::Part;
+use crate::continuous::names::{Name, Part};
 use crate::continuous::pieces::{PieceWriter, WrittenPiece};
 use crate::error::{Result, unless_damaged};
 use crate::format::{Outline, RawState, Summary, Version};
@@ -196,17 +196,19 @@ impl<'a> Follower<'a> {
             enter_copy(catalogue, period, position, is_exact_base);
             catalogue.add_destroyed(destroyed_during_copy(history, period, &prefix));
         })?;
-        self.write_manifest(copy)?;
+        let unneeded = self.publish(copy)?;
         let checkpoint = chain.checkpoint();
         self.write_checkpoint(checkpoint, None)?;
 
         self.copy = None;
         self.registration.held_by_copy = None;
         self.chain.as_mut().expect("the chain has stayed").on_copy_finished();
+        unneeded.into_iter().try_for_each(|name| self.directory.remove_file(name))?;
         self.finish_file(position, is_exact_base.then_some(period.up_to)).await
     }
 
-    fn write_manifest(&self, copy: &BulkCopy<'_>) -> Result {
+    /// Writes the file of the base or the backlog. Returns the pieces that it does not need.
+    fn publish(&self, copy: &BulkCopy<'_>) -> Result<Vec<Name>> {
         let period = copy.period;
         let mut written = copy.state.pieces.clone();
         WrittenPiece::sort(&mut written);
@@ -215,16 +217,19 @@ impl<'a> Follower<'a> {
             let largest_entry = written.iter().map(|piece| piece.largest_entry).max().unwrap_or(0);
             let outline = Outline { largest_entry, pieces, ..copy.outline.clone() };
             let no_versions = std::iter::empty::<Result<Version>>();
-            return self.directory.write_changes(period, &outline, no_versions);
+            return self
+                .directory
+                .write_changes(period, &outline, no_versions)
+                .map(|()| Vec::new());
         }
         let header = self.header(period.up_to);
-        self.directory.write_base(&header, &pieces)?;
+        let unneeded = self.directory.write_base(&header, &written, copy.state.piece_bytes)?;
         let mut summary = Summary::new(header, pieces.iter().map(|piece| piece.file_bytes).sum());
         for piece in &written {
             summary.totals[piece.section as usize].append(piece.totals());
         }
         self.host.notice(Notice::BaseSaved(&self.directory.path_of(period), &summary));
-        Ok(())
+        Ok(unneeded)
     }
 }
 

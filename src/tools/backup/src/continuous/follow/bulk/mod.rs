@@ -52,7 +52,7 @@ pub(crate) struct CopyState {
     pub(super) outline: Vec<u8>,
     /// The size of the keys and values at which a piece ends.
     #[prost(uint64, tag = "4")]
-    piece_bytes: u64,
+    pub(super) piece_bytes: u64,
     /// The size of the regions, and the number of tasks, at the beginning.
     #[prost(uint64, tag = "5")]
     estimated_bytes: u64,
