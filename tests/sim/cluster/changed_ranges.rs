@@ -19,7 +19,7 @@ use super::Cluster;
 use crate::invariants::Failure;
 use crate::layout::store_id;
 
-const PROPERTY: &str = "I12 a store attests only for what it knows to be unchanged";
+const PROPERTY: &str = "I12 a store attests only to what it knows to be unchanged";
 /// A real store checks its locks beside its answers, and not before each.
 const LOCK_CHECK_PER_MILLE: u64 = 700;
 
