@@ -8,7 +8,7 @@ import shlex
 import subprocess
 import uuid
 
-from dockerfile import Container, Image
+from dockerfile import OFFLINE_DEBIAN, Container, Image
 from harness import (
     CHECKOUT,
     COMMAND_SECONDS_MAX,
@@ -97,7 +97,7 @@ class NamespaceCompose:
         [file] = yaml_documents((CHECKOUT / "compose.yaml").read_text().replace("$$", "$"))
         self.services, self.hosts, self.processes = file["services"], {}, {}
         self.volumes = {name: temporary_directory() for name in file["volumes"]}
-        self.image = Image(test, prebuilt_context(), {"BASE_IMAGE": ""}, "prebuilt")
+        self.image = Image(test, prebuilt_context(), {"BASE_IMAGE": OFFLINE_DEBIAN}, "prebuilt")
         self.log_directory = temporary_directory()
         test.addCleanup(self.down)
 

@@ -13,6 +13,13 @@ from string import Template
 from harness import run, temporary_directory
 from host import Host, debian
 
+# The hosts reach no mirror. This apt-get installs a stand-in for the CA certificates, and nothing else.
+OFFLINE_DEBIAN = r"""
+RUN printf '%s\n' '#!/bin/sh -e' 'case "$*" in install*ca-certificates*) ;; *) exit 0 ;; esac' \
+    'mkdir -p /etc/ssl/certs' 'echo authorities >/etc/ssl/certs/ca-certificates.crt' >/usr/local/bin/apt-get \
+    && chmod +x /usr/local/bin/apt-get
+"""
+
 
 def stages(text):
     """The instructions of each stage by its name, beginning with FROM."""

@@ -79,7 +79,7 @@ def yaml_documents(text):
 
 
 def base_image():
-    """The name of a Docker image with Debian's required packages and apt, and nothing else."""
+    """The name of a Docker image with Debian's required packages, apt and CA certificates, and nothing else."""
     image = require("a Docker engine, root and a Debian mirror", CHECKOUT / "scripts/base-image")
     require("a Docker that runs containers", "docker", "run", "--rm", "--init", image, "true")
     return image

@@ -1,13 +1,13 @@
-"""The Dockerfile's default stage in a fresh checkout, with stand-ins for apt-get, the build tools and CA certificates."""
+"""The Dockerfile's stages in a fresh checkout, with stand-ins for apt-get, the build tools and CA certificates."""
 
+import os
 import shutil
 from unittest import TestCase
 
-from dockerfile import Container, Image, context_files
-from harness import CHECKOUT, attempt, base_image, clean_up, run, temporary_directory
+from dockerfile import OFFLINE_DEBIAN, Container, Image, context_files, stages
+from harness import CHECKOUT, attempt, base_image, clean_up, prebuilt_context, run, temporary_directory
 
 STAND_INS = r"""
-RUN mkdir -p /etc/ssl/certs && echo authorities >/etc/ssl/certs/ca-certificates.crt
 WORKDIR /usr/local/bin
 RUN for tool in apt-get strip rustc g++ ar; do ln -s /bin/true $tool; done
 RUN mkdir /librocksdb-sys-1 && echo db/c.cc >/librocksdb-sys-1/rocksdb_lib_sources.txt \
@@ -40,10 +40,35 @@ class InDocker(TestCase):
 
 class InNamespaces(TestCase):
     def test_the_default_stage_needs_no_package(self):
-        container = Container(Image(self, fresh_checkout(), {"BASE_IMAGE": "", "RUST_IMAGE": STAND_INS}))
+        container = Container(Image(self, fresh_checkout(), {"BASE_IMAGE": OFFLINE_DEBIAN, "RUST_IMAGE": STAND_INS}))
         self.assertEqual(run(*container.exec(*container.entrypoint, "built")), "built")
         self.assertEqual(run(*container.exec("cat", "/etc/ssl/certs/ca-certificates.crt")), "authorities")
         self.assertEqual(run(*container.exec("sh", "-c", "touch data && id -u && pwd")), "10001\n/var/lib/flotilla")
+
+    def test_the_stage_prebuilt_has_ca_certificates(self):
+        container = Container(Image(self, prebuilt_context(), {"BASE_IMAGE": OFFLINE_DEBIAN}, "prebuilt"))
+        self.assertEqual(run(*container.exec("cat", "/etc/ssl/certs/ca-certificates.crt")), "authorities")
+
+    def test_rocksdb_is_compiled_before_the_source_is_copied(self):
+        """Runs those instructions with the real Cargo, and with a compiler that only counts its calls."""
+        directory, tools = temporary_directory(), temporary_directory()
+        for name, script in {"g++": f"[ $1 = --version ] || echo >>{tools}/calls", "ar": "touch $2"}.items():
+            (tools / name).write_text(f"#!/bin/sh\n{script}\n")
+            (tools / name).chmod(0o755)
+        # The script cleans Cargo's target directory, which must not be that of the checkout.
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("CARGO_BUILD_")}
+        environment.update(PATH=f"{tools}:{os.environ['PATH']}", CXX="g++", CARGO_TARGET_DIR=str(tools / "target"))
+        build = stages((CHECKOUT / "Dockerfile").read_text())["build"]
+        for verb, rest in build[: build.index(("COPY", ". ."))]:
+            if verb == "COPY":
+                *sources, target = rest.split()
+                self.assertFalse([source for source in sources if source.endswith((".rs", "Cargo.toml"))])
+                run("install", "-D", "--target-directory", directory / target, *sources, cwd=CHECKOUT)
+            elif verb == "RUN" and "apt-get" not in rest:
+                run("sh", "-c", rest.replace(" /rocksdb", f" {tools}/rocksdb"), cwd=directory, env=environment)
+        (tools / "calls").unlink()
+        run(CHECKOUT / "scripts/rocksdb", tools / "rocksdb", env=environment)
+        self.assertFalse((tools / "calls").exists(), "the workspace needs another RocksDB")
 
     def test_the_context_holds_the_whole_workspace(self):
         checkout, context = fresh_checkout(), temporary_directory()
