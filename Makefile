@@ -301,7 +301,7 @@ project4c: ## stage 4c: rollback, status checks, resolving, scans
 
 RELEASE_CHECKS := test-releases test-upgrade test-interop-protobuf planted-compile test-planted many-seeds \
 	crash power-cuts backups-long test-s3-vendors test-large etcd-long etcd-suite forwarded-port real-input juicefs-aged kubernetes-api cargo-install \
-	fuzz-services fuzz
+	test-kubernetes fuzz-services fuzz
 .PHONY: release-check
 release-check: ## as root, for hours: all that `verify` leaves out; it goes on after a failure, and names each one
 	@failed=; \
@@ -323,6 +323,10 @@ test-upgrade: build ## from the binary of the previous release to this one and b
 .PHONY: test-large
 test-large: build ## as root: backups, a watch, growth and repair with 5 GB in small regions, beside a tenth of that: OPTIONS="--gigabytes 2"
 	$(TEST_ENV) tests/large/run $(OPTIONS)
+
+.PHONY: test-kubernetes
+test-kubernetes: build ## as root: the manual's commands in a real Kubernetes, under a checked load: CASES=nodes or CASES=separate
+	$(TEST_ENV) tests/kubernetes/run $(CASES)
 
 .PHONY: test-planted
 test-planted: deps ## the simulator and the tests must find every bug in tests/planted; BUG=Name tries one

@@ -24,6 +24,8 @@ metadata:
   name: flotilla-gateway
 spec:
   maxUnavailable: 1
+  # Otherwise two pods that crash could not be replaced by corrected ones.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {app.kubernetes.io/name: flotilla, app.kubernetes.io/component: gateway}
 ---
@@ -81,6 +83,9 @@ spec:
             - {name: FLOTILLA_KEY_PATH, value: /etc/flotilla/tls/gateway.key}
             - {name: FLOTILLA_ACCESS_PATH, value: /etc/flotilla/tls/access.toml}
           ports: [{name: grpc, containerPort: 23790}]
+          lifecycle:
+            # The port stays open until the service has stopped sending new connections to it.
+            preStop: {exec: {command: [sleep, "5"]}}
           startupProbe:
             httpGet: {path: /livez, port: grpc}
             periodSeconds: 2

@@ -15,6 +15,8 @@ metadata:
   name: flotilla-scheduler
 spec:
   maxUnavailable: 1
+  # Otherwise two pods that crash could not be replaced by corrected ones.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {app.kubernetes.io/name: flotilla, app.kubernetes.io/component: scheduler}
 ---

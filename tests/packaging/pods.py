@@ -10,7 +10,7 @@ import shutil
 import subprocess
 
 from compose import LOG_LINES_SHOWN
-from dockerfile import Container, Image
+from dockerfile import OFFLINE_DEBIAN, Container, Image
 from harness import CHECKOUT, COMMAND_SECONDS_MAX, attempt, prebuilt_context, temporary_directory, yaml_documents
 from host import Network, debian
 
@@ -105,7 +105,7 @@ class Cluster:
         [kustomization] = manifest("kustomization.yaml")
         objects = [one for name in kustomization["resources"] for one in manifest(name)]
         self.test, self.secrets, self.namespace = test, secrets, kustomization["namespace"]
-        self.image = Image(test, prebuilt_context(), {"BASE_IMAGE": ""}, "prebuilt")
+        self.image = Image(test, prebuilt_context(), {"BASE_IMAGE": OFFLINE_DEBIAN}, "prebuilt")
         self.network, self.log_directory, self.pods = Network(test), temporary_directory(), {}
         services = {one["metadata"]["name"]: one["spec"] for one in objects if one["kind"] == "Service"}
         for stateful_set in (one for one in objects if one["kind"] == "StatefulSet"):

@@ -80,7 +80,7 @@ class ApiServer(TestCase):
         print(host.sh("kubectl version"))
         host.sh(CONTROLLERS)
         # Pods that are less confined than the strictest standard asks are refused.
-        namespace, *steps = documented("docs/operate/kubernetes.md", "Start")
+        namespace, *steps = documented("docs/operate/kubernetes.md", "Start separate servers")
         host.type(*namespace)
         host.sh("kubectl label namespace flotilla pod-security.kubernetes.io/{enforce,warn}=restricted")
         for command, _ in steps:

@@ -9,12 +9,13 @@ from pathlib import Path
 from unittest import TestCase
 
 from harness import attempt, documented, eventually, packages, run, temporary_directory
-from pods import Cluster
+from pods import Cluster, manifest
 
 
 def documented_secrets():
     """Makes the certificates with the manual's commands, and returns the secret that its other command creates."""
-    commands = "\n".join(" ".join(step) for step in documented("docs/operate/kubernetes.md", "Start"))
+    steps = documented("docs/operate/kubernetes.md", "Start separate servers")
+    commands = "\n".join(" ".join(step) for step in steps)
     directory = temporary_directory()
     environment = {**os.environ, "PATH": f"{packages()}:{os.environ['PATH']}"}
     for command in re.findall(r"flotilla cert create.*", commands):
@@ -52,7 +53,7 @@ class Pods(TestCase):
         status = json.loads(eventually(self.flotilla, stores[0], "status", "-o", "json"))
         self.assertEqual([one["address"] for one in status["gateways"]], [f"{pod.dns_name}:23790" for pod in gateways])
         self.assertNotIn("share the host", str(status["warnings"]))
-        for command, shown in documented("docs/operate/kubernetes.md", "Use it"):
+        for command, shown in documented("docs/operate/kubernetes.md", "Use separate servers"):
             name, args = re.fullmatch(r"kubectl -n flotilla exec (\S+) -- (.*)", command).groups()
             printed = eventually(run, *pods[name].exec(*shlex.split(args, comments=True)))
             self.assertIn(shown, printed)
@@ -85,6 +86,10 @@ class Pods(TestCase):
         self.assertEqual([pod.delete() for pod in [others[0], others[-1]]], [0, 0])
         self.assertEqual(self.flotilla(moved[1], "--timeout=1m", "get", "moved", "--at", "now"), "yes")
         self.flotilla(moved[1], "--timeout=1m", "txn", "put moved twice")
+
+    def test_the_manifests_of_nodes_name_the_same_image(self):
+        [separate], [nodes] = manifest("kustomization.yaml"), manifest("nodes/kustomization.yaml")
+        self.assertEqual(nodes["images"], separate["images"])
 
     def test_pods_return_with_other_addresses(self):
         cluster = Cluster(self, documented_secrets())
