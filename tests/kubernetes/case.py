@@ -80,4 +80,4 @@ class Case:
         yield
         self.load.wait_for_progress()
         self.load.check()
-        self.report(f"  no write is lost; the longest pause was {self.load.take_longest_pause():.1f} s")
+        self.report(f"  no write is lost; longest pauses: {self.load.take_longest_pauses()}")

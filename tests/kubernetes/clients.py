@@ -67,8 +67,11 @@ class Client:
     def call_etcd(self, method: str, seconds: float, **fields: str) -> Any:
         """Each call has a new connection, for which the service chooses a pod."""
         body = json.dumps({name: b64encode(text.encode()).decode() for name, text in fields.items()})
-        connection = http.client.HTTPSConnection(self.etcd_host, PORT, timeout=seconds, context=self.tls)
+        # The service may choose a machine that is off. A short limit for connecting keeps that from hiding a real pause.
+        connection = http.client.HTTPSConnection(self.etcd_host, PORT, timeout=seconds / 10, context=self.tls)
         with contextlib.closing(connection):
+            connection.connect()
+            connection.sock.settimeout(seconds)
             connection.request("POST", f"/v3/kv/{method}", body, {"Content-Type": "application/json"})
             response = connection.getresponse()
             answer = response.read()
@@ -175,9 +178,9 @@ class Load:
             writer.check()
         assert self.read_bulk() == self.bulk_digest, "the data of the first load have changed"
 
-    def take_longest_pause(self) -> float:
-        """The most seconds between two successes of a writer since the last call."""
-        longest = max(writer.longest_pause_seconds for writer in self.writers)
+    def take_longest_pauses(self) -> str:
+        """The longest time between two successes of each writer since the last call."""
+        longest = ", ".join(f"{writer.name} {writer.longest_pause_seconds:.1f} s" for writer in self.writers)
         for writer in self.writers:
             writer.longest_pause_seconds = 0
         return longest

@@ -21,6 +21,17 @@ def volume_of(pod: str) -> str:
     return str(get("pvc", f"data-{pod}")["spec"]["volumeName"])
 
 
+def lose_volumes(pods: list[str]) -> None:
+    run(*KUBECTL, "delete", "pvc", *(f"data-{pod}" for pod in pods), "--wait=false")
+    run(*KUBECTL, "delete", "pods", *pods)
+
+    def have_started() -> bool:
+        containers = [one for pod in get("pods")["items"] for one in pod["status"].get("containerStatuses", [])]
+        return [container.get("started") for container in containers] == [True] * len(FIRST_PODS)
+
+    wait_until("the new pods run", have_started)
+
+
 class Nodes(Case):
     admin_pod = PODS[0]
 
@@ -36,9 +47,10 @@ class Nodes(Case):
                 self.replace_machine()
                 assert revision() == first_revision, "a step has changed the template of the pods"
                 self.roll()
+            self.recover()
             self.restore()
 
-    def wait_until_any_may_fail(self, pods: list[str]) -> None:
+    def wait_until_any_may_fail(self, pods: list[str], scheduler_count: int = 3) -> None:
         self.wait_until_healthy(len(pods))
 
         def is_settled() -> bool:
@@ -46,10 +58,10 @@ class Nodes(Case):
             return (
                 sorted(machine["name"] for machine in machines) == pods
                 and all(machine["may_fail"] for machine in machines)
-                and len(self.ask("status")["schedulers"]) == len(FIRST_PODS)
+                and len(self.ask("status")["schedulers"]) == scheduler_count
             )
 
-        wait_until(f"the nodes are {pods}, with three schedulers, and each may fail", is_settled)
+        wait_until(f"the nodes are {pods}, with {scheduler_count} schedulers, and each may fail", is_settled)
 
     def assert_no_cluster(self) -> None:
         assert attempt(*self.in_pod("--timeout=15s", "put", "too", "early")).returncode != 0, "an empty node serves"
@@ -115,6 +127,14 @@ class Nodes(Case):
         with self.step("shrink to three nodes"):
             self.terminal.type("Shrink")
             self.wait_until_any_may_fail(FIRST_PODS)
+        with self.step("grow again under the names of the removed nodes, and keep five copies"):
+            self.terminal.type("Grow")
+            self.terminal.type("Grow", 1)
+            self.wait_until_any_may_fail(PODS, scheduler_count=5)
+        with self.step("shrink again"):
+            run(*self.in_pod("config", "set", "max_replicas=3"))
+            self.terminal.type("Shrink")
+            self.wait_until_any_may_fail(FIRST_PODS)
 
     def replace_machine(self) -> None:
         pod = self.leading_pod()
@@ -133,19 +153,22 @@ class Nodes(Case):
             assert all("--log-format=json" in pod["spec"]["containers"][0]["args"] for pod in get("pods")["items"])
             self.wait_until_any_may_fail(FIRST_PODS)
 
+    def recover(self) -> None:
+        """The load has ended, so the survivor has all writes."""
+        self.report("lose two volumes at once, and recover")
+        *lost, survivor = FIRST_PODS
+        lose_volumes(lost)
+        self.terminal.type("Recover from the loss of most nodes", POD=survivor)
+        self.wait_until_any_may_fail(FIRST_PODS)
+        self.load.check()
+        self.report("  no write is lost")
+
     def restore(self) -> None:
         self.report("lose all volumes, and restore a backup")
         backup = str(self.lab.directory / "backup")
         admin = [word.replace("/client.", "/admin.") for word in self.load.client.program]
         run(*admin, "backup", "save", backup)
-        run(*KUBECTL, "delete", "pvc", "--all", "--wait=false")
-        run(*KUBECTL, "delete", "pods", "--all")
-
-        def have_started() -> bool:
-            containers = [one for pod in get("pods")["items"] for one in pod["status"].get("containerStatuses", [])]
-            return [container.get("started") for container in containers] == [True] * len(FIRST_PODS)
-
-        wait_until("the new pods run", have_started)
+        lose_volumes(FIRST_PODS)
         self.assert_no_cluster()
         self.terminal.type("Restore a backup", BACKUP=backup)
         self.wait_until_any_may_fail(FIRST_PODS)
