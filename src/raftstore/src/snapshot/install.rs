@@ -222,6 +222,9 @@ fn destroy_merged(engine: &dyn Engine, merged: &[MergedAway]) -> Result<(), Inst
 
 /// Deletes the region's sessions and data, including those of its old range: until the installation
 /// is complete, no other region of this store owns any of that range.
+///
+/// An empty range gets no tombstone. The engine would have to flush that before it loads the data,
+/// and put both into its top level, from where compactions would carry them through all others.
 fn clear(
     engine: &dyn Engine,
     meta: &SnapshotMeta,
@@ -233,8 +236,10 @@ fn clear(
     let old = old.filter(|old| !old.region.peers.is_empty());
     let old_ranges = old.into_iter().flat_map(|old| keys::data_ranges(&old.region));
     let ranges = std::iter::once(sessions).chain(keys::data_ranges(&meta.region)).chain(old_ranges);
+    let stored = engine.snapshot();
     for (cf, range) in ranges {
-        if let Some(upper) = range.upper {
+        let has_keys = stored.iter(cf, range.clone()).seek_to_first()?;
+        if let Some(upper) = range.upper.filter(|_| has_keys) {
             batch.delete_range(cf, range.lower, upper);
         }
     }
