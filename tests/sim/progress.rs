@@ -81,6 +81,10 @@ impl Run {
         let end = self.cluster.now() + limit;
         let tick = self.cluster.config().tick;
         let mut taken_over = false;
+        // The other stores are to work. A batch that takes them most of an election timeout is a
+        // second fault: a write waits for several in a row, and its client may not be served.
+        let election = self.cluster.config().election_timeout();
+        self.cluster.apply_time_max = Some(Nanos(election.0 / 2));
         while self.cluster.now() < end {
             self.run_for(tick)?;
             let leaders = self.regions_led();
@@ -91,6 +95,7 @@ impl Run {
                 self.successful_calls.fill(0);
             }
             if taken_over && !self.successful_calls.contains(&0) {
+                self.cluster.apply_time_max = None;
                 return Ok(());
             }
         }
