@@ -1,6 +1,29 @@
 # Alerting rules for Prometheus. Name this file under `rule_files`.
 # Only the leading scheduler has these metrics, so the rules leave out its instance.
 groups:
+  - name: flotilla-machines
+    # With fewer than three machines or zones, one of them is always needed.
+    rules:
+      - alert: FlotillaMachineMayNotFail
+        expr: max by (job) (flotilla_scheduler_machines_needed * (flotilla_scheduler_machines >= bool 3)) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: The failure of one more machine would stop a region or the schedulers.
+          description: >-
+            `flotilla node ls` names the machines that may not fail. Start or replace those that are
+            down, and stop no other until this alert ends.
+      - alert: FlotillaZoneMayNotFail
+        expr: max by (job) (flotilla_scheduler_domains_needed * (flotilla_scheduler_domains >= bool 3)) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: The failure of one zone would stop a region or the schedulers.
+          description: >-
+            The status page names the zones that may not fail, and why. Start or replace the machines
+            that are down, or add one to a zone that has too few.
   - name: flotilla-backups
     rules:
       - alert: FlotillaBackupIsOld

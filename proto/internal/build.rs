@@ -9,8 +9,8 @@ use protox::prost::Message as _;
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
-    let files =
-        ["changes.proto", "placement.proto", "summary.proto", "support.proto", "upgrade.proto"];
+    let files = ["changes", "nodes", "placement", "summary", "support", "upgrade"];
+    let files = files.map(|name| format!("{name}.proto"));
     let descriptors = protox::compile(files, ["proto", "../proto"])?;
     let mut own = descriptors.clone();
     own.file.retain(|file| file.package() == "internalpb");
@@ -20,6 +20,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let services = env::var_os("CARGO_FEATURE_GRPC").is_some();
     tonic_prost_build::configure()
         .bytes(".")
+        .btree_map(".")
         .extern_path(".errorpb", "::proto::errorpb")
         .extern_path(".kvrpcpb", "::proto::kvrpcpb")
         .extern_path(".pdpb", "::proto::pdpb")

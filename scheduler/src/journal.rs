@@ -34,7 +34,7 @@ const EPOCH: metapb::RegionEpoch = metapb::RegionEpoch { conf_ver: 1, version: 1
 const DATA: RawCf = RawCf::Default;
 /// Holds [`EXTENSION_KEYS`]: earlier versions refuse unknown records in [`DATA`].
 const EXTENSION: RawCf = RawCf::Write;
-const EXTENSION_KEYS: [Key; 3] = [Key::ReportsTerm, Key::Breaks, Key::Registrations];
+const EXTENSION_KEYS: [Key; 4] = [Key::ReportsTerm, Key::Breaks, Key::Registrations, Key::Nodes];
 
 /// Why the records cannot be read. A retry does not help.
 #[derive(Debug, thiserror::Error)]

@@ -28,11 +28,13 @@ use raftstore::keys::{self, RawCf};
 use raftstore::membership::is_voter;
 use raftstore::raw_value::{self, UnixMs};
 
+use crate::core::GroupChange;
+
 pub use proto::flotillapb::{SchedulerMember as Member, SchedulerMembers as MemberList};
 pub use proto::pdpb::MemberState;
 
-/// A group has at most five members, and two more while some are replaced.
-pub const MEMBERS_MAX: usize = 7;
+/// A group has at most seven members, and two more while some are replaced.
+pub const MEMBERS_MAX: usize = 9;
 /// A learner that lacks more committed entries than this is not promoted.
 const LAG_ENTRIES_MAX: u64 = 16;
 /// Raw column family of the list, separate from the scheduler's records.
@@ -146,6 +148,21 @@ pub fn remove(
             Err(ChangeError::NoMajority { name, silent })
         }
         _ => Ok(Some(with_member(list, with_state(member, MemberState::Leaving)))),
+    }
+}
+
+/// The list after a change that the core has chosen for `decided_on`; `None` if the list has
+/// changed since.
+pub fn follow(
+    list: &MemberList,
+    decided_on: &MemberList,
+    change: GroupChange,
+    running: &[u64],
+) -> Result<Option<MemberList>, ChangeError> {
+    match change {
+        _ if list.version != decided_on.version => Ok(None),
+        GroupChange::Remove(id) => remove(list, id, running),
+        GroupChange::StoreList => Ok(Some(successor(decided_on))),
     }
 }
 
@@ -307,7 +324,7 @@ mod tests {
         assert_eq!(refusal("b", "x"), ChangeError::NameRunning("b".into()));
         assert_eq!(refusal("c", "c"), ChangeError::NameTaken("c".into()));
         assert_eq!(refusal("x", "c"), ChangeError::AddressTaken("c".into()));
-        let full = voters("a b c d e f g");
+        let full = voters("a b c d e f g h i");
         assert_eq!(join(&full, &member("x", "x", 7), &[1]), Err(ChangeError::Full));
     }
 

@@ -40,6 +40,8 @@ pub struct Overview {
     pub refresh_ms: u64,
     /// Why the cluster has no regions; empty if it has.
     pub notice: String,
+    pub machines: Vec<Machine>,
+    pub domains: Vec<Domain>,
     pub schedulers: Vec<Member>,
     pub stores: Vec<Store>,
     pub gateways: Vec<Gateway>,
@@ -62,6 +64,31 @@ pub struct Overview {
     /// Oldest first.
     pub work_history: Vec<WorkRow>,
     pub hot_spots: Vec<HotSpot>,
+}
+
+/// A node, a separate store or a separate scheduler.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Machine {
+    pub name: String,
+    pub address: String,
+    pub is_node: bool,
+    pub state: String,
+    pub store: Option<u64>,
+    /// The part of its scheduler; empty if it has none.
+    pub scheduler: String,
+    /// What would stop if it failed now; empty if it may fail.
+    pub needed_for: String,
+}
+
+/// The machines that share a value of a location label, such as a zone.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Domain {
+    pub label: String,
+    pub value: String,
+    /// What would stop if all of them failed now; empty if they may fail.
+    pub needed_for: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

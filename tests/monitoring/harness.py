@@ -8,6 +8,7 @@ import pathlib
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import tempfile
 import time
@@ -44,6 +45,14 @@ def http(url, body=None, method=None, tls=None):
             return response.read().decode()
     except urllib.error.HTTPError as error:
         raise OSError(f"{url}: {error.code} {error.read().decode()}") from None
+
+
+def is_ready(address):
+    try:
+        http(f"http://{address}/readyz")
+    except OSError:
+        return False
+    return True
 
 
 def boundary(key):
@@ -123,6 +132,16 @@ class Playground(Program):
 
     def store_id(self, name):
         return next(s["id"] for s in self.status()["stores"] if s["address"] == self.addresses[name])
+
+
+class Node(Program):
+    """A node on a free port. Its process ends with the `with` block, or earlier by `close`."""
+
+    def __init__(self, *args, address=None):
+        super().__init__()
+        with socket.create_server(("127.0.0.1", 0)) as unused:
+            self.address = address or f"127.0.0.1:{unused.getsockname()[1]}"
+        self.start([BINARY, "node", f"--addr={self.address}", *args], re.escape(self.address))
 
 
 class Browser(Program):

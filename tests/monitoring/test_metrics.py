@@ -8,19 +8,11 @@ import subprocess
 import unittest
 import urllib.parse
 
-from harness import Playground, Program, http, require, wait_for
+from harness import Playground, Program, http, is_ready, require, wait_for
 
 DASHBOARD = pathlib.Path(__file__).parents[2] / "docs/dashboard.json"
 ALERTS = DASHBOARD.with_name("alerts.yml")
 SYNC_DELAY_MS = 20
-
-
-def is_ready(address):
-    try:
-        http(f"http://{address}/readyz")
-    except OSError:
-        return False
-    return True
 
 
 class Prometheus(Program):
@@ -81,6 +73,24 @@ class Metrics(unittest.TestCase):
         for query in queries:
             self.expect(query)
 
+    def test_only_a_lasting_need_among_three_machines_or_zones_is_an_alert(self):
+        def case(gauge, alert, total, needed, fires):
+            series = {gauge: f"{total}x20", f"{gauge}_needed": needed}
+            firing = f'count(ALERTS{{alertname="{alert}", alertstate="firing"}})'
+            return {
+                "interval": "1m",
+                "input_series": [{"series": f"flotilla_scheduler_{name}", "values": v} for name, v in series.items()],
+                "promql_expr_test": [{"expr": firing, "eval_time": "20m", "exp_samples": [{"value": 1}] * fires}],
+            }
+
+        alerts = {"machines": "FlotillaMachineMayNotFail", "domains": "FlotillaZoneMayNotFail"}
+        situations = [(3, "2x20", True), (2, "2x20", False), (3, "0x20", False), (3, "0x10 2x10", False)]
+        cases = [case(*alert, *situation) for alert in alerts.items() for situation in situations]
+        path = self.prometheus.dir / "cases.yml"
+        path.write_text(json.dumps({"rule_files": [str(ALERTS)], "tests": cases}))
+        check = subprocess.run(["promtool", "test", "rules", path], text=True, capture_output=True, check=False)
+        self.assertEqual(check.returncode, 0, check.stdout + check.stderr)
+
     def test_histograms_show_slow_disks(self):
         delay = SYNC_DELAY_MS / 1000
         median = 'histogram_quantile(0.5, flotilla_request_duration_seconds_bucket{request="%s"})'
@@ -98,8 +108,10 @@ class Metrics(unittest.TestCase):
         self.expect(f"{lag} > 10")
         self.expect("histogram_quantile(1, flotilla_follower_lag_entries_bucket) > 10")
         self.expect("flotilla_scheduler_stores_silent == 1")
+        self.expect("flotilla_scheduler_machines == 6 and flotilla_scheduler_machines_needed >= 2")
         self.cluster.run("playground", "start", "store-3")
         self.expect(f"{lag} < 3")
+        self.expect("flotilla_scheduler_machines_needed == 0")
 
     def test_only_a_killed_gateway_counts_as_silent(self):
         stopped = self.cluster.start_gateway()

@@ -8,7 +8,7 @@ import ssl
 import time
 import unittest
 
-from harness import ENTER, ESCAPE, HOME, RIGHT, TAB, Browser, Playground, boundary, http, wait_for
+from harness import ENTER, ESCAPE, HOME, RIGHT, TAB, Browser, Node, Playground, boundary, http, is_ready, wait_for
 
 MARKUP = "<img src=x onerror=alert(1)>\"'&amp;" + "w" * 25
 
@@ -65,6 +65,49 @@ class Page(unittest.TestCase):
         page.expect("#gateways", "silent")
         page.expect("#findings", f"Note: the gateway at {address} is silent")
         self.expect_all_well()
+
+    def test_each_node_is_one_row_that_says_whether_it_may_fail(self):
+        def start(name, *args, address=None):
+            return self.enterContext(Node(f"--name={name}", f"--labels=zone={name}", *args, address=address))
+
+        page = self.page
+        first = start("ash")
+        join = f"--join={first.address}"
+        self.addCleanup(page.open, "about:blank")
+        wait_for(lambda: is_ready(first.address), lambda: "the first node is ready")
+        page.open(f"http://{first.address}/")
+        page.expect("#tolerance", "^No machine may fail")
+        start("beech", join)
+        last = start("cedar", join)
+        page.expect("#tolerance", "^Any one machine may fail · Any one zone may fail$")
+        page.expect("#machines", r"^ash .*\nbeech .*\ncedar .*up\s+store \d+ · scheduler \(\w+\)\s+may fail\s*$")
+        page.expect("#domains", r"zone=cedar.*may fail")
+        store = page.expect("#stores", r"Store (\d+) \(cedar\)")[1]
+
+        last.close()
+        page.expect("#tolerance", "^2 of 3 machines may not fail · 2 of 3 zones may not fail$")
+        page.expect("#machines", r"ash .*needed .* would lose its majority")
+        page.expect("#health", rf"Store {store} \(cedar\) is silent")
+        if directory := os.environ.get("SCREENSHOTS"):
+            for width in (400, 1200):
+                page.emulate(width, "light")
+                page.screenshot(f"{directory}/nodes-{width}.png")
+
+        # The node returns with an empty disk.
+        start("cedar", join, address=last.address)
+        page.expect("#tolerance", "^Any one machine may fail")
+        wait_for(lambda: f"Store {store}" not in page.text("#stores"), lambda: page.text("#stores"))
+        page.expect("#health", r"^(Healthy|(Store [^·]* is low on space( · )?)+)$")
+        self.assertEqual(page.evaluate("[machines.rows.length, stores.children.length]"), [3, 3])
+
+        page.click("#pause")
+        markup = json.dumps(MARKUP + "$&")
+        page.evaluate(f"[state.data.machines[0].name = state.data.domains[0].value = {markup}, render()]")
+        for part in ("#machines", "#domains", "#stores", "#legend"):
+            self.assertIn(MARKUP + "$&", page.text(part))
+        page.emulate(400, "light")
+        self.assertEqual(page.evaluate("document.querySelectorAll('main img').length"), 0)
+        self.assertEqual(page.evaluate("document.documentElement.scrollWidth"), 400)
 
     def split(self, number):
         before = self.cluster.status()["regions"]["count"]

@@ -2,9 +2,11 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
+use std::time::{Duration, Instant};
 
 use client::Security;
 
+use crate::harness::background::Background;
 use crate::harness::certificates::Certificates;
 use crate::harness::forwarded_port::forward;
 use crate::harness::{
@@ -90,6 +92,21 @@ fn a_watch_outlasts_its_gateway() {
     wait_for("a deletion", || (cluster.run("del k --etcd").code == 0).then_some(()));
     wait_for("the end of the watch", || watch.try_wait().unwrap());
     Outcome::from(watch.wait_with_output().unwrap()).is(0, "put\tk\t1\ndelete\tk\t\n");
+}
+
+#[test]
+fn a_watch_leaves_a_paused_gateway_within_seconds() {
+    let cluster = Playground::new(&["--stores=1", "--etcd"]);
+    let mut watch = Background::start(&cluster, &["watch", "k", "--etcd"]);
+    watch.prints("watching", 1);
+    cluster.run("playground pause etcd-1").ends(0);
+    let paused = Instant::now();
+    watch.prints("waits for a gateway", 1);
+    let waited = paused.elapsed();
+    cluster.run("playground resume etcd-1").ends(0);
+    assert!(waited < Duration::from_secs(10), "{waited:?}");
+    wait_for("a write", || (cluster.run("put k 1 --etcd").code == 0).then_some(()));
+    watch.prints("put\tk\t1", 1);
 }
 
 #[test]

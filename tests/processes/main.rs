@@ -28,6 +28,7 @@ mod limits;
 mod load_formats;
 mod lost_majority;
 mod lost_schedulers;
+mod machines;
 mod namespaces;
 mod nodes;
 mod options;

@@ -1,7 +1,7 @@
-//! A cluster on two hosts with addresses of their own.
+//! Hosts with addresses of their own, on which the default port is free.
 
 use crate::harness::machine::TwoHosts;
-use crate::harness::{ServerProcess, command_in, wait_for};
+use crate::harness::{Outcome, ServerProcess, command_in, wait_for};
 
 #[test]
 fn processes_that_listen_on_all_interfaces_are_reached_from_another_host() {
@@ -34,4 +34,36 @@ fn processes_that_listen_on_all_interfaces_are_reached_from_another_host() {
     assert!(processes.iter().all(|process| process.log().contains("flotilla cert create")));
     let stores = run(2, &["store", "ls"]);
     assert!(stores.contains("10.0.0.1:20160") && stores.contains("10.0.0.2:20160"), "{stores}");
+}
+
+#[test]
+fn a_node_at_another_address_of_the_machine_is_named_but_not_used() {
+    let Some(hosts) = TwoHosts::new() else { return };
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut node = ServerProcess::new("node", dir.path(), &["node", "--addr=10.0.0.1:2379"]);
+    node.launcher = hosts.launcher(1);
+    node.start();
+    let run = |host, line: &str| {
+        Outcome::of(command_in(&hosts.launcher(host), dir.path()).args(line.split(' ')))
+    };
+    wait_for("a write", || (run(1, "put k 1 -e 10.0.0.1:2379").code == 0).then_some(()));
+    run(1, "put k 2").ends(4).says("`-e 10.0.0.1:2379`").omits("playground");
+    run(2, "put k 2").ends(4).says("`flotilla playground`");
+    run(1, "get k -e 10.0.0.1:2379").is(0, "1\n");
+}
+
+#[test]
+fn a_command_waits_for_a_node_that_is_starting() {
+    let Some(hosts) = TwoHosts::new() else { return };
+    // A busy machine may need longer for a start than a command waits.
+    wait_for("a write that began before its node", || {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut put = command_in(&hosts.launcher(1), dir.path());
+        let mut put = put.args(["put", "k", "v"]).spawn().expect("the binary starts");
+        std::thread::sleep(std::time::Duration::from_millis(100));
+        let mut node = ServerProcess::new("node", dir.path(), &["node"]);
+        node.launcher = hosts.launcher(1);
+        node.start();
+        put.wait().expect("it ends").success().then_some(())
+    });
 }

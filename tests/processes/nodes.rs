@@ -153,11 +153,10 @@ async fn a_new_node_replaces_the_scheduler_at_its_address_only_if_that_is_gone()
 
     let taken = cluster.endpoints[2].clone();
     add_node(&mut cluster, &["--join", &peers, "--advertise-addr", &taken]);
-    let decided = wait_for("the decision of a node with another's address", || {
-        let log = cluster.stores[3].log();
-        (log.contains("removing the earlier") || log.contains("in another process")).then_some(log)
+    wait_for("the refusal of a node with another's address", || {
+        cluster.stores[3].log().contains("flotilla store replace").then_some(())
     });
-    assert!(!decided.contains("removing the earlier"), "{decided}");
+    assert!(client.members().await.unwrap().iter().all(|member| member.id <= 3));
     cluster.stores[3].kill();
 
     cluster.stores[2].kill();

@@ -61,3 +61,17 @@ fn a_percentage_of_memory_follows_the_cgroup() {
         Outcome::of(check.args(["config", "check", "store"]).arg(&file)).ends(code);
     }
 }
+
+#[test]
+fn the_help_of_a_node_is_short_and_its_other_flags_work() {
+    let home = tempfile::tempdir().unwrap();
+    let run = |line: &str| Outcome::of(command(home.path()).args(line.split(' ')));
+    let help = run("node -h").ends(0).text();
+    assert!(help.lines().count() < 70 && !help.contains("--tick-ms"), "{help}");
+    for text in ["--addr", "--name", "--peers", "remove", "`flotilla config default node`"] {
+        assert!(help.contains(text), "{text}: {help}");
+    }
+    let long = run("node --help").ends(0).text();
+    assert!(long.lines().count() < 140 && long.contains("--tick-ms"), "{long}");
+    run("node --tick-ms often").ends(2).says("--tick-ms: 'often'");
+}

@@ -36,6 +36,7 @@
 //! - `recover/`: the loss of the schedulers or of a majority, and the commands that recover from it
 //! - `scenarios/`: short runs that construct rare situations
 //! - `etcd/`: gateways for etcd's API on a model of the cluster, which every seed runs too
+//! - `nodes/`: nodes and their operator on a model of Raft, which every seed runs too
 //! - `backups/`: save, follow and restore, which some seeds run too
 //! - `executor`: runs the futures of gateways and backups in virtual time
 //! - `tinykv`: harness of the stage tests
@@ -61,6 +62,7 @@ pub mod invariants;
 pub mod layout;
 pub mod model;
 pub mod network;
+pub mod nodes;
 pub mod operations;
 pub mod process;
 pub mod progress;

@@ -31,6 +31,7 @@ pub enum Stream {
     Backups = 38,
     LostMajority = 50,
     Commands = 51,
+    Nodes = 52,
 }
 
 impl Rng {

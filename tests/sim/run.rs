@@ -89,8 +89,9 @@ pub fn run_with(seed: u64, timeline: Timeline) -> Report {
     let report = run_configured(seed, SimConfig::draw(seed), timeline, &Run::random_faults);
     let gateways = run_gateways(seed);
     let drill = if backups::is_part_of(seed) { run_backups(seed) } else { Report::default() };
-    let hash = report.hash ^ gateways.hash ^ drill.hash;
-    let failure = report.failure.clone().or(gateways.failure).or(drill.failure);
+    let nodes = run_nodes(seed);
+    let hash = report.hash ^ gateways.hash ^ drill.hash ^ nodes.hash;
+    let failure = report.failure.clone().or(gateways.failure).or(drill.failure).or(nodes.failure);
     Report { hash, failure, gateways: gateways.gateways, backups: drill.backups, ..report }
 }
 
@@ -106,6 +107,14 @@ pub fn run_backups(seed: u64) -> Report {
 pub fn run_gateways(seed: u64) -> Report {
     match run_part(seed, super::etcd::run) {
         Ok(gateways) => Report { seed, hash: gateways.hash, gateways, ..Report::default() },
+        Err(failure) => Report { seed, failure: Some(failure), ..Report::default() },
+    }
+}
+
+/// Runs only the part of a seed that has nodes and their operator.
+pub fn run_nodes(seed: u64) -> Report {
+    match run_part(seed, super::nodes::run) {
+        Ok(hash) => Report { seed, hash, ..Report::default() },
         Err(failure) => Report { seed, failure: Some(failure), ..Report::default() },
     }
 }

@@ -1,7 +1,7 @@
 //! Tests of the simulator itself, and seeds that once failed.
 
 use simulator::config::{Profile, SimConfig};
-use simulator::run::run_gateways;
+use simulator::run::{run_gateways, run_nodes};
 use simulator::trace::Timeline;
 use simulator::{backups, run, run_with};
 
@@ -21,6 +21,16 @@ fn a_seed_runs_the_same_way_twice() {
 fn gateways_run_the_same_way_twice() {
     for seed in 4..24 {
         assert_eq!(run_gateways(seed).hash, run_gateways(seed).hash, "seed {seed}");
+    }
+}
+
+/// Nodes are cheap to simulate, so they get more seeds than the other parts.
+#[test]
+fn nodes_pass_and_run_the_same_way_twice() {
+    for seed in 0..100 {
+        let report = run_nodes(seed);
+        assert_eq!(report.failure, None, "seed {seed}");
+        assert_eq!(report.hash, run_nodes(seed).hash, "seed {seed}");
     }
 }
 

@@ -25,6 +25,7 @@ mod ids;
 #[cfg(test)]
 mod model;
 mod monotonic_time;
+pub(crate) mod nodes;
 mod operator;
 mod overview;
 mod placement;
@@ -41,6 +42,7 @@ pub(crate) mod walk;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use internal::internalpb::{NodeRecords, Opening};
 use proto::flotillapb::{self, GcProgress, InitialPlan};
 use proto::ids::RegionId;
 use proto::metapb;
@@ -51,6 +53,7 @@ use self::cluster::stores::Stores;
 use self::gc::Barriers;
 use self::ids::IdAllocator;
 use self::monotonic_time::MonotonicTime;
+use self::nodes::Nodes;
 use self::overview::history::History;
 use self::overview::work_history::WorkHistory;
 use self::placement::schedule::ScheduleState;
@@ -70,6 +73,7 @@ pub use self::cluster::region_work::RegionWork;
 pub use self::cluster::store::StoreInfo;
 pub use self::error::Error;
 pub use self::ids::ID_WINDOW;
+pub use self::nodes::{Group, GroupChange};
 pub use self::record::{Change, FORMAT, Key, Record, RecordError};
 pub use self::recovery::{RecoveryPlan, plan_recovery};
 pub use self::settings::config::Config;
@@ -97,6 +101,7 @@ pub struct Scheduler {
     ids: IdAllocator,
     timestamps: TimestampOracle,
     stores: Stores,
+    nodes: Nodes,
     regions: RegionTree,
     /// Regions whose records are out of date, `None` for those that are gone. They are written
     /// together, and only when every key's region has reported, so that the records always cover
@@ -144,6 +149,10 @@ impl Scheduler {
             }
             change.put(Record::Format(FORMAT));
             change.put(Record::ClusterId(fresh_cluster_id));
+            if config.opening != Opening::Open {
+                let opening = config.opening.into();
+                change.put(Record::Nodes(NodeRecords { opening, ..NodeRecords::default() }));
+            }
         } else {
             check_foreign(&records)?;
         }
@@ -154,6 +163,7 @@ impl Scheduler {
             ids: IdAllocator::new(),
             timestamps: TimestampOracle::default(),
             stores: Stores::default(),
+            nodes: Nodes::default(),
             regions: RegionTree::default(),
             unsaved: BTreeMap::new(),
             format: FORMAT,
@@ -229,6 +239,7 @@ impl Scheduler {
             Record::Barriers(barriers) => self.barriers = Barriers::restore(barriers),
             Record::Breaks(breaks) => self.breaks = breaks,
             Record::Registrations(registrations) => self.registrations = registrations,
+            Record::Nodes(records) => self.nodes.records = records,
             Record::GcProgress(progress) => self.gc_progress = progress,
             Record::Plan(plan) => self.plan = Some(plan),
             Record::Store(store) => {

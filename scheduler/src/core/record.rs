@@ -6,6 +6,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use engine::{Cf, WriteBatch};
+use internal::internalpb::NodeRecords;
 use prost::Message;
 use proto::ids::{RegionId, StoreId};
 use proto::{flotillapb, metapb};
@@ -56,6 +57,8 @@ pub enum Key {
     Breaks,
     /// `22` → `flotilla.Registrations`: continuous backups and gateways.
     Registrations,
+    /// `23` → `internalpb.NodeRecords`: the nodes.
+    Nodes,
 }
 
 impl Key {
@@ -76,6 +79,7 @@ impl Key {
             Self::ReportsTerm => (0x20, None),
             Self::Breaks => (0x21, None),
             Self::Registrations => (0x22, None),
+            Self::Nodes => (0x23, None),
         };
         let mut key = BytesMut::with_capacity(9);
         key.put_u8(tag);
@@ -104,6 +108,7 @@ pub enum Record {
     ReportsTerm(u64),
     Breaks(flotillapb::HistoryBreaks),
     Registrations(flotillapb::Registrations),
+    Nodes(NodeRecords),
 }
 
 /// Data that cannot be decoded as a record.
@@ -133,6 +138,7 @@ impl Record {
             Self::ReportsTerm(_) => Key::ReportsTerm,
             Self::Breaks(_) => Key::Breaks,
             Self::Registrations(_) => Key::Registrations,
+            Self::Nodes(_) => Key::Nodes,
         }
     }
 
@@ -153,6 +159,7 @@ impl Record {
             Self::Region(region) => region.encode_to_vec().into(),
             Self::Breaks(breaks) => breaks.encode_to_vec().into(),
             Self::Registrations(registrations) => registrations.encode_to_vec().into(),
+            Self::Nodes(nodes) => nodes.encode_to_vec().into(),
         }
     }
 
@@ -174,6 +181,7 @@ impl Record {
             Some(0x20) => Self::ReportsTerm(number(key, value)?),
             Some(0x21) => Self::Breaks(message(key, value)?),
             Some(0x22) => Self::Registrations(message(key, value)?),
+            Some(0x23) => Self::Nodes(message(key, value)?),
             _ => return Err(error(key, "unknown kind of record")),
         };
         if record.key().encode() != key {
@@ -258,6 +266,7 @@ mod tests {
             Record::ReportsTerm(9),
             Record::Breaks(flotillapb::HistoryBreaks { revision: 10, breaks: Vec::new() }),
             Record::Registrations(flotillapb::Registrations { revision: 11, ..Default::default() }),
+            Record::Nodes(NodeRecords { voters_min: 5, ..Default::default() }),
         ];
         for record in &records {
             let key = record.key().encode();

@@ -1,5 +1,6 @@
 //! Settings of a scheduler process.
 
+use internal::internalpb::Opening;
 use security::{Address, Security};
 use settings::{ConfigError, Declared};
 
@@ -48,6 +49,7 @@ settings::declare! {
     }
     internal {
         security: Security = Security::default();
+        opening: Opening = Opening::Open;
     }
 }
 
@@ -63,6 +65,7 @@ impl Config {
             max_store_down_ms: self.max_store_down_ms,
             region_ids_above: REGION_IDS.start
                 + self.fresh_cluster_id() % (REGION_IDS.end - REGION_IDS.start),
+            opening: self.opening,
             ..core::Config::default()
         }
     }

@@ -52,6 +52,7 @@ use admission::{
 use axum::middleware::{from_fn, from_fn_with_state};
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use internal::internalpb::nodes_server::NodesServer;
 use internal::internalpb::placement_server::PlacementServer;
 use internal::internalpb::upgrade_server::UpgradeServer;
 use proto::etcdserverpb::cluster_server::ClusterServer;
@@ -82,6 +83,7 @@ pub use self::config::Config;
 pub use self::environment::{Doctor, DoctorRequest, Environment, WallClock};
 pub use self::error::Error;
 pub use self::error::MembersError;
+pub use self::members::start::{StoredMember, stored_member};
 
 /// Interval of the leader's checks, balancing, and extension of windows.
 const TICK_INTERVAL: Duration = Duration::from_millis(200);
@@ -225,6 +227,7 @@ fn routes(
         .add_service(ClusterServer::new(service.clone()))
         .add_service(KeyspaceServer::new(service.clone()))
         .add_service(BootstrapServer::new(service.clone()))
+        .add_service(NodesServer::new(service.clone()))
         .add_service(PlacementServer::new(service.clone()))
         .add_service(UpgradeServer::new(service.clone()))
         .add_service(OperationsServer::new(service.clone()));

@@ -42,7 +42,8 @@ pub(crate) enum Verb {
     Data(verbs::DataVerb),
     #[command(flatten)]
     Cluster(verbs::ClusterVerb),
-    /// Run a scheduler, a store and a gateway in one process; with a subcommand: remove a node
+    /// Run a scheduler, a store and a gateway in one process; with a subcommand: list or remove
+    /// nodes
     Node(Node),
     /// Run a store; with a subcommand: list, drain or remove the stores of the cluster
     Store(Store),

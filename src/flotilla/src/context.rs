@@ -9,7 +9,7 @@ use std::time::Duration;
 use admin::Admin;
 use bytes::Bytes;
 use client::database::Transaction;
-use client::{Client, Database, Error, Security, Settings, WriteMode};
+use client::{Client, Database, Settings, WriteMode};
 use etcd::Guard;
 
 use crate::etcd_keys::EtcdKeys;
@@ -93,11 +93,9 @@ impl Context {
         }
         let endpoints = endpoints::discover(&self.options.endpoints);
         let security = endpoints::security(&self.options)?;
-        let client =
-            match Client::connect_with(&endpoints, settings(&self.options), &security).await {
-                Ok(client) => client,
-                Err(error) => return Err(self.with_advice(error.into(), &security).await),
-            };
+        let settings = settings(&self.options);
+        let connect = async || Ok(Client::connect_with(&endpoints, settings, &security).await?);
+        let client = endpoints::connect(&self.options, &security, connect).await?;
         self.client = Some(client.clone());
         Ok(client)
     }
@@ -114,12 +112,19 @@ impl Context {
         }
         let endpoints = endpoints::discover(&self.options.endpoints);
         let security = endpoints::security(&self.options)?;
-        let admin = match Admin::connect(&endpoints, self.options.timeout, &security).await {
-            Ok(admin) => admin,
-            Err(error) => return Err(self.with_advice(error.into(), &security).await),
-        };
+        let timeout = self.options.timeout;
+        let connect = async || Ok(Admin::connect(&endpoints, timeout, &security).await?);
+        let admin = endpoints::connect(&self.options, &security, connect).await?;
         self.admin = Some(admin.clone());
         Ok(admin)
+    }
+
+    /// A context whose client is served by nodes that await a restore.
+    pub(crate) async fn for_restore(&self) -> Result<Context, Failure> {
+        let endpoints = endpoints::discover(&self.options.endpoints);
+        let security = endpoints::security(&self.options)?.for_restore();
+        let client = Client::connect_with(&endpoints, settings(&self.options), &security).await?;
+        Ok(Context { client: Some(client), ..Context::new(self.options.clone()) })
     }
 
     /// A new connection to a gateway, so that a shell outlasts the gateways that it has used.
@@ -134,17 +139,6 @@ impl Context {
         match self.options.etcd && is_used {
             true => Err(Failure::Usage(format!("{what} cannot be used with --etcd"))),
             false => Ok(()),
-        }
-    }
-
-    /// Adds to "cluster unreachable" what the user can do.
-    async fn with_advice(&self, failure: Failure, security: &Security) -> Failure {
-        match failure {
-            Failure::Client(Error::Unreachable(reason)) => {
-                let advice = endpoints::advice(&self.options.endpoints, security).await;
-                Failure::Client(Error::Unreachable(format!("{reason}\n{advice}")))
-            }
-            other => other,
         }
     }
 

@@ -1,14 +1,24 @@
 //! Finds the scheduler addresses to connect to, and explains why none can be reached.
+//!
+//! A node at another address of this machine is named in the advice, but never chosen. Otherwise a
+//! command for a playground that has ended, or for a node that is still starting on loopback, would
+//! change the data of a cluster that the user has not named.
+//!
+//! Tests: `tests/processes/namespaces.rs`.
 
+use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use admin::is_store;
+use client::Error;
+use futures::future::join_all;
 use launch::certificates;
 use launch::playground::SCHEDULER_PORT;
 use launch::playground::registry::{self, RunningPlayground};
 use security::{Security, SecurityConfig};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::failure::Failure;
 use crate::options::GlobalOptions;
@@ -18,6 +28,15 @@ const DEFAULT_ADDRESS: SocketAddr =
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), SCHEDULER_PORT);
 /// On loopback, a connection is made or refused at once, unless a firewall drops it.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long a refused connection is tried again. A node opens its port about 50 ms after its start.
+const REFUSAL_WAIT: Duration = Duration::from_millis(400);
+/// How long a command waits for a server that is starting. Three nodes need up to about 4 s.
+const START_WAIT: Duration = Duration::from_secs(6);
+/// A server with a lower uptime counts as starting.
+const STARTING_SECONDS: u64 = 3;
+const RETRY_PAUSE: Duration = Duration::from_millis(25);
+/// The time limit for the metrics of a server that may not be there at all.
+const METRICS_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The addresses given by the user; else those of the playground started last, if one is running;
 /// else the default port on this machine.
@@ -107,16 +126,76 @@ pub(crate) fn pin_playground(options: &mut GlobalOptions) {
     }
 }
 
+/// Repeats `attempt` while a server at the addresses from [`discover`] may be starting. Adds to
+/// "cluster unreachable" what the user can do.
+pub(crate) async fn connect<T>(
+    options: &GlobalOptions,
+    security: &Security,
+    attempt: impl AsyncFn() -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let started = Instant::now();
+    loop {
+        let reason = match Box::pin(attempt()).await {
+            Err(Failure::Client(Error::Unreachable(reason))) => reason,
+            outcome => return outcome,
+        };
+        let waited = started.elapsed();
+        let ask = async |address: String| may_be_starting(&address, security, waited).await;
+        let may_pass = waited < START_WAIT.min(options.timeout)
+            && join_all(discover(&options.endpoints).into_iter().map(ask)).await.contains(&true);
+        if !may_pass {
+            let advice = Box::pin(advice(&options.endpoints, security)).await;
+            return Err(Error::Unreachable(format!("{reason}\n{advice}")).into());
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Whether a server may be starting at an address, where a command has `waited` for it so far.
+async fn may_be_starting(address: &str, security: &Security, waited: Duration) -> bool {
+    match timeout(METRICS_TIMEOUT, security.get(address, "/metrics")).await {
+        Ok(Ok(metrics)) => is_starting(&metrics),
+        Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused && waited < REFUSAL_WAIT,
+        Err(_) => false,
+    }
+}
+
+async fn metrics_at(address: String, security: &Security) -> Option<String> {
+    timeout(METRICS_TIMEOUT, security.get(&address, "/metrics")).await.ok()?.ok()
+}
+
+/// Whether the metrics are those of a server that has just started. A node has no uptime before
+/// its first role runs.
+fn is_starting(metrics: &str) -> bool {
+    let uptime = |line: &str| {
+        let (_, seconds) = line.strip_prefix("flotilla_")?.split_once("uptime_seconds ")?;
+        seconds.parse::<u64>().ok()
+    };
+    let uptime = metrics.lines().filter_map(uptime).max();
+    is_flotilla(metrics) && uptime.is_none_or(|seconds| seconds < STARTING_SECONDS)
+}
+
+/// Whether the metrics are those of Flotilla. They are empty until a node runs its first role.
+fn is_flotilla(metrics: &str) -> bool {
+    metrics.is_empty() || metrics.lines().any(|line| line.starts_with("flotilla_"))
+}
+
 /// What the user can do if no scheduler answers at the addresses from [`discover`]. A frequent
 /// cause is that only a store is running, such as one started with `--standalone`.
 pub(crate) async fn advice(given: &[String], security: &Security) -> String {
     for address in discover(given) {
         let metrics = security.get(&address, "/metrics").await.unwrap_or_default();
-        // Only the further ports of a node have this series.
+        if metrics.contains("\netcd_server_version") && metrics.contains("\ngo_goroutines") {
+            return format!("{address} is etcd, not Flotilla: --endpoints connects to a cluster");
+        }
+        // Of Flotilla's servers, only the further ports of a node have this series.
         if metrics.contains("\netcd_disk_wal_fsync") {
             return format!(
                 "{address} serves only etcd's clients: give the node's peer URL as --endpoints"
             );
+        }
+        if metrics.lines().any(|line| line == "flotilla_scheduler_awaits_cluster 1") {
+            return format!("the node at {address} is empty, and waits for a cluster");
         }
         // This comes before the other roles, because a node is also a gateway and a store.
         if metrics.lines().any(|line| line == "flotilla_scheduler_has_leader 0") {
@@ -143,12 +222,85 @@ pub(crate) async fn advice(given: &[String], security: &Security) -> String {
             );
         }
     }
-    match given.iter().all(String::is_empty) {
-        true => {
-            "`flotilla playground` starts a cluster; --endpoints connects to another one (not to a \
-             store started with --standalone, which has no scheduler)"
-        }
-        false => "check that --endpoints has the addresses of the schedulers",
+    if !given.iter().all(String::is_empty) {
+        return "check that --endpoints has the addresses of the schedulers".to_owned();
     }
-    .to_owned()
+    advice_for_this_machine(security).await.unwrap_or_else(|| {
+        "`flotilla playground` starts a cluster; --endpoints connects to another one (not to a \
+         store started with --standalone, which has no scheduler)"
+            .to_owned()
+    })
+}
+
+/// Names a server that listens on the default port at another address of this machine.
+async fn advice_for_this_machine(security: &Security) -> Option<String> {
+    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(std::fs::read_to_string);
+    let listeners = tables.iter().flatten().flat_map(|table| table.lines()).filter_map(listener);
+    let is_other = |at: &SocketAddr| {
+        at.port() == SCHEDULER_PORT && *at != DEFAULT_ADDRESS && !at.ip().is_unspecified()
+    };
+    let ask = async |at: SocketAddr| (at, metrics_at(at.to_string(), security).await);
+    let mut servers = join_all(listeners.filter(is_other).map(ask)).await;
+    servers.retain(|(_, metrics)| metrics.as_deref().is_none_or(is_flotilla));
+    let (address, metrics) = servers.into_iter().max_by_key(|(_, metrics)| metrics.is_some())?;
+    Some(match metrics {
+        Some(_) => format!(
+            "Flotilla runs on this machine at {address}: add `-e {address}`, or run `export \
+             FLOTILLA_ENDPOINTS={address}`"
+        ),
+        None => format!(
+            "a server on this machine listens at {address}: if it is a node, add `-e {address}`, \
+             and the certificates if it uses TLS"
+        ),
+    })
+}
+
+/// The address in a line of `/proc/net/tcp` or `tcp6`, if its socket listens. Linux prints the IP
+/// address as hexadecimal words of 32 bits in the machine's byte order.
+fn listener(line: &str) -> Option<SocketAddr> {
+    const LISTENING: &str = "0A";
+    let [_, local, _, LISTENING, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
+        return None;
+    };
+    let (words, port) = local.split_once(':')?;
+    let mut bytes = Vec::new();
+    for at in (0..words.len()).step_by(8) {
+        bytes.extend(u32::from_str_radix(words.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
+    }
+    let ip = match <[u8; 4]>::try_from(bytes) {
+        Ok(bytes) => IpAddr::from(bytes),
+        Err(bytes) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical(),
+    };
+    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[cfg(target_endian = "little")]
+    fn only_listening_sockets_are_read_from_the_kernels_tables() {
+        for (line, expected) in [
+            ("sl local_address rem_address st tx_queue", None),
+            ("0: 0100000A:094B 00000000:0000 0A 0", Some("10.0.0.1:2379")),
+            ("1: 0100000A:094B 0200000A:A001 01 0", None),
+            ("0: 000000FD000000000000000001000000:094B 0:0 0A 0", Some("[fd00::1]:2379")),
+            ("0: 0000000000000000FFFF00000100000A:094B 0:0 0A 0", Some("10.0.0.1:2379")),
+        ] {
+            assert_eq!(listener(line).map(|at| at.to_string()).as_deref(), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn only_a_young_server_of_flotilla_is_waited_for() {
+        for (metrics, expected) in [
+            ("", true),
+            ("flotilla_scheduler_uptime_seconds 1\n", true),
+            ("flotilla_scheduler_uptime_seconds 1\nflotilla_uptime_seconds 60\n", false),
+            ("go_goroutines 90\n", false),
+        ] {
+            assert_eq!(is_starting(metrics), expected, "{metrics}");
+        }
+    }
 }

@@ -31,8 +31,10 @@ use crate::escape::show;
 const UNBOUNDED: Bytes = Bytes::from_static(b"\0");
 /// The most operations that etcd takes in one transaction.
 const TXN_OPS_MAX: usize = 128;
-/// Pings let a watch notice a gateway that has frozen.
-const PING_INTERVAL: Duration = Duration::from_secs(10);
+/// A watch pings a gateway that has sent nothing for this long.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// A watch leaves a gateway that does not answer a ping within this time.
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// A descending scan with at most this limit is one request, which transfers only its result.
 const SHORT_SCAN_PAIRS_MAX: u64 = 1_024;
 const PREFIX_VARIABLE: &str = "FLOTILLA_PREFIX";
@@ -42,6 +44,9 @@ pub(crate) type Pages<'a> = BoxStream<'a, Result<Vec<Pair>>>;
 /// A connection to a gateway.
 pub(crate) struct EtcdKeys {
     channel: Channel,
+    /// Only this connection has pings. A watch resumes without loss after a false alarm, but the
+    /// outcome of a write would be unknown.
+    watch_channel: Channel,
     timeout: Duration,
 }
 
@@ -77,9 +82,11 @@ impl EtcdKeys {
         let address = security::host_port(address.split(' ').next().unwrap_or_default());
         let endpoint = Endpoint::from_shared(format!("http://{address}"));
         let endpoint = endpoint.map_err(|error| Status::from_error(error.into()))?;
-        let endpoint = endpoint.http2_keep_alive_interval(PING_INTERVAL);
-        let channel = client.scheduler().security().connect_lazy(&endpoint);
-        let keys = EtcdKeys { channel, timeout: client.settings().budget };
+        let security = client.scheduler().security();
+        let channel = security.connect_lazy(&endpoint);
+        let pinging = endpoint.http2_keep_alive_interval(PING_INTERVAL);
+        let watch_channel = security.connect_lazy(&pinging.keep_alive_timeout(PING_TIMEOUT));
+        let keys = EtcdKeys { channel, watch_channel, timeout: client.settings().budget };
         // Only a gateway that serves answers this call, and it changes nothing.
         let mut maintenance = MaintenanceClient::new(keys.channel.clone());
         let alarms = keys.in_time(maintenance.alarm(AlarmRequest::default())).await?;
@@ -187,7 +194,8 @@ impl EtcdKeys {
         };
         let request = WatchRequest { kind: Some(Kind::Create(create)) };
         let requests = stream::iter([request]).chain(stream::pending());
-        let mut stub = WatchClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
+        let mut stub =
+            WatchClient::new(self.watch_channel.clone()).max_decoding_message_size(usize::MAX);
         Ok(self.read(stub.watch(requests)).await?.into_inner())
     }
 }

@@ -38,7 +38,7 @@ mod wall_clock;
 pub use addressee::addressed;
 pub use config::{Config, ConfigError};
 pub use process::port::NodePort;
-pub use process::scheduler_addresses::saved_scheduler_count;
+pub use process::scheduler_addresses::{load as saved_schedulers, saved_scheduler_count};
 pub use process::standalone::run_standalone_on;
 pub use process::store::{run_store_in_node, run_store_on, run_store_with_routes};
 pub use process::{Hooks, OnReady, Ready, RunError};

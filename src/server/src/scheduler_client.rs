@@ -49,7 +49,7 @@ pub enum SchedulerError {
     Unreachable { endpoint: String, reason: String },
     #[error("the scheduler refuses: {0}")]
     Refused(String),
-    /// The answer to a heartbeat says that this store is no member any more.
+    /// The store is no member any more.
     #[error("the scheduler refuses: {0}")]
     Removed(String),
     /// Another store is registered under this store's address.
@@ -403,6 +403,7 @@ fn scheduler_error(error: CallError) -> SchedulerError {
         CallError::Refused(error) => match error.r#type() {
             ErrorType::DuplicatedEntry => SchedulerError::AddressTaken(error.message),
             ErrorType::EntryNotFound => SchedulerError::NotRegistered(error.message),
+            ErrorType::StoreTombstone => SchedulerError::Removed(error.message),
             _ => SchedulerError::Refused(error.message),
         },
         CallError::Unreachable(at, reason) => unreachable(at, reason),

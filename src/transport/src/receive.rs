@@ -133,10 +133,16 @@ impl Transport for Receiver {
         &self,
         request: Request<Streaming<RaftBatch>>,
     ) -> Result<Response<RaftDone>, Status> {
+        let foreign_calls = request.extensions().get::<admission::ForeignCalls>().cloned();
         let mut batches = request.into_inner();
         while let Some(batch) = batches.message().await? {
             let RaftBatch { cluster_id, from_store_id, to_store_id, mut messages, incarnations } =
                 batch;
+            if let Some(foreign_calls) = &foreign_calls
+                && cluster_id != self.identity.cluster_id
+            {
+                foreign_calls.note();
+            }
             self.admit(cluster_id, from_store_id, to_store_id)?;
             if let Some(theirs) = incarnations {
                 self.check_incarnations(from_store_id, theirs).await?;

@@ -5,6 +5,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use tempfile::TempDir;
 
@@ -157,7 +158,9 @@ pub(crate) struct TwoHosts(String);
 
 impl TwoHosts {
     pub(crate) fn new() -> Option<TwoHosts> {
-        let name = format!("flotilla-{}", std::process::id());
+        static COUNT: AtomicU32 = AtomicU32::new(0);
+        let number = COUNT.fetch_add(1, Ordering::Relaxed);
+        let name = format!("flotilla-{}-{number}", std::process::id());
         let script = format!(
             "ip netns add {name}-1; ip netns add {name}-2
             nsenter --net=/run/netns/{name}-1 \

@@ -8,6 +8,7 @@
 //! sim --search …                  stops at the first seed that fails, and prints one line
 //! sim --search --profile NAME …   tries only the seeds of a profile; `all` is the default
 //! sim --search --gateways …       runs only the gateways for etcd's API, which is much faster
+//! sim --search --nodes …          runs only the nodes and their operator, which is much faster
 //! sim --search --backups …        runs only the backup drills, of the seeds that have one
 //! ```
 //!
@@ -18,7 +19,7 @@
 use simulator::backups::pairs::Pairs;
 use simulator::config::{Profile, SimConfig};
 use simulator::coverage::{Coverage, empty_cells, table};
-use simulator::run::{explain_with, record_panic, run_backups, run_gateways};
+use simulator::run::{explain_with, record_panic, run_backups, run_gateways, run_nodes};
 use simulator::scenarios::{self, NOT_REACHED, Scenario};
 use simulator::trace::Timeline;
 use simulator::{Report, backups, explain, run, run_with};
@@ -44,6 +45,7 @@ struct Args {
     search: bool,
     gateways: bool,
     backups: bool,
+    nodes: bool,
     profile: Option<Profile>,
     scenarios: Vec<&'static Scenario>,
     threads: Option<usize>,
@@ -66,6 +68,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Args, String> {
             "--search" => args.search = true,
             "--gateways" => args.gateways = true,
             "--backups" => args.backups = true,
+            "--nodes" => args.nodes = true,
             "--profile" => args.profile = parse_profile(&arguments.next().unwrap_or_default())?,
             "--scenario" => {
                 args.scenarios = parse_scenarios(&arguments.next().unwrap_or_default())?
@@ -76,8 +79,9 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Args, String> {
     if args.profile.is_some() && !(args.search && args.scenarios.is_empty()) {
         return Err("--profile needs --search, and no scenario".to_owned());
     }
-    if (args.gateways || args.backups) && !(args.search && args.scenarios.is_empty()) {
-        return Err("--gateways and --backups need --search, and no scenario".to_owned());
+    if (args.gateways || args.backups || args.nodes) && !(args.search && args.scenarios.is_empty())
+    {
+        return Err("--gateways, --backups and --nodes need --search, and no scenario".to_owned());
     }
     Ok(args)
 }
@@ -142,6 +146,7 @@ fn search(scenario: Option<&Scenario>, args: &Args) -> bool {
         let ordinary = || match args {
             Args { gateways: true, .. } => run_gateways(seed),
             Args { backups: true, .. } => run_backups(seed),
+            Args { nodes: true, .. } => run_nodes(seed),
             _ => run(seed),
         };
         let report = scenario.map_or_else(ordinary, |one| one.run(seed, Timeline::none()));

@@ -43,8 +43,8 @@ impl Cluster {
             replicas: self.config.replicas as u32,
             store_down_ms: election_ms * 8,
             max_store_down_ms: election_ms * 40,
-            region_ids_above: 0,
             version: self.processes[node].version.unwrap_or(Version::CURRENT),
+            ..Config::default()
         }
     }
 

@@ -184,7 +184,8 @@ impl Scheduler {
         if let Some(reason) = store.copy_problem(now_ms, self.settings.store_disconnect_ms) {
             return reason.to_owned();
         }
-        if !store.meta.address.is_empty() || store.is_tombstone() {
+        let is_left_over = store.is_replaced() && self.regions.peer_count(store.id()) == 0;
+        if !store.meta.address.is_empty() || store.is_tombstone() || is_left_over {
             return String::new();
         }
         let lost = "it has no address: another store was started at the one it had";

@@ -102,6 +102,24 @@ impl Scheduler {
         self.write_draft(&mut draft, change)
     }
 
+    /// Drops the gateways at the addresses of nodes that have left the cluster.
+    pub(super) fn forget_gateways_at(
+        &mut self,
+        addresses: &[String],
+        now_ms: u64,
+        change: &mut Change,
+    ) -> Result<(), Error> {
+        if addresses.is_empty() {
+            return Ok(());
+        }
+        let mut draft = self.draft(now_ms);
+        for known in &mut draft.registrations.gateways {
+            known.running.retain(|address| !addresses.contains(address));
+            known.silent.retain(|address| !addresses.contains(address));
+        }
+        self.write_draft(&mut draft, change)
+    }
+
     /// Replaces the barriers, and changes what depends on them. `removed` is the name of a barrier
     /// whose removal was asked for; it need not exist.
     pub(super) fn change_barriers(

@@ -24,6 +24,6 @@ pub fn share_host(one: &metapb::Store, other: &metapb::Store) -> bool {
     }
 }
 
-fn without_port(address: &str) -> &str {
+pub(crate) fn without_port(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }

@@ -38,6 +38,11 @@ impl Scheduler {
     pub fn put_store(&mut self, store: metapb::Store, unix_ms: u64) -> Result<Change, Error> {
         let now_ms = self.time.observe(unix_ms);
         let mut change = Change::default();
+        if self.awaits_recovery() {
+            let reason = "these schedulers replace lost ones, and take no store until they have \
+                          their records: run `flotilla recover`";
+            return Err(Error::Refused(reason.to_owned()));
+        }
         // The stores of all releases name their version.
         if let Some(version) = Version::parse(&store.version) {
             self.admit_version(&format!("store {} of version {version}", store.id), version)?;

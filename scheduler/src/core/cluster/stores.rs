@@ -80,7 +80,7 @@ impl Stores {
         self.by_id.get_mut(&id)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &StoreInfo> {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &StoreInfo> {
         self.by_id.values()
     }
 

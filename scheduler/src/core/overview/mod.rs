@@ -59,7 +59,7 @@ struct RegionHealth {
 }
 
 impl Scheduler {
-    /// Builds the whole overview at once, without the members of the scheduler.
+    /// Builds the whole overview at once, without what depends on the group of schedulers.
     pub fn overview(&self, selection: Selection, time_ms: u64) -> Overview {
         let builder = self.begin_overview(selection, time_ms);
         self.complete(builder, time_ms).expect("no step of an overview fails")
@@ -81,6 +81,8 @@ impl Scheduler {
             leader_since_ms: self.history.since_ms,
             refresh_ms: refresh_ms.max(REFRESH_MS_MIN),
             notice: self.notice(),
+            machines: Vec::new(),
+            domains: Vec::new(),
             schedulers: Vec::new(),
             stores,
             gateways: self.gateway_overviews(),

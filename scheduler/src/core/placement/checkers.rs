@@ -200,7 +200,7 @@ impl ClusterView<'_> {
     }
 
     /// Whether a store has started so recently that it may be a mistake, and stop again at once.
-    fn is_newcomer(&self, store: StoreId) -> bool {
+    pub(crate) fn is_newcomer(&self, store: StoreId) -> bool {
         self.stores.get(store).is_some_and(|store| {
             let started_ms = store.known_since_ms.max(store.registered_ms);
             self.now_ms < started_ms + self.settings.second_copy_delay_ms

@@ -14,6 +14,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use internal::internalpb::Opening;
 use prost::Message;
 use proto::flotillapb::{
     CheckpointReport, InitialPlan, InventoryResponse, RecoverSchedulerRequest, SchedulerCheckpoint,
@@ -242,6 +243,9 @@ impl Scheduler {
         self.schedule.restart_preparation(self.time.observe(now_ms));
         change.put(Record::ClusterId(cluster_id));
         change.put(Record::Plan(InitialPlan::default()));
+        if self.awaits_recovery() {
+            change.put(self.opening_record(Opening::Open));
+        }
         change.put(Record::SafePoint(checkpoint.safe_point));
         change.put(self.reports_record());
         if let Some(settings) = checkpoint.settings {

@@ -1,5 +1,6 @@
 //! Settings that a scheduler process starts with.
 
+use internal::internalpb::Opening;
 use internal::version::Version;
 use proto::limits::REGION_PEERS_MAX;
 
@@ -23,6 +24,8 @@ pub struct Config {
     pub region_ids_above: u64,
     /// The version of this process. Only simulations of an upgrade set an earlier one.
     pub version: Version,
+    /// Whom a new cluster serves at first. It has no effect on one that has records.
+    pub opening: Opening,
 }
 
 impl Default for Config {
@@ -34,6 +37,7 @@ impl Default for Config {
             max_store_down_ms: 600_000,
             region_ids_above: 0,
             version: Version::CURRENT,
+            opening: Opening::Open,
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Serves requests to add and remove members, and takes the steps of [`crate::membership`] while
-//! this member leads.
+//! this member leads. It also runs the core's loop for nodes, which asks for such changes too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use slog::Logger;
 use tonic::{Request, Response, Status};
 
 use super::member_exchange::MemberExchange;
-use crate::core::{self, ServerId};
+use crate::core::{self, Group, Scheduler, ServerId};
 use crate::membership::{self, ChangeError, Member, MemberList, ReadError, Step};
 use crate::server::driver::{Driver, Refusal, Role};
 use crate::server::error::Error;
@@ -23,6 +23,7 @@ use crate::server::members::configured::{bare, check_member};
 use crate::server::members::registry;
 
 const STEP_INTERVAL: Duration = Duration::from_millis(100);
+const NODES_INTERVAL: Duration = Duration::from_millis(500);
 /// For this long after a join no running voter is removed. Stores and clients ask for the members
 /// more often, so they learn the new address before the last one that they know is gone.
 const REMOVAL_DELAY: Duration = Duration::from_secs(5);
@@ -50,7 +51,28 @@ impl MemberChanges {
         tokio::select! {
             error = stepping => error,
             () = self.exchange.run() => unreachable!("it never returns"),
+            () = self.tend_nodes() => unreachable!("it never returns"),
         }
+    }
+
+    /// Runs the loop for nodes while this member leads, and never returns.
+    async fn tend_nodes(&self) {
+        loop {
+            tokio::time::sleep(NODES_INTERVAL).await;
+            if self.serving().is_some() {
+                // The next round decides anew.
+                let _ = self.tend_nodes_once().await;
+            }
+        }
+    }
+
+    async fn tend_nodes_once(&self) -> Result<(), Refusal> {
+        let group = self.driver.group().await?;
+        let decided_on = group.list.clone();
+        let tend = move |core: &mut Scheduler, now_ms| core.tend_nodes(&group, now_ms);
+        let Some(change) = self.driver.change_early(tend).await? else { return Ok(()) };
+        let follow = |list: &_, running: &_| membership::follow(list, &decided_on, change, running);
+        self.change(follow).await.map(drop)
     }
 
     /// Follows the replica's list and version; on the leader, takes one step.
@@ -161,9 +183,11 @@ impl MemberChanges {
         if self.write(term, &list, next.clone()).await { Ok(next) } else { Err(Refusal::NotLeader) }
     }
 
-    /// Begins the removal of a member.
+    /// Begins the removal of a member that an administrator has asked for.
     pub(crate) async fn remove(&self, id: u64) -> Result<(), Refusal> {
-        self.change(|list, running| membership::remove(list, id, running)).await.map(drop)
+        let list = self.change(|list, running| membership::remove(list, id, running)).await?;
+        let group = Group { list, ..Group::default() };
+        self.driver.change(move |core, _| Ok((core.note_removed_member(id, &group), ()))).await
     }
 }
 

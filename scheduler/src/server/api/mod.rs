@@ -7,6 +7,7 @@ mod format;
 pub(super) mod http;
 pub(super) mod member_changes;
 mod member_exchange;
+mod nodes;
 mod operations;
 mod pd;
 mod placement;
@@ -59,6 +60,9 @@ macro_rules! with_header {
 }
 
 with_header!(
+    internal::internalpb::ClusterOpening,
+    internal::internalpb::Machines,
+    internal::internalpb::NodeOrders,
     internal::internalpb::UpgradeStatus,
     pdpb::AdvanceGcSafePointResponse,
     pdpb::AdvanceTxnSafePointResponse,

@@ -1,5 +1,6 @@
 //! The gauges of the whole cluster, which only the leading scheduler reports.
 
+use internal::internalpb::Machines;
 use metrics::Metric;
 
 use super::Driver;
@@ -17,6 +18,12 @@ impl Driver {
             (core.stores().count(), core.backup_ages_ms(now_ms), core.breaks().breaks.clone())
         };
         let (_, (registered, backup_ages_ms, breaks)) = self.unconfirmed(read).ok()?;
+        let group = self.group().await.ok()?;
+        let survey = |core: &Scheduler, now_ms| Ok(core.begin_survey(&group, &[], now_ms));
+        let Machines { machines, domains, .. } =
+            self.unconfirmed_walk(survey).await.ok()?.1.ok()?;
+        let needed_machines = machines.iter().filter(|one| !one.needed_for.is_empty()).count();
+        let needed_domains = domains.iter().filter(|one| !one.needed_for.is_empty()).count();
         let silent = stores.iter().filter(|store| store.is_silent).count();
         let silent_gateways = gateways.iter().filter(|gateway| gateway.is_silent).count();
         let gauge = |name, help, value: usize| Metric::gauge(name, help, value as u64);
@@ -38,6 +45,10 @@ impl Driver {
             ),
             gauge("stores", "Stores ever registered.", registered),
             gauge("stores_silent", "Stores whose heartbeat is overdue.", silent),
+            gauge("machines", "Nodes, separate stores and separate schedulers.", machines.len()),
+            gauge("machines_needed", "Machines that may not fail now.", needed_machines),
+            gauge("domains", "Zones, and other values of the location labels.", domains.len()),
+            gauge("domains_needed", "Domains that may not fail now.", needed_domains),
             gauge("gateways_running", "Gateways that report.", gateways.len() - silent_gateways),
             gauge(
                 "gateways_silent",

@@ -11,6 +11,7 @@
 //! lease, or by asking a quorum.
 
 mod gauges;
+mod group;
 mod region_work;
 
 use std::collections::BTreeMap;

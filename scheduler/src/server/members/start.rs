@@ -25,6 +25,29 @@ const EARLIER_FAMILY: Cf = Cf::Default;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 const JOIN_PAUSE: Duration = Duration::from_secs(1);
 
+/// The member that a data directory belongs to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredMember {
+    pub group_id: u64,
+    pub id: u64,
+    /// One of several first members has its name only in its settings, until the list is stored.
+    pub name: Option<String>,
+    /// Whether the directory has a list of the members that has been stored in the group.
+    pub has_list: bool,
+}
+
+/// Reads which member an engine belongs to; `None` if no process has got an id in it.
+pub fn stored_member(engine: &dyn Engine) -> Result<Option<StoredMember>, Error> {
+    let Some(ident) = read_ident(engine)? else { return check_empty(engine).map(|()| None) };
+    let list = ident.scheduler.as_ref().and_then(|own| own.list.as_ref());
+    Ok(Some(StoredMember {
+        group_id: ident.cluster_id,
+        id: ident.store_id,
+        has_list: list.is_some_and(|list| list.version > 0),
+        name: ident.scheduler.map(|own| own.name),
+    }))
+}
+
 /// Finds this member's identity, and writes it to an empty engine. Refuses the data of any other
 /// member.
 pub(crate) async fn identify(
@@ -50,7 +73,8 @@ pub(crate) async fn identify(
             members.check_not_removed()?;
             return Ok(members);
         }
-        _ if !configured.join.is_empty() => {
+        // One of several first members has a group, so `join` is meant for another of them.
+        _ if !configured.join.is_empty() && configured.is_alone() => {
             let reason = "it belongs to a scheduler that was started without --join; start it as \
                           before, or join with an empty directory";
             return Err(Error::Foreign(reason.to_owned()));

@@ -78,12 +78,13 @@ enum RequestKind {
 }
 
 fn request_kind(path: &str) -> RequestKind {
-    const SERVICES: [&str; 7] = [
+    const SERVICES: [&str; 8] = [
         "/pdpb.PD/",
         "/etcdserverpb.KV/",
         "/keyspacepb.Keyspace/",
         "/flotilla.Bootstrap/",
         "/flotilla.Operations/",
+        "/internalpb.Nodes/",
         "/internalpb.Upgrade/",
         "/pd/api/v1/",
     ];

@@ -13,6 +13,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
 use bytes::Bytes;
+use internal::internalpb::{DomainView, MachineView};
 use percent_encoding::percent_decode_str;
 use proto::escape;
 use proto::limits::KEY_BYTES_MAX;
@@ -20,7 +21,7 @@ use security::{Address, host_port};
 
 use super::driver::Driver;
 use super::environment::{Doctor, DoctorRequest};
-use crate::overview::{self, Member, Overview, Selection};
+use crate::overview::{self, Domain, Machine, Member, Overview, Selection};
 
 /// Path, content type and content.
 const FILES: [(&str, &str, &str); 4] = [
@@ -98,7 +99,7 @@ async fn status(State(driver): State<Arc<Driver>>, uri: Uri) -> Response {
         Err(reason) => return respond(StatusCode::BAD_REQUEST, TEXT, reason),
     };
     let walked = driver.walk(|core, now_ms| Ok(core.begin_overview(selection, now_ms))).await;
-    let Ok(overview) = walked else {
+    let (Ok(overview), Ok(listed)) = (walked, driver.machines(&[]).await) else {
         return respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, driver.no_leader_text() + "\n");
     };
     let active = driver.active();
@@ -108,10 +109,26 @@ async fn status(State(driver): State<Arc<Driver>>, uri: Uri) -> Response {
         address: host_port(member.client_urls.first().map_or("", String::as_str)),
         name: member.name,
     });
-    match serde_json::to_string(&Overview { schedulers: members.collect(), ..overview }) {
+    let overview = Overview {
+        machines: listed.machines.into_iter().map(machine).collect(),
+        domains: listed.domains.into_iter().map(domain).collect(),
+        schedulers: members.collect(),
+        ..overview
+    };
+    match serde_json::to_string(&overview) {
         Ok(json) => respond(StatusCode::OK, "application/json", json + "\n"),
         Err(error) => respond(StatusCode::INTERNAL_SERVER_ERROR, TEXT, error.to_string()),
     }
+}
+
+fn machine(view: MachineView) -> Machine {
+    let MachineView { name, address, is_node, state, scheduler, needed_for, store_id, .. } = view;
+    let store = (store_id != 0).then_some(store_id);
+    Machine { name, address, is_node, state, store, scheduler, needed_for }
+}
+
+fn domain(DomainView { label, value, needed_for }: DomainView) -> Domain {
+    Domain { label, value, needed_for }
 }
 
 /// Returns the findings of `flotilla doctor`. Its rules are in the binary, which passes them in as

@@ -87,6 +87,17 @@ function colour(storeId) {
   return `var(--store-${at % STORE_COLOURS})`;
 }
 
+const nodeOf = (storeId) =>
+  state.data?.machines.find(({ is_node, store }) => is_node && store === Number(storeId));
+
+// Adds the name of its node to each "store 7" in a text. The text must not quote a key.
+const withNodes = (text) =>
+  text.replace(/\bstore (\d+)\b/gi, (words, id) => (nodeOf(id) ? `${words} (${nodeOf(id).name})` : words));
+
+// A store that was replaced or given up, and has no copies left, is no machine any more.
+const storesInUse = ({ stores, machines }) =>
+  stores.filter(({ id }) => !machines.length || machines.some(({ store }) => store === id));
+
 // ---- numbers as text ----
 
 const number = new Intl.NumberFormat("en").format;
@@ -128,7 +139,7 @@ function health({ data, failure, paused, doctor }) {
   if (!findings.length) {
     return doctor?.situation === situation(state) ? ["good", "Healthy", ""] : ["muted", "Checking", ""];
   }
-  const titles = [...new Set(findings.map(({ title }) => title))].join(" · ");
+  const titles = [...new Set(findings.map(({ title }) => withNodes(title)))].join(" · ");
   if (!doctor.data.is_confirmed) return ["warn", `Checking: ${titles}`, data.notice];
   return [severity(findings[0]), titles, ""];
 }
@@ -139,20 +150,61 @@ const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? el("code"
 function findingItem(finding) {
   const { rule, what, since, why, remedy, next } = finding;
   return el("li", {},
-    el("p", {}, badge(severity(finding), rule), " ", el("strong", {}, what)),
+    el("p", {}, badge(severity(finding), rule), " ", el("strong", {}, finding.store ? withNodes(what) : what)),
     el("dl", {}, since && fact("Since", time(Date.parse(since))), fact("Why", why),
       fact("Remedy", withCode(remedy)), fact("Next", el("code", { class: "command" }, next))));
 }
 
 function showFindings() {
   const { notes = [], not_checked = [] } = state.doctor?.data ?? {};
-  const remark = (label) => (text) => el("li", { class: "muted" }, `${label}: ${text}`);
+  const remark = (label) => (text) => el("li", { class: "muted" }, `${label}: ${text.replace(/^store \d+/, withNodes)}`);
   const items = [
     ...confirmedFindings().map(findingItem),
     ...notes.map(remark("Note")), ...not_checked.map(remark("Not checked")),
   ];
   byId("doctor").hidden = !items.length;
   show("findings", items);
+}
+
+// ---- machines ----
+
+const failureCell = (needed_for) => el("td", {},
+  needed_for ? [badge("warn", "needed"), " ", withNodes(needed_for)] : badge("good", "may fail"));
+
+function machineRow({ name, address, is_node, state: condition, store, scheduler, needed_for }) {
+  const gateway = is_node && state.data.gateways.find((one) => one.address === address);
+  const roles = [
+    store && `store ${store}`, scheduler && `scheduler (${scheduler})`,
+    gateway && (gateway.is_silent ? "gateway (silent)" : "gateway"),
+  ];
+  const isAway = ["silent", "disconnected", "down", "lost"].includes(condition);
+  return el("tr", {},
+    el("th", { scope: "row" }, el("bdi", {}, name), " ", el("span", { class: "muted small" }, address)),
+    el("td", {}, badge(isAway ? "bad" : condition === "up" ? "good" : "warn", condition)),
+    el("td", {}, roles.filter(Boolean).join(" · ")),
+    isAway && !needed_for ? el("td", { class: "muted" }, "The others serve without it.") : failureCell(needed_for));
+}
+
+function domainRow({ label, value, needed_for }) {
+  return el("tr", {},
+    el("th", { scope: "row", colspan: 3 }, `${label}=${value} `, el("span", { class: "muted small" }, "as a whole")),
+    failureCell(needed_for));
+}
+
+// Each answer is for one failure, so the summary never says that several may fail.
+function tolerance(noun, all) {
+  const needed = all.filter(({ needed_for }) => needed_for).length;
+  const text = !needed ? `Any one ${noun} may fail`
+    : needed === all.length ? `No ${noun} may fail` : `${number(needed)} of ${count(all.length, noun)} may not fail`;
+  return el("span", { class: needed ? "warn" : "good" }, text);
+}
+
+function showMachines({ machines, domains }) {
+  const labels = [...new Set(domains.map(({ label }) => label))];
+  show("tolerance", machines.length && tolerance("machine", machines),
+    labels.flatMap((label) => [" · ", tolerance(label, domains.filter((domain) => domain.label === label))]));
+  show("machines", machines.toSorted((a, b) => a.name.localeCompare(b.name, "en", { numeric: true })).map(machineRow));
+  show("domains", domains.map(domainRow));
 }
 
 // ---- key space ----
@@ -175,12 +227,12 @@ function rangeFacts(start, end) {
 
 function segmentFacts({ id, start, end, regions, leaders, peers }) {
   const one = regions.count === 1;
-  const led = Object.entries(leaders).map(([store, n]) => [`store ${store}`, n]);
+  const led = Object.entries(leaders).map(([store, n]) => [withNodes(`store ${store}`), n]);
   if (regions.without_leader) led.push(["no store", regions.without_leader]);
   return [
     one ? ["Region", String(id)] : ["Regions", number(regions.count)],
     ["Led by", led.map(([store, n]) => (one ? store : `${store} (${n})`)).join(", ")],
-    one ? ["Copies on", peers.join(", ") + (regions.lacking_copies ? " (too few work)" : "")]
+    one ? ["Copies on", peers.map((id) => nodeOf(id)?.name ?? id).join(", ") + (regions.lacking_copies ? " (too few work)" : "")]
       : ["Short of copies", number(regions.lacking_copies)],
     ["Size", `${bytes(regions.bytes)}, about ${count(regions.keys, "key")}`],
     ["Keys read", rate(regions.keys_read_per_second)],
@@ -240,7 +292,8 @@ function showWorkMap({ band, work_history: history = [], time_ms }) {
       el("li", {}, swatch("var(--page)"), "None"), el("li", {}, swatch("var(--heat)"), "Most")));
 }
 
-function showKeySpace({ band, regions, stores }) {
+function showKeySpace({ band, regions }) {
+  const stores = storesInUse(state.data);
   const [selected, last] = [band[selectedIndex()], band.at(-1)];
   const part = state.zoom && last &&
     `${number(band[0].first + 1)} to ${number(last.first + last.regions.count)} of `;
@@ -248,7 +301,7 @@ function showKeySpace({ band, regions, stores }) {
     `${count(regions.count, "region")} · ${bytes(regions.bytes)} · about ${count(regions.keys, "key")}`);
   show("band", band.map(segmentOption));
   byId("band").setAttribute("aria-activedescendant", selected ? `segment-${selectedIndex()}` : "");
-  show("legend", stores.map(({ id }) => el("li", {}, swatch(colour(id)), `Store ${id}`)),
+  show("legend", stores.map(({ id }) => el("li", {}, swatch(colour(id)), withNodes(`Store ${id}`))),
     regions.without_leader && el("li", {}, swatch("var(--no-leader)"), "No leader"));
   show("detail", selected && segmentFacts(selected).map((pair) => fact(...pair)));
   byId("zoom-in").hidden = !(selected?.regions.count > 1);
@@ -361,7 +414,7 @@ function storeCard(store, _, stores) {
   const live = (name, value) => fact(name, isReporting ? value : "–");
   const labels = Object.entries(store.labels).map((pair) => pair.join("="));
   return el("div", { id: `store-${store.id}`, class: `card store ${store.is_silent ? "silent" : ""}` },
-    el("div", { class: "row" }, el("h2", {}, swatch(colour(store.id)), `Store ${store.id}`),
+    el("div", { class: "row" }, el("h2", {}, swatch(colour(store.id)), withNodes(`Store ${store.id}`)),
       el("p", {}, !store.is_silent && findings.flatMap((one) => [badge(severity(one), one.rule), " "]),
         badge(level, store.is_silent ? `${text} · ${age(store.heard_ms_ago)}` : text))),
     note([store.address, ...labels].join(" · ")),
@@ -378,15 +431,15 @@ function storeCard(store, _, stores) {
 }
 
 function operatorItem({ region, description, origin, steps, step, age_ms }) {
-  return el("li", {}, `Region ${region}: ${description}`,
+  return el("li", {}, `Region ${region}: ${withNodes(description)}`,
     meter("Steps done", [step / steps.length, "var(--reads)"]),
-    note(`${step} of ${count(steps.length, "step")} done; next: ${steps[step] ?? "none"}`,
+    note(`${step} of ${count(steps.length, "step")} done; next: ${withNodes(steps[step] ?? "none")}`,
       `${origin}, ${age(age_ms)}`));
 }
 
 function eventItem({ time_ms, kind, text }) {
   const level = { store_lost: "bad", store_back: "good", store_state: "warn" }[kind] ?? "";
-  return el("li", {}, el("time", { class: "muted" }, time(time_ms)), el("p", { class: level }, text));
+  return el("li", {}, el("time", { class: "muted" }, time(time_ms)), el("p", { class: level }, withNodes(text)));
 }
 
 const EVENT_NAMES = {
@@ -408,20 +461,16 @@ function groupItem({ count: all, since_ms, events }) {
         earlier && el("li", { class: "muted" }, `and ${number(earlier)} earlier`))));
 }
 
-function memberItem({ name, address, is_leader, is_active }) {
-  const role = is_leader ? ["good", "leader"] : is_active ? ["muted", "follower"] : ["bad", "silent"];
-  return el("li", { class: "row" },
-    el("p", {}, `${name} `, el("span", { class: "muted small" }, address)), badge(...role));
-}
-
 function gatewayItem({ address, is_silent }) {
   return el("li", { class: "row" },
     el("p", {}, address), is_silent ? badge("bad", "silent") : badge("good", "running"));
 }
 
-function showGateways({ gateways }) {
-  byId("gateways-card").hidden = !gateways.length;
-  show("gateways", gateways.map(gatewayItem));
+// The gateway of a node is in the row of its machine.
+function showGateways({ gateways, machines }) {
+  const separate = gateways.filter(({ address }) => !machines.some((one) => one.is_node && one.address === address));
+  byId("gateways-card").hidden = !separate.length;
+  show("gateways", separate.map(gatewayItem));
 }
 
 function render() {
@@ -437,6 +486,7 @@ function render() {
   const main = document.querySelector("main");
   main.hidden = false;
   main.classList.toggle("stale", Boolean(state.failure));
+  showMachines(data);
   showKeySpace(data);
   showWorkMap(data);
   show("plots",
@@ -444,14 +494,13 @@ function render() {
     plot(data, "Writes", rate, [["writes", "writes"]]),
     plot(data, "p99, slowest store", latency,
       [["read_p99_us", "reads", "read"], ["write_p99_us", "writes", "write"]]));
-  show("stores", data.stores.map(storeCard));
+  show("stores", storesInUse(data).map(storeCard));
   const more = data.operator_count - data.operators.length;
   show("operators", data.operators.map(operatorItem),
     more && el("li", { class: "muted" }, `and ${number(more)} more`),
     !data.operator_count && el("li", { class: "muted" }, "None"));
   const isShown = ({ events }) => !(events[0].region && byId("only-stores").checked);
   show("events", data.event_groups.filter(isShown).map(groupItem));
-  show("schedulers", data.schedulers.map(memberItem));
   showGateways(data);
   show("cluster", `Cluster ${data.cluster_id} · version ${data.version}`);
 }
@@ -492,6 +541,8 @@ async function poll() {
   const request = ++state.request;
   const outcome = await fetchStatus(state.zoom ?? {});
   if (request !== state.request) return;
+  // A leader of an earlier release lists no machines.
+  if (outcome.data) outcome.data = { machines: [], domains: [], ...outcome.data };
   Object.assign(state, outcome);
   examine();
   if (!state.paused && !document.hidden) {

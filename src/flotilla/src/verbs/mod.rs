@@ -11,6 +11,7 @@ pub(crate) mod etcd;
 mod format;
 mod gc;
 mod get;
+mod init;
 mod mvcc;
 pub(crate) mod node;
 mod op;
@@ -226,9 +227,10 @@ pub(crate) enum ClusterVerb {
     Gc(gc::Verb),
     /// Free the disk space of deleted and overwritten data now, on all stores
     Compact(compact::Args),
-    /// Make regions serve again whose majority is lost for good; may lose data
-    #[command(subcommand)]
-    Recover(recover::Verb),
+    /// Found a cluster of empty nodes, perhaps from a backup
+    Init(init::Args),
+    /// Make a cluster serve again that has lost most of its machines for good; may lose data
+    Recover(recover::Args),
     /// Show the versions of the servers, and finish an upgrade
     #[command(subcommand)]
     Upgrade(upgrade::Verb),
@@ -249,7 +251,8 @@ impl ClusterVerb {
             ClusterVerb::Balance(verb) => balance::run(context, verb).await,
             ClusterVerb::Gc(verb) => gc::run(context, verb).await,
             ClusterVerb::Compact(args) => compact::run(context, args).await,
-            ClusterVerb::Recover(verb) => recover::run(context, verb).await,
+            ClusterVerb::Init(args) => Box::pin(init::run(context, args)).await,
+            ClusterVerb::Recover(args) => Box::pin(recover::run(context, args)).await,
             ClusterVerb::Upgrade(verb) => Box::pin(upgrade::run(context, verb)).await,
             ClusterVerb::Members => scheduler::members(context).await,
             ClusterVerb::Tso(args) => tso::run(context, args).await,

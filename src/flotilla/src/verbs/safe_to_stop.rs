@@ -1,4 +1,4 @@
-//! `store safe-to-stop`: whether all regions would go on serving without a store.
+//! `store safe-to-stop`: whether the cluster would go on serving without a store's machine.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ pub(crate) struct Args {
 pub(super) async fn run(context: &mut Context, Args { store, wait }: Args) -> Result<(), Failure> {
     let client = context.client().await?;
     let deadline = Deadline::after(&SystemClock, wait.unwrap_or_default());
-    let obstacle = safe_to_stop::wait(&client, store, deadline).await?;
+    let obstacle = safe_to_stop::wait(&client, &context.admin().await?, store, deadline).await?;
     let json =
         json!({ "store": store.to_string(), "safe": obstacle.is_none(), "reason": obstacle });
     let Some(obstacle) = obstacle else {

@@ -3,13 +3,15 @@
 //! It combines the answers of the stores with the scheduler's view of them. Its problems are
 //! those of `doctor`'s findings that are faults. `region ls` and `store status` show details.
 
+use admin::nodes::machines::absences;
 use client::StoreRow;
 use doctor::{BackupLag, Gateway, Health, Summary};
+use internal::internalpb::Opening;
 use proto::flotillapb::{RaftRole, RegionView, StoreLife, StoreView};
 use serde_json::{Value, json};
 
 use super::doctor::health;
-use super::{format, scheduler, store};
+use super::{format, node, scheduler, store};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{counted, note};
@@ -18,15 +20,26 @@ use crate::output::{counted, note};
 pub(crate) async fn run(context: &mut Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let admin = context.admin().await?;
-    let Health { summary, problems, warnings, backups, gateways } = health(client, admin).await?;
+    let Health { summary, mut problems, warnings, backups, gateways } =
+        health(client, admin.clone()).await?;
+    // Only an administrator may ask this.
+    if admin.opening(false).await.is_ok_and(|state| state.opening() == Opening::AwaitsRestore) {
+        let problem = "the cluster serves no data until its restore has ended: wait for `flotilla \
+                       init --from BACKUP`, or repeat that command";
+        problems.insert(0, problem.to_owned());
+    }
+    // A cluster without a leader, or with one of the previous release, does not tell this.
+    let machines = admin.machines(absences(&summary.status)).await.ok().flatten();
     if context.output.is_json() {
         let mut json = json(&summary, &problems);
         json["warnings"] = json!(warnings);
         json["backups"] = backups.iter().map(backup_json).collect();
         json["gateways"] = gateways.iter().map(gateway_json).collect();
+        json["may_fail"] = json!(machines.as_ref().map(node::json_of));
         context.output.value(&json, "")?;
     } else {
         print(&summary, &gateways, context)?;
+        machines.iter().flat_map(node::tolerance).for_each(|line| note(&line));
         backups.iter().for_each(|backup| note(&format!("note: {backup}")));
     }
     warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
@@ -76,7 +89,7 @@ fn print(summary: &Summary, gateways: &[Gateway], context: &Context) -> Result<(
     let cells = |member| scheduler::member_cells(member, &summary.scheduler.members);
     let schedulers = summary.status.members.iter().map(cells).collect();
     context.output.section("scheduler", &scheduler::MEMBER_COLUMNS, schedulers)?;
-    let stores = summary.status.stores.iter().map(|row| store_cells(summary, row)).collect();
+    let stores = summary.stores_in_use().map(|row| store_cells(summary, row)).collect();
     let header = ["store", "address", "state", "leaders", "regions", "size", "free", "up", "notes"];
     context.output.section("store", &header, stores)?;
     if !gateways.is_empty() {

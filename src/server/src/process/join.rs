@@ -209,6 +209,9 @@ async fn check_directory(
                     accept_restored_peers(engine, scheduler, id).await?;
                     return Ok(Directory::Usable);
                 }
+                Verdict::End if is_removed(scheduler, id).await => {
+                    return Err(SchedulerError::Removed(checked.reason).into());
+                }
                 Verdict::End => return Err(RunError::Refused(checked.reason)),
                 Verdict::Erase => {
                     slog::warn!(log, "erasing an older copy of this store's data";
@@ -230,6 +233,13 @@ async fn check_directory(
         }
         attempts = attempts.wrapping_add(1);
         tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+async fn is_removed(scheduler: &SchedulerClient, id: StoreId) -> bool {
+    match scheduler.store(id).await {
+        Ok(store) => store.state() == metapb::StoreState::Tombstone,
+        Err(error) => matches!(error, SchedulerError::Removed(_)),
     }
 }
 

@@ -23,7 +23,7 @@ pub fn saved_scheduler_count(data_dir: &Path) -> usize {
 }
 
 /// The saved addresses of this cluster's schedulers.
-pub(super) fn load(data_dir: &Path, cluster_id: u64) -> Vec<String> {
+pub fn load(data_dir: &Path, cluster_id: u64) -> Vec<String> {
     let text = std::fs::read_to_string(file(data_dir)).unwrap_or_default();
     let prefix = format!("{cluster_id} ");
     text.lines().filter_map(|line| line.strip_prefix(&prefix)).map(str::to_owned).collect()

@@ -71,11 +71,13 @@ pub async fn run_store(
 pub async fn run_store_in_node(
     config: Config,
     port: NodePort,
+    on_ready: OnReady,
     shutdown: impl Future<Output = ()>,
     log: slog::Logger,
 ) -> Result<(), RunError> {
     super::on_own_thread("store-upkeep", shutdown, log, move |hooks| {
         let engine = open_engine(&config, &hooks.log)?;
+        let hooks = Hooks { on_ready, ..hooks };
         run_at(Place::Node(port), &config, engine, open_files(&config)?, hooks, &|_, _| {})
     })
     .await

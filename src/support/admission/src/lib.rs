@@ -48,7 +48,9 @@ pub use self::connection::tunnel::TunnelTargets;
 pub use self::open_files::OpenFiles;
 pub use self::reflection::with_reflection;
 pub use self::role_port::{OpenPort, Port};
-pub use self::shared_port::{Mount, NodeRole, SharedPort, is_scheduler_path, reads_safe_point};
+pub use self::shared_port::{
+    ForeignCalls, Gate, Mount, NodeRole, SharedPort, is_scheduler_path, reads_safe_point,
+};
 
 /// Calls that a client may cancel before the server has seen them, without losing its connection.
 /// All calls that time out while a server stalls are such calls; h2's default is 20.

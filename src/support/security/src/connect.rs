@@ -33,6 +33,9 @@ const GET_TIMEOUT: Duration = Duration::from_secs(1);
 const HTTP_PORT: u16 = 80;
 const PAGE_BYTES_MAX: u64 = 1 << 20;
 
+/// The user agent of [`Security::for_restore`].
+pub const RESTORE_AGENT: &str = "flotilla-restore";
+
 /// A connection with or without TLS.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -55,6 +58,10 @@ impl Security {
         received: Arc<AtomicUsize>,
     ) -> Result<Channel, Error> {
         let connector = Connector { security: self.clone(), received };
+        let endpoint = match self.is_of_restore {
+            true => endpoint.clone().user_agent(RESTORE_AGENT)?,
+            false => endpoint.clone(),
+        };
         Box::pin(endpoint.connect_with_connector(connector)).await
     }
 

@@ -24,7 +24,7 @@ pub use self::access::{AccessRules, CallerLimits, Opening, Rights, Role};
 pub use self::address::{Address, AddressError, is_unspecified};
 pub use self::certificate::CertificateInfo;
 pub use self::config::{SecurityConfig, SecurityError, TlsMode};
-pub use self::connect::{Stream, connect_tcp, host_port, interface_to};
+pub use self::connect::{RESTORE_AGENT, Stream, connect_tcp, host_port, interface_to};
 pub use self::names::await_any_name;
 pub use self::preamble::{Preamble, Principal, TUNNEL_OPENED};
 pub use self::state::Security;

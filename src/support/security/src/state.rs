@@ -22,6 +22,8 @@ pub struct Security {
     /// Takes the place of `tls` in a client that has no certificate.
     anonymous: Option<Arc<ClientConfig>>,
     pub(crate) detour: Option<Arc<Detour>>,
+    /// Whether connections to stores say that they are those of a restore.
+    pub(crate) is_of_restore: bool,
 }
 
 /// How outgoing connections differ from a caller's own, direct ones.
@@ -143,6 +145,12 @@ impl Security {
     /// The same credentials, for the connections that a server makes on behalf of a caller.
     pub fn on_behalf_of(&self, principal: Principal) -> Security {
         Security { detour: Some(Detour::OnBehalfOf(principal).into()), ..self.clone() }
+    }
+
+    /// The same, for a restore into nodes that serve nobody else yet. It grants no rights.
+    #[doc(hidden)]
+    pub fn for_restore(&self) -> Security {
+        Security { is_of_restore: true, ..self.clone() }
     }
 
     /// The same credentials, for a client that reaches all servers through the one at `address`.

@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use client::scheduler::get_members;
+use proto::flotillapb::StoreStatusRequest;
+use proto::flotillapb::diagnostics_client::DiagnosticsClient;
 use security::{Security, host_port};
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Status};
+use tonic::{Code, Response, Status};
 
 /// Time limit of one call to one scheduler.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -31,6 +33,19 @@ pub async fn is_store(address: &str, security: &Security) -> bool {
     matches!(status, Ok(Some(status)) if status.code() == Code::Unimplemented)
 }
 
+/// Whether this store of this cluster, and no other, answers at an address.
+pub async fn is_store_at(
+    address: &str,
+    cluster_id: u64,
+    store_id: u64,
+    security: &Security,
+) -> bool {
+    let Ok(channel) = connect_lazily(address, security) else { return false };
+    let mut client = DiagnosticsClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
+    let status = within(CALL_TIMEOUT, client.store_status(StoreStatusRequest {})).await;
+    status.is_ok_and(|own| own.cluster_id == cluster_id && own.store_id == store_id)
+}
+
 /// The error of the connection, else the message of a gRPC status, else its code.
 pub fn describe(status: &Status) -> String {
     let causes =
@@ -45,5 +60,16 @@ pub fn describe(status: &Status) -> String {
     match status.message() {
         "" => format!("{:?}", status.code()),
         message => message.to_owned(),
+    }
+}
+
+/// The answer to a call that has a time limit.
+pub(crate) async fn within<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, Status> {
+    match tokio::time::timeout(limit, call).await {
+        Ok(answer) => answer.map(Response::into_inner),
+        Err(_) => Err(Status::unavailable(format!("no answer within {limit:?}"))),
     }
 }

@@ -4,6 +4,7 @@
 //! - [`Admin`] calls the schedulers. Its [`Error`] tells refusals apart by their codes.
 //! - [`Clock`] gives the time, so that the simulator can replace it.
 //! - [`recover`] brings a cluster back after the loss of a majority, or of its schedulers.
+//! - [`nodes`] founds a cluster of nodes, lists its machines, and removes one.
 //! - [`operators`] and [`safe_to_stop`] wait for a change of regions, and until a store may stop.
 //! - [`placement`] prepares the regions for a restore or a load.
 //! - [`upgrade`] shows and finishes an upgrade.
@@ -29,7 +30,9 @@ mod timestamp_arg;
 pub mod upgrade;
 
 pub use self::clock::{Clock, Deadline, SystemClock};
-pub use self::connection::{CALL_TIMEOUT, RESPONSE_BYTES_MAX, connect_lazily, describe, is_store};
+pub use self::connection::{
+    CALL_TIMEOUT, RESPONSE_BYTES_MAX, connect_lazily, describe, is_store, is_store_at,
+};
 pub use self::error::Error;
 pub use self::schedulers::{Admin, Operations, setting};
 pub use self::timestamp_arg::TimestampArg;

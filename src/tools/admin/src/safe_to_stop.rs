@@ -1,4 +1,4 @@
-//! Decides whether all regions would go on serving without a store.
+//! Waits until the cluster would go on serving without the machine of a store.
 
 use client::{Client, ClusterStatus};
 use proto::metapb::{Peer, PeerRole};
@@ -6,10 +6,13 @@ use raftstore::recovery::has_majority;
 
 use crate::clock::Deadline;
 use crate::error::Error;
+use crate::nodes::machines::absences;
+use crate::schedulers::Admin;
 
 /// Waits until the store is safe to stop. If it does not become so, returns what prevents it.
 pub async fn wait(
     client: &Client,
+    admin: &Admin,
     store: u64,
     deadline: Deadline<'_>,
 ) -> Result<Option<String>, Error> {
@@ -22,7 +25,15 @@ pub async fn wait(
         if status.stores.iter().all(|row| row.store.id != store) {
             return Err(Error::NotFound(format!("there is no store {store}")));
         }
-        let obstacle = obstacle(&status, store);
+        let obstacle = match admin.machines(absences(&status)).await {
+            Ok(Some(listed)) => {
+                let machine = listed.machines.into_iter().find(|one| one.store_id == store);
+                machine.map(|machine| machine.needed_for).filter(|need| !need.is_empty())
+            }
+            Ok(None) => obstacle(&status, store),
+            Err(_) if deadline.next_poll(String::new).await.is_ok() => continue,
+            Err(error) => return Err(error),
+        };
         // With fewer than three stores, no majority ever does without one of them.
         let may_pass = obstacle.is_some() && status.stores.len() >= 3;
         if !may_pass || deadline.next_poll(String::new).await.is_err() {
@@ -31,7 +42,8 @@ pub async fn wait(
     }
 }
 
-/// The first region that needs the store, and the number of others.
+/// The first region that needs the store, and the number of others. This stands in for the answer
+/// of a leader of the previous release, which a rolling upgrade meets.
 fn obstacle(status: &ClusterStatus, store: u64) -> Option<String> {
     let catching_up = status.catching_up();
     let why_not = |region: u64, peer: &Peer| {

@@ -62,6 +62,17 @@ impl Admin {
         Ok(Admin { scheduler: scheduler.into(), cluster_id, timeout, security })
     }
 
+    /// The schedulers of a known cluster, which need not answer yet.
+    pub fn unconnected(
+        endpoints: &[String],
+        cluster_id: u64,
+        timeout: Duration,
+        security: &Security,
+    ) -> Result<Admin, Error> {
+        let scheduler = Scheduler::new(endpoints, security, |endpoint| endpoint)?.into();
+        Ok(Admin { scheduler, cluster_id, timeout, security: security.clone() })
+    }
+
     /// The header of every request.
     pub fn header(&self) -> Option<RequestHeader> {
         Some(RequestHeader { cluster_id: self.cluster_id, sender_id: 0 })

@@ -86,6 +86,11 @@ impl Server {
         self.answer.as_ref().ok()?.get(name).copied()
     }
 
+    /// Whether this is an empty node that has no cluster yet.
+    pub(crate) fn awaits_cluster(&self) -> bool {
+        self.metric("awaits_cluster") == Some(1)
+    }
+
     /// A metric in seconds, as milliseconds.
     pub(crate) fn metric_ms(&self, name: &str) -> Option<u64> {
         Some(self.metric(name)?.saturating_mul(1000))
@@ -139,8 +144,10 @@ impl Facts {
 
     /// What the rules cannot judge.
     pub(crate) fn unchecked(&self) -> Vec<String> {
-        let is_old =
-            |server: &&Server| server.answer.is_ok() && server.metric("clock_seconds").is_none();
+        let is_old = |server: &&Server| {
+            let has_roles = server.answer.is_ok() && !server.awaits_cluster();
+            has_roles && server.metric("clock_seconds").is_none()
+        };
         let old = self.servers().filter(is_old).map(|server| {
             format!(
                 "clock and limits of the machine of {}: it runs an earlier version",

@@ -64,7 +64,7 @@ impl Report {
             unchecked: facts.unchecked(),
             size: facts.cluster.as_ref().ok().map(|cluster| ClusterSize {
                 schedulers: facts.schedulers.len(),
-                stores: cluster.stores.len(),
+                stores: cluster.summary.stores_in_use().count(),
                 gateways: gateways(cluster).iter().filter(|gateway| !gateway.is_silent).count(),
                 regions: cluster.summary.status.regions.len(),
             }),

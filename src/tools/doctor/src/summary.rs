@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use admin::text;
 use client::{ClusterStatus, StoreRow};
-use proto::flotillapb::{Operator, RegionStatus, RegionView, StoreView};
+use proto::flotillapb::{Operator, RegionStatus, RegionView, StoreLife, StoreView};
 
 use crate::silent_peers::{describe, lost_entries, silent_peers};
 
@@ -93,6 +93,17 @@ impl Summary {
             }
         }
         found
+    }
+
+    /// The stores, without those that were replaced and have no copies left.
+    pub fn stores_in_use(&self) -> impl Iterator<Item = &StoreRow> {
+        let is_left_over = |row: &StoreRow| {
+            let view = self.view(row);
+            row.store.address.is_empty()
+                && view.life() == StoreLife::Offline
+                && view.region_count == 0
+        };
+        self.status.stores.iter().filter(move |row| !is_left_over(row))
     }
 
     /// The ids of the regions of which no store claims the leadership.

@@ -169,30 +169,66 @@ impl<S: SettingsTable> SettingsArgs<S> {
 
 impl<S: SettingsTable + Clone + Send + Sync + 'static> clap::Args for SettingsArgs<S> {
     fn augment_args(command: Command) -> Command {
-        let file = Arg::new("config")
-            .long("config")
-            .value_name("FILE")
-            .env(set_variable("FLOTILLA_CONFIG"))
-            .value_parser(clap::value_parser!(PathBuf))
-            .help("Configuration file (TOML); `flotilla config default` prints one");
-        S::defaults().iter().fold(command.arg(file), |command, setting| {
-            let default = match &setting.value {
-                None => String::new(),
-                Some(default) => format!(" [default: {default}]"),
-            };
-            let arg = Arg::new(setting.name)
-                .long(flag_name(setting.name))
-                .value_name("VALUE")
-                // These flags replace the common options of the same names, which subcommands need.
-                .global(["ca_path", "cert_path", "key_path"].contains(&setting.name))
-                .help(format!("{}{default}", setting.description));
-            command.arg(if setting.is_for_tests { arg.help_heading(FOR_TESTS) } else { arg })
-        })
+        command.arg(file_flag()).args(S::defaults().iter().map(flag))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
         Self::augment_args(command)
     }
+}
+
+fn file_flag() -> Arg {
+    Arg::new("config")
+        .long("config")
+        .value_name("FILE")
+        .env(set_variable("FLOTILLA_CONFIG"))
+        .value_parser(clap::value_parser!(PathBuf))
+        .help("Configuration file (TOML); `flotilla config default` prints one")
+}
+
+fn flag(setting: &Setting) -> Arg {
+    let default = match &setting.value {
+        None => String::new(),
+        Some(default) => format!(" [default: {default}]"),
+    };
+    let arg = Arg::new(setting.name)
+        .long(flag_name(setting.name))
+        .value_name("VALUE")
+        // These flags replace the common options of the same names, which subcommands need.
+        .global(["ca_path", "cert_path", "key_path"].contains(&setting.name))
+        .help(format!("{}{default}", setting.description));
+    if setting.is_for_tests { arg.help_heading(FOR_TESTS) } else { arg }
+}
+
+/// A template for a help that describes only the `usual` settings. No flag is hidden, so the man
+/// page and the completion scripts have all of them.
+pub fn short_help<S: SettingsTable>(usual: &[&str]) -> String {
+    let settings = S::defaults();
+    let named = |name: &&str| settings.iter().find(|setting| setting.name == *name);
+    let flags = usual.iter().filter_map(named).map(flag).chain([file_flag()]);
+    let command = Command::new(S::VERB).args(flags).disable_help_flag(true);
+    let mut command = command.max_term_width(100).help_template("{options}");
+    let heading = *command.get_styles().get_header();
+    format!(
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n\
+         {heading}Commands:{heading:#}\n{{subcommands}}\n\n\
+         {heading}Usual settings:{heading:#}\n{}{{after-help}}\n\n\
+         `flotilla config default {}` describes all {} settings.\n\
+         Each is also a flag and a variable: `data_dir` is --data-dir and FLOTILLA_DATA_DIR.",
+        command.render_help().ansi().to_string().trim_end(),
+        S::VERB,
+        settings.len()
+    )
+}
+
+/// The flags of all settings but the `usual` ones, each on a line with its default.
+pub fn other_flags<S: SettingsTable>(usual: &[&str]) -> String {
+    let line = |Setting { name, value, is_for_tests, .. }| {
+        let default = value.map_or_else(|| "\"\"".to_owned(), |value: Value| value.to_string());
+        let remark = if is_for_tests { " (only for tests)" } else { "" };
+        format!("      --{:<28}{default}{remark}\n", flag_name(name))
+    };
+    S::defaults().into_iter().filter(|setting| !usual.contains(&setting.name)).map(line).collect()
 }
 
 impl<S: SettingsTable> clap::FromArgMatches for SettingsArgs<S> {

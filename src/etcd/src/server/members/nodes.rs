@@ -9,9 +9,8 @@ use security::Security;
 
 use crate::core::{Error, LOG_END, Result};
 
-/// After this time, a new request goes on with a removal.
+/// After this time, nobody waits for a removal any more. The scheduler goes on with it.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(3_600);
-const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) struct Nodes {
     /// The address of this node.
@@ -48,11 +47,6 @@ impl Nodes {
     /// Ends when the cluster no longer needs the node.
     pub(super) async fn remove(&self, address: &str) -> Result {
         let Some((admin, node)) = self.find(address).await? else { return Ok(()) };
-        // A second node starts its scheduler only after a minute.
-        let deadline = Deadline::after(&SystemClock, SUCCESSOR_TIMEOUT);
-        while node.others_up > 0 && Box::pin(node.is_only_voter(&admin)).await? {
-            deadline.next_poll(|| "no other node runs a scheduler".to_owned()).await?;
-        }
         Ok(Box::pin(node.remove(&admin, &Deadline::after(&SystemClock, REMOVAL_TIMEOUT))).await?)
     }
 

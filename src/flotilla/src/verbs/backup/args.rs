@@ -100,7 +100,7 @@ pub(super) fn is_pipe(path: &Path) -> bool {
 
 /// Refuses other URLs than those of S3, with which TiKV's backup tool names a place. As a path, one
 /// would mean a directory that has the name of the scheme.
-fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
+pub(super) fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| {
         let text = path.to_string_lossy().into_owned();
         let url = text.split_once("://").filter(|(scheme, _)| !scheme.contains('/'));

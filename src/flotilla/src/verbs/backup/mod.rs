@@ -1,10 +1,12 @@
 //! `backup save|follow|list|verify|restore|end`: the verbs of the crate [`backup`].
 
 mod args;
+mod first_data;
 mod follow;
 mod report;
 
 use std::io::{self, BufWriter, IsTerminal};
+use std::path::Path;
 use std::sync::Arc;
 
 use admin::SystemClock;
@@ -16,6 +18,7 @@ use backup::verify::{self, Selection, Source};
 use backup::{Cluster, Host};
 
 use self::args::{EndArgs, FollowArgs, ListArgs, RestoreArgs, SaveArgs, SelectionArgs, is_pipe};
+pub(super) use self::first_data::{FirstData, FirstDataArgs};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::interrupt::Stdin;
@@ -49,10 +52,14 @@ impl Verb {
             Verb::Restore(args) => &args.backup.path,
             Verb::End(args) => &args.backup,
         };
-        match S3Files::is_url(path) {
-            true => Ok(Arc::new(S3Files::from_environment(path)?)),
-            false => Ok(Arc::new(LocalFiles)),
-        }
+        files_at(path)
+    }
+}
+
+fn files_at(path: &Path) -> Result<Arc<dyn Files>, Failure> {
+    match S3Files::is_url(path) {
+        true => Ok(Arc::new(S3Files::from_environment(path)?)),
+        false => Ok(Arc::new(LocalFiles)),
     }
 }
 

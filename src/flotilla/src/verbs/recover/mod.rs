@@ -1,5 +1,7 @@
-//! `recover plan|apply|show`: the command line of [`admin::recover::majority`].
+//! `recover plan|apply|show`: the command line of [`admin::recover::majority`]. Without a
+//! subcommand, `nodes` takes all steps.
 
+mod nodes;
 mod print;
 
 use admin::recover::majority::{self, ApplyError, Recovery, Survey};
@@ -9,8 +11,17 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;
 
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    verb: Option<Verb>,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+}
+
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum Verb {
+enum Verb {
     /// Show which peer would be kept for each range without a majority, and what would be lost
     Plan(Lost),
     /// Carry a plan out; if it is interrupted, repeat the command
@@ -29,7 +40,7 @@ pub(crate) enum Verb {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Lost {
+struct Lost {
     /// Ids of the stores that will never return, separated by commas
     #[arg(long, value_name = "STORE", value_delimiter = ',', required = true)]
     lost: Vec<u64>,
@@ -48,12 +59,15 @@ impl From<ApplyError> for Failure {
     }
 }
 
-pub(crate) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure> {
+pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure> {
+    let Some(verb) = args.verb else { return nodes::run(context, args.yes).await };
     let admin = context.admin().await?;
     let recovery = |lost| Recovery { cluster: &admin, clock: &SystemClock, lost };
     match &verb {
         Verb::Plan(Lost { lost }) => plan(context, recovery(lost)).await,
-        Verb::Apply { lost, plan, yes } => apply(context, recovery(&lost.lost), *plan, *yes).await,
+        Verb::Apply { lost, plan, yes } => {
+            apply(context, recovery(&lost.lost), *plan, *yes || args.yes).await
+        }
         Verb::Show => show(context, &admin).await,
     }
 }

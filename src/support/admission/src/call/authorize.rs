@@ -29,7 +29,9 @@ fn required_role(path: &str) -> Option<Role> {
         ("gatewaypb.Writer" | "internalpb.Changes", _) | ("internalpb.Upgrade", "Status") => {
             Role::Restricted
         }
-        ("internalpb.Upgrade", _) => Role::Admin,
+        ("internalpb.Nodes", "List") => Role::Restricted,
+        ("internalpb.Nodes", "Remove" | "Opening")
+        | ("internalpb.Upgrade" | "internalpb.NodeControl", _) => Role::Admin,
         ("flotilla.Diagnostics", "StoreStatus")
         | ("flotilla.Operations", "ListRegions" | "ListStores" | "ListOperators")
         | ("flotilla.Operations", "Balance" | "Config" | "Gc" | "History") => Role::Restricted,

@@ -3,9 +3,11 @@
 //! The port outlives the roles. Each role *mounts* its routes when it has started, and [`paths`]
 //! says which calls are its own. The roles call each other through this port too, so a call for a
 //! role that is starting waits briefly, and then fails with `UNAVAILABLE`, while the others serve.
+//! Before that, a call must pass the [`gate`].
 //!
 //! Tests: `tests/processes/nodes.rs`.
 
+mod gate;
 mod pages;
 mod paths;
 
@@ -26,9 +28,11 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response, StatusCode};
+use tonic::service::Routes;
 
+pub use self::gate::{ForeignCalls, Gate};
 pub use self::paths::{NodeRole, is_scheduler_path};
-use self::paths::{Target, target};
+use self::paths::{Target, is_link_path, target};
 use crate::call::authorize::{is_grpc, plain_response};
 use crate::call::deadline::Deadline;
 use crate::call::unary::UnaryCall;
@@ -72,6 +76,10 @@ pub struct SharedPort {
     slots: Arc<[watch::Sender<Slot>; 3]>,
     /// The part of the readiness that belongs to no role.
     membership: Arc<OnceLock<Readiness>>,
+    /// Serves the calls that belong to no role.
+    control: Arc<OnceLock<Arc<Handler>>>,
+    gate: Arc<watch::Sender<Gate>>,
+    pub foreign_calls: ForeignCalls,
 }
 
 /// A role serves until this is dropped. Calls that have begun go on.
@@ -99,7 +107,15 @@ impl SharedPort {
     /// All roles count as starting at first.
     pub fn new(address: SocketAddr, acceptor: Arc<Acceptor>) -> SharedPort {
         let slots = NodeRole::ALL.map(|_| watch::Sender::new(Slot::Starting));
-        SharedPort { address, acceptor, slots: Arc::new(slots), membership: Arc::default() }
+        SharedPort {
+            address,
+            acceptor,
+            slots: Arc::new(slots),
+            membership: Arc::default(),
+            control: Arc::default(),
+            gate: Arc::new(watch::Sender::new(Gate::Open)),
+            foreign_calls: ForeignCalls::default(),
+        }
     }
 
     fn slot(&self, role: NodeRole) -> &watch::Sender<Slot> {
@@ -132,19 +148,35 @@ impl SharedPort {
         S: Clone + Send + Sync + 'static,
         S::Future: Send,
     {
-        let handler = move |request| routes.clone().call(request).map(|Ok(done)| done).boxed();
-        self.slot(role).send_replace(Slot::Serving(Arc::new(handler), readiness));
+        self.slot(role).send_replace(Slot::Serving(handler_of(routes), readiness));
         Mount(self.slot(role).clone())
     }
 
+    /// Serves the control of the node from now on. Call it once.
+    pub fn mount_control(&self, routes: Routes) {
+        self.control.get_or_init(|| handler_of(routes.prepare()));
+    }
+
     async fn dispatch(&self, request: Request<Body>) -> Response<Body> {
-        let (role, request) = match target(&request) {
+        let target = target(&request);
+        if let Err(reason) = self.admit(target, &request) {
+            return unavailable(&request, &reason);
+        }
+        let (role, request) = match target {
+            Target::Role(role) if is_link_path(request.uri().path()) => {
+                return Box::pin(self.dispatch_link(role, request)).await;
+            }
             Target::Role(role) => (role, request),
+            Target::Control => match self.control.get() {
+                Some(handler) => return handler(request).await,
+                None => return unavailable(&request, "the node is starting"),
+            },
             Target::Liveness => return plain_response(StatusCode::OK, "ok"),
             Target::Readiness => return Box::pin(self.readiness_page()).await,
             Target::Metrics => return Box::pin(self.metrics_page(request)).await,
             Target::EtcdHealth
-                if matches!(*self.slot(NodeRole::Gateway).borrow(), Slot::OnDemand) =>
+                if matches!(*self.slot(NodeRole::Gateway).borrow(), Slot::OnDemand)
+                    || self.check_gate().is_err() =>
             {
                 return Box::pin(self.health_page(request.uri())).await;
             }
@@ -172,6 +204,25 @@ impl SharedPort {
         }
     }
 
+    /// A stream of Raft messages may stay idle for ever. It ends with its role, which it would
+    /// otherwise keep in memory, together with its database.
+    async fn dispatch_link(&self, role: NodeRole, mut request: Request<Body>) -> Response<Body> {
+        let handler = match self.await_start(role).await {
+            Ok(handler) => handler,
+            Err(why) => return unavailable(&request, &why.to_string()),
+        };
+        request.extensions_mut().insert(self.foreign_calls.clone());
+        let is_mounted =
+            |slot: &Slot| slot.handler().is_some_and(|now| Arc::ptr_eq(&now, &handler));
+        let mut changes = self.slot(role).subscribe();
+        tokio::select! {
+            response = handler(request) => response,
+            () = changes.wait_for(|slot| !is_mounted(slot)).map(drop) => {
+                Status::unavailable(Unserved::Starting(role).to_string()).into_http()
+            }
+        }
+    }
+
     async fn dispatch_unmounted(&self, role: NodeRole, request: Request<Body>) -> Response<Body> {
         let mut handler = self.await_start(role).await;
         if matches!(handler, Err(Unserved::Absent(NodeRole::Scheduler)))
@@ -182,10 +233,7 @@ impl SharedPort {
         }
         match handler {
             Ok(handler) => handler(request).await,
-            Err(why) if is_grpc(request.headers()) => {
-                Status::unavailable(why.to_string()).into_http()
-            }
-            Err(why) => plain_response(StatusCode::SERVICE_UNAVAILABLE, &why.to_string()),
+            Err(why) => unavailable(&request, &why.to_string()),
         }
     }
 
@@ -214,6 +262,22 @@ impl SharedPort {
                 *slot = Slot::Starting;
             }
         });
+    }
+}
+
+fn handler_of<S>(routes: S) -> Arc<Handler>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+    S: Clone + Send + Sync + 'static,
+    S::Future: Send,
+{
+    Arc::new(move |request| routes.clone().call(request).map(|Ok(done)| done).boxed())
+}
+
+fn unavailable(request: &Request<Body>, reason: &str) -> Response<Body> {
+    match is_grpc(request.headers()) {
+        true => Status::unavailable(reason).into_http(),
+        false => plain_response(StatusCode::SERVICE_UNAVAILABLE, reason),
     }
 }
 

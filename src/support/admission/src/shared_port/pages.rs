@@ -6,12 +6,21 @@ use http_body_util::BodyExt;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response, StatusCode, Uri, header};
 
-use super::{NodeRole, SharedPort, Slot, Unserved};
+use super::{Gate, NodeRole, SharedPort, Slot, Unserved};
 use crate::call::authorize::plain_response;
 use crate::connection::probes::Readiness;
 
 /// The page of each role ends with the metrics of the process, which begin with this.
 const PROCESS_METRICS: &str = "# HELP process_";
+/// The metrics of a node without a cluster, which has no roles yet.
+const AWAITS_CLUSTER: &str = "\
+# HELP flotilla_scheduler_awaits_cluster Whether this node is empty, and waits for a cluster.
+# TYPE flotilla_scheduler_awaits_cluster gauge
+flotilla_scheduler_awaits_cluster 1
+# HELP flotilla_scheduler_has_leader Whether this member knows a leader.
+# TYPE flotilla_scheduler_has_leader gauge
+flotilla_scheduler_has_leader 0
+";
 
 impl SharedPort {
     /// A node is ready when all the roles are that it runs, and its membership is complete.
@@ -35,6 +44,7 @@ impl SharedPort {
 
     /// Fails unless the node has its copies and its vote. That is its readiness without a gateway.
     pub async fn check_replicas(&self) -> Result<(), String> {
+        self.check_gate()?;
         self.check_role(NodeRole::Scheduler).await?;
         self.check_role(NodeRole::Store).await?;
         match self.membership.get() {
@@ -83,6 +93,9 @@ impl SharedPort {
         let (parts, _) = request.into_parts();
         let mut of_roles = String::new();
         let mut of_process = String::new();
+        if matches!(*self.gate.borrow(), Gate::Closed(_)) {
+            of_roles.push_str(AWAITS_CLUSTER);
+        }
         for role in NodeRole::ALL {
             let Some(handler) = self.slot(role).borrow().handler() else { continue };
             let response = handler(Request::from_parts(parts.clone(), Body::empty())).await;

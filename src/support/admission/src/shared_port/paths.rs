@@ -36,6 +36,8 @@ impl NodeRole {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Target {
     Role(NodeRole),
+    /// The node itself answers.
+    Control,
     Liveness,
     Readiness,
     Metrics,
@@ -49,10 +51,24 @@ pub(super) enum Target {
 
 pub(super) fn target<B>(request: &Request<B>) -> Target {
     let path = request.uri().path();
-    let is_scheduler_link = path.starts_with("/flotilla.Transport/")
-        && (request.headers().get(header::USER_AGENT))
-            .is_some_and(|agent| agent.as_bytes().starts_with(SCHEDULER_LINK_AGENT.as_bytes()));
+    let is_scheduler_link = is_link_path(path) && has_agent(request, SCHEDULER_LINK_AGENT);
     if is_scheduler_link { Target::Role(NodeRole::Scheduler) } else { target_of_path(path) }
+}
+
+pub(super) fn has_agent<B>(request: &Request<B>, expected: &str) -> bool {
+    let agent = request.headers().get(header::USER_AGENT);
+    agent.is_some_and(|agent| agent.as_bytes().starts_with(expected.as_bytes()))
+}
+
+pub(super) fn is_link_path(path: &str) -> bool {
+    path.starts_with("/flotilla.Transport/")
+}
+
+/// Whether a scheduler or store answers the calls of a path with the data of clients.
+pub(super) fn is_data_path(path: &str) -> bool {
+    let service = path.split('/').nth(1).unwrap_or_default();
+    ["tikvpb.Tikv", "flotilla.Kv", "import_sstpb.ImportSST"].contains(&service)
+        || service.ends_with(".Changes")
 }
 
 fn target_of_path(path: &str) -> Target {
@@ -66,6 +82,7 @@ fn target_of_path(path: &str) -> Target {
     Target::Role(match path.split('/').nth(1).unwrap_or_default() {
         "livez" => return Target::Liveness,
         "readyz" => return Target::Readiness,
+        "internalpb.NodeControl" => return Target::Control,
         "version" | "gatewaypb.Writer" => NodeRole::Gateway,
         first if first.starts_with("etcdserverpb.") || first.starts_with("v3") => NodeRole::Gateway,
         "flotilla.Operations" | "flotilla.Bootstrap" | "flotilla.Members" => NodeRole::Scheduler,

@@ -6,29 +6,26 @@ use futures::TryFutureExt;
 use futures::future::LocalBoxFuture;
 use internal::version::{ClusterVersion, UNREPORTED, Version};
 use proto::flotillapb::change_store_request::{Change, Exclude};
-use proto::flotillapb::diagnostics_client::DiagnosticsClient;
 use proto::flotillapb::gc_request::Change::HistoryBreak;
 use proto::flotillapb::majority_recovery_client::MajorityRecoveryClient;
 use proto::flotillapb::store_inventory_client::StoreInventoryClient;
 use proto::flotillapb::{
     ExecuteRecoveryRequest, FenceRequest, HistoryRequest, HistoryResponse, InventoryRequest,
-    InventoryResponse, RecoverSchedulerRequest, RecoveryFence, RecoveryPlan, RegionView,
-    StoreStatusRequest, StoreView, SurvivorReport, SurvivorRequest,
+    InventoryResponse, RecoverSchedulerRequest, RecoveryFence, RecoveryPlan, RegionView, StoreView,
+    SurvivorReport, SurvivorRequest,
 };
 use proto::metapb::{Region, Store};
 use proto::pdpb::SplitId;
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Response, Status};
 
 use super::cluster::{Cluster, SchedulerAnswer, StoreAnswer};
-use crate::connection::{RESPONSE_BYTES_MAX, connect_lazily};
+use crate::connection::{RESPONSE_BYTES_MAX, connect_lazily, is_store_at, within};
 use crate::error::Error;
 use crate::schedulers::{Admin, Operations};
 
 /// Time for a surviving store to answer. It reads the logs of all its regions for that.
 const SURVIVOR_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time for a store that is named as lost to answer.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const INVENTORY_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Cluster for Admin {
@@ -76,13 +73,7 @@ impl Cluster for Admin {
     }
 
     fn answers<'a>(&'a self, store: &'a Store) -> LocalBoxFuture<'a, bool> {
-        Box::pin(async move {
-            let Ok(channel) = self.channel(&store.address) else { return false };
-            let mut client =
-                DiagnosticsClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
-            let status = within(PROBE_TIMEOUT, client.store_status(StoreStatusRequest {})).await;
-            status.is_ok_and(|own| own.cluster_id == self.cluster_id && own.store_id == store.id)
-        })
+        Box::pin(is_store_at(&store.address, self.cluster_id, store.id, &self.security))
     }
 
     fn report<'a>(&'a self, store: &'a Store) -> StoreAnswer<'a, SurvivorReport> {
@@ -127,15 +118,5 @@ impl Admin {
 
     fn addressee(&self, store: &Store) -> SurvivorRequest {
         SurvivorRequest { cluster_id: self.cluster_id, store_id: store.id }
-    }
-}
-
-async fn within<T>(
-    limit: Duration,
-    call: impl Future<Output = Result<Response<T>, Status>>,
-) -> Result<T, Status> {
-    match tokio::time::timeout(limit, call).await {
-        Ok(answer) => answer.map(Response::into_inner),
-        Err(_) => Err(Status::unavailable(format!("no answer within {limit:?}"))),
     }
 }

@@ -81,6 +81,20 @@ impl Survey {
         Ok(Survey { reports, known: Vec::new() })
     }
 
+    pub(super) fn of(reports: Vec<SurvivorReport>, known: Vec<RegionView>) -> Survey {
+        Survey { reports, known: known.into_iter().filter_map(|view| view.region).collect() }
+    }
+
+    pub(super) fn plan(&self, lost: &[u64]) -> Result<RecoveryPlan, Error> {
+        let plan = recovery::plan(lost, &self.reports, &self.known);
+        plan.map_err(|error| Error::refused(error.to_string()))
+    }
+
+    /// The plan that some stores have executed, and others not yet.
+    pub(super) fn begun_plan(&self) -> Option<RecoveryPlan> {
+        self.unfinished().values().find_map(|fence| self.executed_plan(fence.plan_id))
+    }
+
     /// The fences that wait for the execution of their plan, by store id.
     pub fn unfinished(&self) -> BTreeMap<u64, &RecoveryFence> {
         let fences = self
@@ -154,8 +168,7 @@ impl<'a> Recovery<'a> {
 
     /// Decides which peer is kept for each range without a majority. Changes nothing.
     pub fn plan(&self, survey: &Survey) -> Result<RecoveryPlan, Error> {
-        recovery::plan(self.lost, &survey.reports, &survey.known)
-            .map_err(|error| Error::refused(error.to_string()))
+        survey.plan(self.lost)
     }
 
     /// Finds the plan with this id. If it is out of date, its fences are removed.
@@ -221,12 +234,11 @@ impl<'a> Recovery<'a> {
 
     async fn survey_of(&self, stores: &Stores<'_>) -> Result<Survey, Error> {
         let views = self.cluster.all_regions().await?;
-        let known: Vec<Region> = views.into_iter().filter_map(|view| view.region).collect();
-        Ok(Survey { reports: stores.reports().await?, known })
+        Ok(Survey::of(stores.reports().await?, views))
     }
 
     /// Checks again that the stores are silent, because the user may have taken long to confirm.
-    async fn exclude_lost_stores(&self) -> Result<(), Error> {
+    pub(super) async fn exclude_lost_stores(&self) -> Result<(), Error> {
         for id in self.stores().await?.to_exclude {
             // After a lost answer the request is repeated, and refused because the store is gone.
             if let Err(error) = self.cluster.exclude_store(id).await

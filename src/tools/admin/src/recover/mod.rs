@@ -1,5 +1,5 @@
 //! Recovery from losses that a cluster cannot repair by itself: of the [`majority`] of some
-//! regions, or of the [`schedulers`].
+//! regions, or of the [`schedulers`]. For a cluster of [`nodes`], one command does both.
 //!
 //! The procedures reach the servers only through [`Cluster`], and the time through
 //! [`crate::Clock`]. They keep no state of their own, so they may be killed at any point and
@@ -11,6 +11,7 @@ mod breaks;
 mod cluster;
 mod grpc;
 pub mod majority;
+pub mod nodes;
 pub mod schedulers;
 mod stores;
 

@@ -53,7 +53,7 @@ pub struct Report {
 /// Makes empty schedulers those of the stores' cluster.
 pub async fn recover(cluster: &dyn Cluster, options: &Options) -> Result<Report, Error> {
     let answers = Answers::collect(cluster, &options.stores).await?;
-    let plan = plan_recovery(&answers.inventories).map_err(Error::from_refusal)?;
+    let plan = answers.plan()?;
     let missing = answers.missing(&plan, &options.stores);
     let trial = RecoverSchedulerRequest { dry_run: true, ..plan.request.clone() };
     let outcome = if cluster.recover_scheduler(trial).await? {
@@ -70,7 +70,7 @@ pub async fn recover(cluster: &dyn Cluster, options: &Options) -> Result<Report,
 }
 
 #[derive(Default)]
-struct Answers {
+pub(super) struct Answers {
     inventories: Vec<InventoryResponse>,
     /// Why there is no inventory, by address.
     failures: BTreeMap<String, Status>,
@@ -78,7 +78,7 @@ struct Answers {
 
 impl Answers {
     /// Asks the given stores, and all that their checkpoints name. Fails if none answers.
-    async fn collect(cluster: &dyn Cluster, given: &[String]) -> Result<Answers, Error> {
+    pub(super) async fn collect(cluster: &dyn Cluster, given: &[String]) -> Result<Answers, Error> {
         let mut answers = Answers::default();
         let mut next: BTreeSet<String> = given.iter().cloned().collect();
         let mut asked = BTreeSet::new();
@@ -94,6 +94,10 @@ impl Answers {
             return Err(answers.why_none());
         }
         Ok(answers)
+    }
+
+    pub(super) fn plan(&self) -> Result<RecoveryPlan, Error> {
+        plan_recovery(&self.inventories).map_err(Error::from_refusal)
     }
 
     fn add(&mut self, address: &str, result: Result<InventoryResponse, Status>, is_given: bool) {

@@ -66,7 +66,7 @@ pub struct Verified {
     /// The last loss in its cluster, if the command has not named a moment.
     pub(crate) loss: Option<Loss>,
     /// The prefixes of the gateways that have keys in the backup.
-    pub(crate) gateway_prefixes: BTreeSet<Bytes>,
+    pub gateway_prefixes: BTreeSet<Bytes>,
     /// The logs of gateways that have keys in the backup.
     pub(crate) gateway_logs: BTreeSet<GatewayLog>,
     pub(crate) parts: Parts,

@@ -22,17 +22,17 @@ const WITHOUT_SCHEDULER: &str = "without a leading scheduler there are no transa
     or repairs; connected clients go on with raw data";
 
 pub(super) fn schedulers(facts: &Facts) -> Option<Finding> {
+    if let Some(finding) = nodes::only_empty_nodes(facts) {
+        return Some(finding);
+    }
     let all = &facts.schedulers;
     // A member that knows no leader while the others have one does not replicate.
-    let is_apart =
-        |server: &Server| facts.cluster.is_ok() && server.metric("has_leader") == Some(0);
+    let is_apart = |server: &Server| {
+        server.awaits_cluster() || (facts.cluster.is_ok() && server.metric("has_leader") == Some(0))
+    };
     let is_silent = |server: &&Server| server.answer.is_err() || is_apart(server);
     let silent: Vec<&Server> = all.iter().filter(is_silent).collect();
-    let reasons = silent.iter().map(|Server { name, address, answer, .. }| match answer {
-        Ok(_) => format!("{name} at {address} answers, but follows no leader: see its log"),
-        Err(reason) => format!("{name} at {address} does not answer: {reason}"),
-    });
-    let reasons: Vec<String> = reasons.collect();
+    let reasons: Vec<String> = silent.iter().copied().map(scheduler_fault).collect();
     let mut stopped = silent.iter().filter(|server| server.answer.is_err());
     let restart = stopped.find_map(|server| facts.restarts.get(&server.address)).cloned();
     let Err(failure) = &facts.cluster else {
@@ -72,12 +72,27 @@ pub(super) fn schedulers(facts: &Facts) -> Option<Finding> {
         what: joined([count].iter().chain(&reasons), "; "),
         age_ms: all.iter().filter_map(|server| server.metric_ms("leaderless_seconds")).max(),
         why: WITHOUT_SCHEDULER,
-        remedy:
-            "start a majority of them, and let them reach each other; if their disks are lost, \
-            see `flotilla scheduler recover --help`"
-                .to_owned(),
+        remedy: match nodes::has_nodes(facts) {
+            true => nodes::MAJORITY_REMEDY,
+            false => {
+                "start a majority of them, and let them reach each other; if their disks are lost, \
+                see `flotilla scheduler recover --help`"
+            }
+        }
+        .to_owned(),
         next,
     })
+}
+
+fn scheduler_fault(server: &Server) -> String {
+    let Server { name, address, answer, .. } = server;
+    match answer {
+        Ok(_) if server.awaits_cluster() => {
+            format!("{name} at {address} has lost its data: the node is empty, and waits to join")
+        }
+        Ok(_) => format!("{name} at {address} answers, but follows no leader: see its log"),
+        Err(reason) => format!("{name} at {address} does not answer: {reason}"),
+    }
 }
 
 fn scheduler_remedy(facts: &Facts, silent: &[&Server]) -> String {
@@ -150,10 +165,14 @@ pub(super) fn no_quorum(facts: &Facts, cluster: &Cluster) -> Option<Finding> {
         ),
         age_ms: Some(age_ms),
         why: "their keys can be neither read nor written, and the cluster cannot repair this itself",
-        remedy: format!(
-            "start these stores; only if they are lost for good, see `flotilla recover plan --lost {}`",
-            joined(&lost, ",")
-        ),
+        remedy: match nodes::has_nodes(facts) {
+            true => nodes::MAJORITY_REMEDY.to_owned(),
+            false => format!(
+                "start these stores; only if they are lost for good, see `flotilla recover plan \
+                --lost {}`",
+                joined(&lost, ",")
+            ),
+        },
         next: restart.cloned().unwrap_or_else(|| "store ls".to_owned()),
     })
 }

@@ -12,6 +12,7 @@ use proto::flotillapb::{
 use proto::metapb::{Peer, Region, Store, StoreLabel};
 use scheduler::overview::Overview;
 
+use crate::collect::store_server;
 use crate::confirmation::Confirmation;
 use crate::facts::{Cluster, Facts, Interval, Server};
 use crate::report::Report;
@@ -420,6 +421,55 @@ fn every_role_of_a_dead_node_gets_the_commands_for_nodes() {
         assert!(text.contains("--join n:1 --replace n:3`"), "{text}");
         assert!(text.contains("`flotilla node remove n:3 -e n:2`"), "{text}");
     }
+}
+
+#[test]
+fn nodes_without_a_majority_are_told_of_the_one_command_for_recovery() {
+    let mut facts = nodes(&Server { answer: Err("refused".to_owned()), ..server(0) });
+    let Ok(cluster) = &mut facts.cluster else { unreachable!() };
+    cluster.summary.status.stores[1].answer = Err("refused".to_owned());
+    cluster.summary.scheduler.stores.entry(2).or_default().heard_ms_ago = 9000;
+    let recorded = cluster.summary.status.stores.clone().into_iter();
+    let recorded = recorded.map(|row| {
+        let server = store_server(&row, ASKED, None);
+        (row, server)
+    });
+    let remedy = |facts: &Facts| super::findings(facts, 30_000).remove(0).remedy;
+    assert!(remedy(&facts).contains("`flotilla recover`"), "a region lacks its majority");
+    facts.recorded = recorded.collect();
+    facts.cluster = Err("no leader".to_owned());
+    assert!(remedy(&facts).contains("`flotilla recover`"), "the schedulers lack theirs");
+    facts.recorded.clear();
+    assert!(remedy(&facts).contains("scheduler recover"), "the schedulers are separate");
+}
+
+#[test]
+fn a_new_cluster_is_suggested_only_if_all_nodes_that_answer_are_empty() {
+    let empty = || Ok([("awaits_cluster".to_owned(), 1), ("has_leader".to_owned(), 0)].into());
+    let mut facts = nodes(&Server { answer: empty(), ..server(0) });
+    facts.cluster = Err("no leader".to_owned());
+    let finding = super::findings(&facts, 30_000).remove(0);
+    assert!(finding.what.contains("2 of 3") && finding.what.contains("is empty"), "{finding:?}");
+    assert!(!finding.remedy.contains("init"), "{finding:?}");
+    facts.schedulers[0].answer = empty();
+    facts.schedulers[1].answer = Err("refused".to_owned());
+    assert!(super::findings(&facts, 30_000)[0].remedy.contains("`flotilla init`"));
+}
+
+#[test]
+fn a_replaced_store_is_a_finding_only_while_it_has_copies() {
+    let findings = |region_count| {
+        found(&facts(|cluster| {
+            let store = Store { id: 4, ..Default::default() };
+            cluster.summary.status.stores.push(StoreRow { store, answer: Err(String::new()) });
+            let view = cluster.summary.scheduler.stores.entry(4).or_default();
+            view.set_life(StoreLife::Offline);
+            view.problem = "it has no address".to_owned();
+            view.region_count = region_count;
+        }))
+    };
+    assert_eq!(findings(0), []);
+    assert_eq!(findings(1), [("silent-store", None)]);
 }
 
 #[test]

@@ -90,7 +90,7 @@ impl StandIn {
         }
         data_dir::keep_etcd_out(&self.data_dir)?;
         self.first_members.save(&self.data_dir)?;
-        options.announces_readiness = true;
+        options.stands_in_for_etcd = true;
         node::run(options, log, stop).await
     }
 }

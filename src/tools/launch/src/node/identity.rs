@@ -1,17 +1,18 @@
-//! The address of a node, and the name of its scheduler.
+//! The address of a node, and its name.
 //!
-//! The name is derived from the node's first address. It must outlast a change of that address, so
-//! a node that has no `peers` keeps it in the file `name`.
+//! Unless the name is given, it is derived from the node's first address. It must outlast a change
+//! of that address, so the file `name` keeps it. That is also the name of the node's scheduler.
 
-use std::io::Write;
 use std::net::SocketAddr;
 
 use security::{Address, interface_to};
 use tokio::net::{UdpSocket, lookup_host};
 
-use super::own_settings::{NodeSettings, Peer};
+use super::own_settings::{NodeSettings, Peer, is_name};
+use super::state::write_line;
 use crate::error::Error;
 
+const NAME_FILE: &str = "name";
 /// These addresses are reserved for documentation, so only the default routes lead to them.
 const BEYOND_DEFAULT_ROUTES: [&str; 2] = ["192.0.2.1:9", "[2001:db8::1]:9"];
 
@@ -60,35 +61,45 @@ async fn leads_to(address: &Address, bound: SocketAddr) -> bool {
     false
 }
 
-/// The name of the node's scheduler, and the members that its settings name, with itself.
-pub(super) fn first_members(
-    settings: &NodeSettings,
-    own: &Address,
-) -> Result<(String, Vec<Peer>), Error> {
-    let mut members = peers(settings);
-    let is_listed = members.iter().any(|peer| peer.address == *own);
-    if !is_listed && (members.is_empty() || !settings.join.is_empty()) {
-        members = vec![Peer::at(own.clone())];
+/// The members that the settings name, with this node.
+pub(super) fn first_members(settings: &NodeSettings, own: &Address) -> Result<Vec<Peer>, Error> {
+    let members = peers(settings);
+    if members.iter().any(|peer| peer.address == *own) {
+        return Ok(members);
     }
-    let Some(member) = members.iter_mut().find(|peer| peer.address == *own) else {
-        return Err(Error::Invalid(format!(
-            "setting `peers` lacks this node's address {own}: set --addr to one of its entries, \
-             or add this node to a running cluster with --join"
-        )));
-    };
-    let file = settings.data_dir.join("name");
-    match std::fs::read_to_string(&file) {
-        Ok(kept) if settings.scheduler_dir().exists() => kept.trim().clone_into(&mut member.name),
-        Err(_) if is_listed => {}
-        _ => {
-            let keep = || {
-                std::fs::create_dir_all(&settings.data_dir)?;
-                let mut file = std::fs::File::create(&file)?;
-                writeln!(file, "{}", member.name)?;
-                file.sync_all()
-            };
-            keep().map_err(Error::file(&file))?;
-        }
+    if members.is_empty() || !settings.join.is_empty() {
+        let name = Some(settings.name.as_str()).filter(|name| !name.is_empty());
+        return Ok(vec![Peer::named(name.unwrap_or_default(), own.clone())]);
     }
-    Ok((member.name.clone(), members))
+    Err(Error::Invalid(format!(
+        "setting `peers` lacks this node's address {own}: set --addr to one of its entries, or add \
+         this node to a running cluster with --join"
+    )))
+}
+
+/// The name of a node that would otherwise be called `derived`. `is_used` tells whether the
+/// directory has the data of a role.
+pub(super) fn name(settings: &NodeSettings, derived: &str, is_used: bool) -> Result<String, Error> {
+    let given = Some(settings.name.clone()).filter(|name| !name.is_empty());
+    if let Some(kept) = kept_name(settings).filter(|_| is_used) {
+        return Ok(given.unwrap_or(kept));
+    }
+    let name = given.unwrap_or_else(|| derived.to_owned());
+    // A node of the previous release would take the file for the name of a scheduler that exists.
+    if !settings.scheduler_dir().exists() {
+        keep_name(settings, &name)?;
+    }
+    Ok(name)
+}
+
+fn kept_name(settings: &NodeSettings) -> Option<String> {
+    let text = std::fs::read_to_string(settings.data_dir.join(NAME_FILE)).ok()?;
+    Some(text.trim().to_owned()).filter(|name| is_name(name))
+}
+
+pub(super) fn keep_name(settings: &NodeSettings, name: &str) -> Result<(), Error> {
+    match kept_name(settings).is_some_and(|kept| kept == name) {
+        true => Ok(()),
+        false => write_line(&settings.data_dir, NAME_FILE, name),
+    }
 }

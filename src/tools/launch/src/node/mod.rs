@@ -2,38 +2,49 @@
 //! one memory budget.
 //!
 //! It only composes the roles. Each keeps its threads and the format of its directory, and calls
-//! the others by gRPC, through the [shared port](admission::SharedPort). They start together, since
-//! each waits for those that it needs.
+//! the others by gRPC, through the [shared port](admission::SharedPort).
 //!
 //! - `options` derives the settings of the roles from the node's `own_settings`.
-//! - `identity` finds the node's address, and the name of its scheduler.
-//! - `roles` decides when the scheduler and the gateway run.
-//! - `readiness` makes the node wait for its vote, and tells systemd when it is ready.
+//! - `identity` finds the node's address and its name, and `state` is what else it remembers.
+//! - `arrival` finds or founds the cluster of an empty node. No role serves before that.
+//! - `membership` reports to the leading scheduler, and follows its orders with `own_scheduler`.
+//! - `control` answers `flotilla init`, `flotilla recover`, and the questions of empty nodes.
+//! - `gateway` decides when the gateway runs.
+//! - `readiness` tells systemd when the node is ready.
 //!
-//! Tests: `tests/processes/nodes.rs`.
+//! Tests: `tests/processes/nodes.rs` and `tests/processes/machines.rs`.
 
+mod arrival;
+mod control;
+mod gateway;
 mod identity;
+mod membership;
 mod options;
+mod own_scheduler;
 mod own_settings;
+mod part;
 mod readiness;
-mod roles;
+mod shared;
+mod state;
 
-use std::pin::Pin;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
-use admin::nodes::OwnScheduler;
 use admission::Schema;
 use futures::FutureExt;
-use futures::future::{BoxFuture, MaybeDone, maybe_done};
-use server::{NodePort, RunError, SchedulerError};
-use slog::{Logger, info, o};
-use tokio::sync::{oneshot, watch};
-use tokio::task::{JoinHandle, JoinSet};
+use futures::future::{BoxFuture, maybe_done};
+use server::{NodePort, Ready, RunError, SchedulerError};
+use slog::{Logger, info, o, warn};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
 
+use self::membership::Membership;
 pub use self::options::Options;
 pub(crate) use self::options::has_cluster;
 pub use self::own_settings::NodeSettings;
 pub(crate) use self::own_settings::{PEER_COUNTS, Peer};
+use self::part::Part;
+use self::shared::Node;
+use self::state::StateFile;
 use crate::error::Error;
 use crate::old_servers;
 
@@ -47,26 +58,13 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
 /// With this many schedulers, the cluster goes on without this node.
 const SURVIVING_SCHEDULERS_MIN: usize = 3;
 
-/// A part of the node that runs until it is told to stop, or fails.
-struct Part {
-    stop: oneshot::Sender<()>,
-    task: MaybeDone<JoinHandle<Result<(), Error>>>,
-}
-
-impl Part {
-    fn start<F>(run: impl FnOnce(BoxFuture<'static, ()>) -> F) -> Part
-    where
-        F: Future<Output = Result<(), Error>> + Send + 'static,
-    {
-        let (stop, stopped) = oneshot::channel();
-        Part { stop, task: maybe_done(tokio::spawn(run(stopped.map(drop).boxed()))) }
-    }
-
-    async fn stop(mut self) -> Result<(), Error> {
-        drop(self.stop);
-        (&mut self.task).await;
-        Pin::new(&mut self.task).take_output().expect("it has ended").map_err(Error::failed)?
-    }
+/// Why the roles have stopped.
+enum Ended {
+    ForGood,
+    /// A recovery has asked for a new start, at the same port.
+    ForRestart {
+        addr: String,
+    },
 }
 
 /// Serves until `stop` resolves or a role fails.
@@ -75,63 +73,103 @@ pub async fn run(
     logger: Logger,
     stop: BoxFuture<'static, ()>,
 ) -> Result<(), Error> {
+    let stop = stop.shared();
+    while let Ended::ForRestart { addr } =
+        Box::pin(run_roles(options.clone(), &logger, stop.clone().boxed())).await?
+    {
+        warn!(logger, "restarting without the scheduler of the lost group");
+        options.store.addr = addr;
+        await_closed_engines().await?;
+    }
+    Ok(())
+}
+
+async fn run_roles(
+    mut options: Options,
+    logger: &Logger,
+    stop: BoxFuture<'static, ()>,
+) -> Result<Ended, Error> {
+    let state = StateFile::open(&options.node.data_dir)?;
     let (opened, port) = oneshot::channel();
     let listening = Part::start(|stop| {
         let serving = NodePort::run(options.store.clone(), &SCHEMA, opened, stop, logger.clone());
         async { serving.await.map_err(Error::failed) }
     });
-    let Ok(port) = port.await else { return listening.stop().await };
+    let Ok(port) = port.await else { return listening.stop().await?.map(|()| Ended::ForGood) };
     let address = identity::own_address(&options.node, port.shared.address).await?;
-    options.place_at(&address)?;
-    info!(logger, "node listens"; "address" => %address,
+    options.place_at(&address, &state.get().survivors)?;
+    info!(logger, "node listens"; "address" => %address, "name" => &options.name,
         "data_dir" => %options.node.data_dir.display());
 
-    let is_new = !options.store.data_dir.exists();
-    let (state, observed) = watch::channel(OwnScheduler::Started);
-    port.shared.require_membership(readiness::of_membership(&options, is_new, observed));
+    let node = Arc::new(Node::new(options, port.shared.clone(), state));
     let log_of = |role: &'static str| logger.new(o!("role" => role));
-    let scheduler = Part::start(|stop| {
-        roles::scheduler(options.clone(), port.shared.clone(), state, log_of("scheduler"), stop)
-    });
-    let store = Part::start(|stop| {
-        let store =
-            server::run_store_in_node(options.store.clone(), port.clone(), stop, log_of("store"));
-        async { store.await.map_err(store_error) }
-    });
-    let gateway = Part::start(|stop| {
-        roles::gateway(options.clone(), port.shared.clone(), log_of("gateway"), stop)
-    });
+    port.shared.require_membership(readiness::of_membership(node.membership.subscribe()));
+    let membership = Membership::begin(node.clone(), log_of("scheduler")).await?;
+    let (init_sender, inits) = mpsc::channel(1);
+    port.shared.mount_control(control::routes(node.clone(), init_sender));
+
+    let membership = Part::start(|stop| membership.run(inits, stop));
+    let store = Part::start(|stop| run_store(node.clone(), port.clone(), log_of("store"), stop));
+    let gateway = Part::start(|stop| gateway::run(node.clone(), log_of("gateway"), stop));
     let mut announcing = JoinSet::new();
-    if options.announces_readiness {
+    if node.options.stands_in_for_etcd {
         announcing.spawn(readiness::announce(port.shared.clone(), log_of("gateway")));
     }
-    // Later, another node may have the address of the replaced one.
-    if is_new {
-        tokio::spawn(roles::replace(options.clone(), logger));
-    }
     let (stop, verdict) =
-        old_servers::check(options.store.schedulers.clone(), &options.store.security, stop);
-    let mut parts = Parts { listening, scheduler, store, gateway };
-    tokio::select! {
-        () = stop => {}
-        () = parts.until_one_ends() => {}
-    }
+        old_servers::check(node.options.store.schedulers.clone(), node.security(), stop);
+    let mut parts = Parts { listening, membership, store, gateway };
+    let ended = tokio::select! {
+        () = stop => Ended::ForGood,
+        () = parts.until_one_ends() => Ended::ForGood,
+        () = node.restart.notified() => Ended::ForRestart { addr: port.shared.address.to_string() },
+    };
     announcing.abort_all();
-    let schedulers = server::saved_scheduler_count(&options.store.data_dir);
-    verdict.and(parts.stop(schedulers >= SURVIVING_SCHEDULERS_MIN).await)
+    let schedulers = server::saved_scheduler_count(&node.options.store.data_dir);
+    verdict.and(parts.stop(schedulers >= SURVIVING_SCHEDULERS_MIN).await).map(|()| ended)
 }
 
-/// A node that was removed while it ran must not be restarted by a supervisor.
-fn store_error(error: RunError) -> Error {
-    match error {
-        RunError::Scheduler(SchedulerError::Removed(_)) => Error::Invalid(error.to_string()),
-        _ => Error::failed(error),
+async fn run_store(
+    node: Arc<Node>,
+    port: NodePort,
+    log: Logger,
+    mut stop: BoxFuture<'static, ()>,
+) -> Result<(), Error> {
+    tokio::select! {
+        () = node.await_cluster() => {}
+        () = &mut stop => return Ok(()),
     }
+    let config = node.options.store.clone();
+    let on_ready =
+        Box::new(move |ready: &Ready| node.store.send_modify(|store| *store = Some(ready.clone())));
+    match server::run_store_in_node(config, port, on_ready, stop, log).await {
+        // A node that was removed must not be restarted by a supervisor.
+        Err(error @ RunError::Scheduler(SchedulerError::Removed(_))) => {
+            Err(Error::Invalid(error.to_string()))
+        }
+        outcome => outcome.map_err(Error::failed),
+    }
+}
+
+/// A database cannot be opened again while the calls that were cut off still hold it.
+#[cfg(feature = "rocksdb")]
+async fn await_closed_engines() -> Result<(), Error> {
+    const CLOSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
+    let waiting = tokio::task::spawn_blocking(|| engine::rocks::wait_until_closed(CLOSE_TIMEOUT));
+    match waiting.await.map_err(Error::failed)? {
+        true => Ok(()),
+        false => Err(Error::failed("a database stays in use: start the node again")),
+    }
+}
+
+#[cfg(not(feature = "rocksdb"))]
+async fn await_closed_engines() -> Result<(), Error> {
+    Ok(())
 }
 
 struct Parts {
     listening: Part,
-    scheduler: Part,
+    /// It runs the scheduler.
+    membership: Part,
     store: Part,
     gateway: Part,
 }
@@ -139,25 +177,25 @@ struct Parts {
 impl Parts {
     async fn until_one_ends(&mut self) {
         tokio::select! {
-            () = &mut self.listening.task => {}
-            () = &mut self.scheduler.task => {}
-            () = &mut self.store.task => {}
-            () = &mut self.gateway.task => {}
+            () = self.listening.ended() => {}
+            () = self.membership.ended() => {}
+            () = self.store.ended() => {}
+            () = self.gateway.ended() => {}
         }
     }
 
     /// etcd's clients repeat no write that a gateway refuses, but they leave a port that closes.
     /// So the gateway ends together with the port, unless it needs the other roles to sign off.
     async fn stop(self, cluster_goes_on: bool) -> Result<(), Error> {
-        let Parts { listening, scheduler, store, gateway } = self;
+        let Parts { listening, membership, store, gateway } = self;
         let mut gateway = Box::pin(maybe_done(gateway.stop()));
         if !cluster_goes_on {
             gateway.as_mut().await;
         }
         let of_store = store.stop().await;
-        let of_scheduler = scheduler.stop().await;
+        let of_membership = membership.stop().await;
         let (of_port, ()) = tokio::join!(listening.stop(), gateway.as_mut());
         let of_gateway = gateway.as_mut().take_output().expect("it has ended");
-        of_store.and(of_scheduler).and(of_port).and(of_gateway)
+        of_store?.and(of_membership?).and(of_port?).and(of_gateway?)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use admin::nodes::founding::Contacts;
 use security::{Address, Security, SecurityConfig, host_port};
 use settings::{Declared, Setting, Table};
 
@@ -10,7 +11,7 @@ use super::own_settings::{NodeSettings, Peer};
 use crate::error::Error;
 
 /// The settings of the roles that a node does not offer, because it derives them.
-const DERIVED: [&str; 5] = ["schedulers", "listen", "advertise_url", "name", "initial_stores"];
+const DERIVED: [&str; 4] = ["schedulers", "listen", "advertise_url", "initial_stores"];
 
 const STORE_DIR: &str = "store";
 
@@ -28,10 +29,12 @@ pub struct Options {
     pub store: server::Config,
     pub(super) scheduler: scheduler::server::Config,
     pub(crate) gateway: etcd::server::Config,
-    /// Whether the node has joined, or joins now, and has not run a scheduler so far.
-    pub(super) lacks_scheduler: bool,
-    /// Whether the node tells systemd and its log when it is ready, as etcd does.
-    pub(crate) announces_readiness: bool,
+    /// The name of the node, after [`Options::place_at`].
+    pub(super) name: String,
+    /// The members with which the node would found a cluster, after [`Options::place_at`].
+    pub(super) first_members: Vec<Peer>,
+    /// Whether the node has got etcd's flags. It then tells systemd and its log when it is ready.
+    pub(crate) stands_in_for_etcd: bool,
 }
 
 impl Options {
@@ -75,6 +78,7 @@ impl Options {
         };
         store.validate().map_err(|error| error.to_string())?;
         let scheduler = scheduler::server::Config {
+            name: scheduler::server::Config::default().name,
             peers: Vec::new(),
             initial_stores: node.peers.len().max(1) as u32,
             security: security.clone(),
@@ -91,10 +95,15 @@ impl Options {
         if gateway.has_only_client_port() {
             return Err("setting `cert_file` needs listen_client_urls in a node".to_owned());
         }
-        // A store that has saved the addresses of schedulers must not get a new cluster beside it.
-        let has_joined = !node.join.is_empty() || has_cluster(&node.data_dir);
-        let lacks_scheduler = has_joined && !node.scheduler_dir().exists();
-        Ok(Options { node, store, scheduler, gateway, lacks_scheduler, announces_readiness: false })
+        Ok(Options {
+            node,
+            store,
+            scheduler,
+            gateway,
+            name: String::new(),
+            first_members: Vec::new(),
+            stands_in_for_etcd: false,
+        })
     }
 
     /// The address of the node, after [`Options::place_at`].
@@ -102,19 +111,45 @@ impl Options {
         &self.store.advertise_addr
     }
 
-    /// Completes the settings of the roles for a node that has this address.
-    pub(super) fn place_at(&mut self, own: &Address) -> Result<(), Error> {
-        let (name, peers) = identity::first_members(&self.node, own)?;
-        self.scheduler.name = name;
-        self.scheduler.peers = peers.iter().map(Peer::to_string).collect();
-        self.scheduler.validate().map_err(|error| Error::Invalid(error.to_string()))?;
+    pub(super) fn contacts(&self) -> Contacts {
+        if !self.node.join.is_empty() {
+            Contacts::Join
+        } else if self.first_members.len() > 1 {
+            Contacts::Peers
+        } else {
+            Contacts::None
+        }
+    }
 
+    /// The addresses on the command line, among which may be that of this node.
+    pub(super) fn listed(&self) -> Vec<String> {
+        let peers = self.node.peers.iter().flat_map(|entry| Peer::parse(entry));
+        let mut listed: Vec<String> = self.node.join.iter().map(|url| host_port(url)).collect();
+        listed.extend(peers.map(|peer| peer.address.to_string()));
+        listed
+    }
+
+    /// Completes the settings of the roles for a node that has this address. `survivors` are
+    /// further nodes that lead to its cluster.
+    pub(super) fn place_at(&mut self, own: &Address, survivors: &[String]) -> Result<(), Error> {
+        self.first_members = identity::first_members(&self.node, own)?;
         let mut known: Vec<String> = self.node.join.iter().map(|url| host_port(url)).collect();
         if !known.is_empty() && known.iter().all(|address| *address == own.to_string()) {
             let reason = "setting `join` names only this node: give it an --addr of its own";
             return Err(Error::Invalid(reason.to_owned()));
         }
-        known.extend(peers.iter().map(|peer| peer.address.to_string()));
+        known.extend(self.first_members.iter().map(|peer| peer.address.to_string()));
+        known.splice(..0, survivors.iter().cloned());
+
+        let entry = self.first_members.iter().find(|peer| peer.address == *own);
+        let derived = &entry.expect("the node is one of its first members").name;
+        let peers = self.first_members.iter().map(Peer::to_string).collect();
+        let scheduler = self.scheduler.clone();
+        self.scheduler = scheduler::server::Config { name: derived.clone(), peers, ..scheduler };
+        self.scheduler.validate().map_err(|error| Error::Invalid(error.to_string()))?;
+        let is_used = has_cluster(&self.node.data_dir) || self.node.scheduler_dir().exists();
+        self.name = identity::name(&self.node, derived, is_used)?;
+
         self.store.advertise_addr = own.to_string();
         self.store.schedulers = known;
         self.gateway.advertise_addr = own.to_string();
@@ -132,7 +167,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let table = format!("data_dir = {:?}\n{settings}", dir.path()).parse().unwrap();
         let mut options = Options::from_table(&table)?;
-        options.place_at(&Address::parse(own).unwrap()).map_err(|error| error.to_string())?;
+        options.place_at(&Address::parse(own).unwrap(), &[]).map_err(|error| error.to_string())?;
         Ok(options)
     }
 
@@ -152,6 +187,7 @@ mod tests {
             ("peers = ['b:1', 'c:1', 'd:1']", "`peers` lacks this node's address a:1"),
             ("peers = ['a:1', 'b:1', '::1:2']", "`peers` must have an IPv6 address in brackets"),
             ("join = ['a:1']", "`join` names only this node"),
+            ("name = 'a b'", "`name` must have at most 64 letters"),
             ("replace = 'b:1'", "`replace` needs --join"),
         ] {
             let error = placed(settings, "a:1").err().unwrap();

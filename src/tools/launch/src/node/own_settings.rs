@@ -23,9 +23,13 @@ declare! {
         /// The first nodes of a new cluster, with this one: 3 or 5 times host:port or
         /// name=host:port; empty: this node alone.
         peers: Vec<String> = Vec::new();
-        /// Addresses of running nodes or schedulers, host:port, whose cluster this node joins.
+        /// Addresses of nodes or schedulers, host:port, whose cluster this node joins. All nodes
+        /// may have the same list; `flotilla init` then founds their cluster.
         join: Vec<String> = Vec::new();
-        /// Address of a node that is removed as soon as this new one has joined.
+        /// Name of this node in lists and commands; empty: its name in peers, or one derived from
+        /// its first address.
+        name: String = String::new();
+        /// Address of a node that is removed as soon as this new one has taken its place.
         replace: String = String::new();
         /// Data directory.
         data_dir: PathBuf = "data/node".into();
@@ -57,6 +61,11 @@ impl NodeSettings {
         if !self.peers.is_empty() && !PEER_COUNTS.contains(&self.peers.len()) {
             return Err("setting `peers` must name 1, 3 or 5 nodes; others --join them".to_owned());
         }
+        if !self.name.is_empty() && !is_name(&self.name) {
+            return Err(format!(
+                "setting `name` must have at most {NAME_CHARS_MAX} letters, digits, `-`, `_` or `.`"
+            ));
+        }
         if !self.replace.is_empty() {
             Address::parse(&self.replace).map_err(of("replace"))?;
             if self.join.is_empty() {
@@ -71,7 +80,14 @@ impl NodeSettings {
     }
 }
 
+/// Whether a scheduler accepts the text as its name.
+pub(super) fn is_name(text: &str) -> bool {
+    let is_usual = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
+    (1..=NAME_CHARS_MAX).contains(&text.len()) && text.chars().all(is_usual)
+}
+
 /// An entry of the setting `peers`.
+#[derive(Clone)]
 pub(crate) struct Peer {
     pub(crate) name: String,
     pub(crate) address: Address,
@@ -89,8 +105,7 @@ impl Peer {
 
     /// Takes the name if a scheduler accepts it, and otherwise derives one.
     pub(crate) fn named(name: &str, address: Address) -> Peer {
-        let is_usual = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
-        match (1..=NAME_CHARS_MAX).contains(&name.len()) && name.chars().all(is_usual) {
+        match is_name(name) {
             true => Peer { name: name.to_owned(), address },
             false => Peer::at(address),
         }

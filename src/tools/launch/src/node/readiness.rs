@@ -1,17 +1,14 @@
 //! What a node waits for beyond the readiness of its roles, and how it tells systemd.
 
+use std::future::ready;
+use std::sync::Arc;
 use std::time::Duration;
 
-use admin::nodes::{Arrival, OwnScheduler};
-use admin::{Admin, CALL_TIMEOUT};
-use admission::{NodeRole, Readiness, SharedPort, until_first_success};
+use admission::{NodeRole, Readiness, SharedPort};
 use sd_notify::NotifyState;
-use security::Security;
 use slog::{Logger, info, warn};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-
-use super::options::Options;
 
 /// The pause between two checks for systemd grows with the wait, within these limits.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -20,33 +17,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const EXTENSION_MICROSECONDS: u32 = 90_000_000;
 
 /// Succeeds once the node has its vote, and the node that it replaces has none.
-pub(super) fn of_membership(
-    options: &Options,
-    is_new: bool,
-    scheduler: watch::Receiver<OwnScheduler>,
-) -> Readiness {
-    let options = options.clone();
-    until_first_success(move || {
-        let arrival = Arrival {
-            address: options.address().to_owned(),
-            replaces: options.node.replace.clone(),
-            is_new,
-            scheduler: *scheduler.borrow(),
-        };
-        check_membership(arrival, options.store.security.clone())
-    })
-}
-
-async fn check_membership(arrival: Arrival, security: Security) -> Result<(), String> {
-    if arrival.scheduler == OwnScheduler::Started && arrival.replaces.is_empty() {
-        return Ok(());
-    }
-    let unanswered = |error| format!("the cluster cannot be asked: {error}");
-    let own = [arrival.address.clone()];
-    let admin = Admin::connect(&own, CALL_TIMEOUT, &security).await.map_err(unanswered)?;
-    let stores = admin.stores(0).await.map_err(unanswered)?;
-    let members = admin.members().await.map_err(unanswered)?.members;
-    arrival.check(&members, &stores, Instant::now().into_std())
+pub(super) fn of_membership(membership: watch::Receiver<Result<(), String>>) -> Readiness {
+    Arc::new(move || Box::pin(ready(membership.borrow().clone())))
 }
 
 /// Announces the node as etcd does: programs that start etcd wait for a line of its log, and its

@@ -1,0 +1,86 @@
+//! Whom a node serves. A client must never get an answer from a cluster that only seems empty.
+
+use std::sync::Arc;
+
+use security::RESTORE_AGENT;
+use tokio::sync::watch;
+use tonic::codegen::http::Request;
+
+use super::SharedPort;
+use super::paths::{NodeRole, Target, has_agent, is_data_path, is_link_path};
+
+const AWAITS_RESTORE: &str = "the cluster serves no data until `flotilla init --from` has ended";
+
+/// Which calls reach the roles. Probes, metrics and the control of the node always pass.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Gate {
+    Open,
+    /// Data are served only to the restore that the cluster was founded for.
+    RestoreOnly,
+    /// The node has no cluster. The text says what it waits for.
+    Closed(String),
+}
+
+/// Tells a node that a cluster other than its own takes it for a member. The port attaches this to
+/// each stream of Raft messages, whose receiver knows the clusters.
+#[derive(Clone, Default)]
+pub struct ForeignCalls(Arc<watch::Sender<bool>>);
+
+impl ForeignCalls {
+    pub fn note(&self) {
+        self.0.send_replace(true);
+    }
+
+    pub fn has_any(&self) -> bool {
+        *self.0.borrow()
+    }
+
+    pub async fn await_first(&self) {
+        // The sender is a part of `self`, so this does not fail.
+        let _ = self.0.subscribe().wait_for(|has_any| *has_any).await;
+    }
+}
+
+impl SharedPort {
+    /// Calls that have begun go on, so a gate should only ever open further.
+    pub fn set_gate(&self, gate: Gate) {
+        self.gate.send_if_modified(|old| std::mem::replace(old, gate.clone()) != gate);
+    }
+
+    pub async fn await_open_gate(&self) {
+        // The sender is a part of `self`, so this does not fail.
+        let _ = self.gate.subscribe().wait_for(|gate| *gate == Gate::Open).await;
+    }
+
+    /// Fails unless the node serves everybody.
+    pub(super) fn check_gate(&self) -> Result<(), String> {
+        match &*self.gate.borrow() {
+            Gate::Open => Ok(()),
+            Gate::RestoreOnly => Err(AWAITS_RESTORE.to_owned()),
+            Gate::Closed(reason) => Err(reason.clone()),
+        }
+    }
+
+    /// Fails with the reason why a call may not reach its target.
+    pub(super) fn admit<B>(&self, target: Target, request: &Request<B>) -> Result<(), String> {
+        let path = request.uri().path();
+        match (&*self.gate.borrow(), target) {
+            (Gate::Open, _) => Ok(()),
+            (_, Target::Liveness | Target::Readiness | Target::Metrics) => Ok(()),
+            (_, Target::Control | Target::EtcdHealth) => Ok(()),
+            (Gate::Closed(reason), _) => {
+                // A store calls only registered stores, and this node has had none.
+                if target == Target::Role(NodeRole::Store) && is_link_path(path) {
+                    self.foreign_calls.note();
+                }
+                Err(reason.clone())
+            }
+            (Gate::RestoreOnly, Target::Role(NodeRole::Scheduler | NodeRole::Store))
+                if !is_data_path(path) || has_agent(request, RESTORE_AGENT) =>
+            {
+                Ok(())
+            }
+            (Gate::RestoreOnly, _) => Err(AWAITS_RESTORE.to_owned()),
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! The calls of the scheduler's service for nodes.
+
+use client::ClusterStatus;
+use client::scheduler::{CallError, HasHeader};
+use internal::internalpb::nodes_client::NodesClient;
+use internal::internalpb::{
+    Absence, ClusterOpening, Fault, ListMachinesRequest, MachineView, Machines, NodeOrders,
+    NodeReport, OpeningRequest, RemoveNodeRequest,
+};
+use proto::flotillapb::{RemoveMemberRequest, StoreLife};
+use proto::pdpb::ResponseHeader;
+use security::host_port;
+use tonic::transport::Channel;
+use tonic::{Code, Response, Status};
+
+use crate::clock::Deadline;
+use crate::error::Error;
+use crate::schedulers::{Admin, Operations};
+
+/// A request has room for this many absences. Those of whole servers come first.
+const ABSENCES_MAX: usize = 50_000;
+
+/// A response, and the header that was taken out of it.
+struct Answer<R>(R, Option<ResponseHeader>);
+
+impl<R> HasHeader for Answer<R> {
+    fn header(&self) -> Option<&ResponseHeader> {
+        self.1.as_ref()
+    }
+}
+
+type Nodes = NodesClient<Channel>;
+
+impl Admin {
+    /// Returns `None` if the leader is of a release that keeps no records of nodes.
+    async fn call_nodes<Q: Clone, R, F: Future<Output = Result<Response<R>, Status>>>(
+        &self,
+        method: impl Fn(Nodes, Q) -> F,
+        request: Q,
+        header_of: fn(&mut R) -> Option<ResponseHeader>,
+    ) -> Result<Option<R>, Error> {
+        let rpc = |channel| {
+            let call = method(Nodes::new(channel), request.clone());
+            async move {
+                let mut response = call.await?.into_inner();
+                let header = header_of(&mut response);
+                Ok(Response::new(Answer(response, header)))
+            }
+        };
+        match self.call_leader(rpc).await {
+            Err(CallError::Status(_, status)) if status.code() == Code::Unimplemented => Ok(None),
+            answer => Ok(Some(answer?.0)),
+        }
+    }
+
+    /// Sends the report of a node. Returns `None` if the leader is too old to take it.
+    pub async fn report_node(&self, report: NodeReport) -> Result<Option<NodeOrders>, Error> {
+        let report = NodeReport { header: self.header(), ..report };
+        let method = |mut nodes: Nodes, report| async move { nodes.report(report).await };
+        self.call_nodes(method, report, |orders| orders.header.take()).await
+    }
+
+    /// Tells whom the cluster serves, and with `ends_restore` opens it after a restore.
+    pub async fn opening(&self, ends_restore: bool) -> Result<ClusterOpening, Error> {
+        let request = OpeningRequest { header: self.header(), ends_restore };
+        let method = |mut nodes: Nodes, request| async move { nodes.opening(request).await };
+        let opening = self.call_nodes(method, request, |opening| opening.header.take()).await?;
+        Ok(opening.unwrap_or(ClusterOpening { has_regions: true, ..ClusterOpening::default() }))
+    }
+
+    /// Lists the machines, and whether each may fail. Returns `None` if the leader is too old.
+    pub async fn machines(&self, absences: Vec<Absence>) -> Result<Option<Machines>, Error> {
+        let request = ListMachinesRequest { header: self.header(), absences };
+        let method = |mut nodes: Nodes, request| async move { nodes.list(request).await };
+        self.call_nodes(method, request, |machines| machines.header.take()).await
+    }
+
+    /// Records that the machine of a store is to leave, unless that is unsafe. The scheduler then
+    /// moves its data and its vote, and removes it.
+    pub async fn remove_node(&self, store_id: u64, absences: Vec<Absence>) -> Result<(), Error> {
+        let request = RemoveNodeRequest { header: self.header(), store_id, absences };
+        let method = |mut nodes: Nodes, request| async move { nodes.remove(request).await };
+        let answer = self.call_nodes(method, request, |opening| opening.header.take()).await?;
+        answer.map(drop).ok_or_else(too_old)
+    }
+
+    /// Waits until the node of a store has been removed.
+    pub async fn await_node_removal(
+        &self,
+        store_id: u64,
+        deadline: &Deadline<'_>,
+    ) -> Result<(), Error> {
+        loop {
+            let obstacle = match self.stores(store_id).await {
+                Ok(mut views) => {
+                    let view = views.pop().unwrap_or_default();
+                    match (view.life(), view.blockers.first()) {
+                        (StoreLife::Tombstone, _) => return Ok(()),
+                        (StoreLife::Up | StoreLife::Disconnected | StoreLife::Down, _) => {
+                            let reason = format!("the drain of store {store_id} was cancelled");
+                            return Err(Error::refused(reason));
+                        }
+                        (_, Some(first)) => format!("region {}: {}", first.region_id, first.reason),
+                        _ if view.region_count > 0 => {
+                            format!("{} peers are left", view.region_count)
+                        }
+                        _ => "its scheduler waits for a successor".to_owned(),
+                    }
+                }
+                // Nobody answers while the leadership moves away from the node.
+                Err(Error::Client(error)) if error.is_retryable() => error.to_string(),
+                Err(error) => return Err(error),
+            };
+            let state = || format!("the node is still leaving, and goes on by itself: {obstacle}");
+            deadline.next_poll(state).await?;
+        }
+    }
+
+    /// Asks the group of schedulers to remove a member.
+    pub async fn remove_member(&self, member_id: u64) -> Result<(), Error> {
+        let request = RemoveMemberRequest { header: self.header(), member_id };
+        self.call(Operations::remove_member, request).await.map(drop)
+    }
+
+    /// Waits until the group no longer lists a member.
+    pub async fn await_member_removal(
+        &self,
+        member_id: u64,
+        deadline: &Deadline<'_>,
+    ) -> Result<(), Error> {
+        loop {
+            // No member answers while the leadership moves.
+            if let Ok(now) = self.members().await
+                && now.members.iter().all(|member| member.member_id != member_id)
+            {
+                return Ok(());
+            }
+            deadline.next_poll(|| "the scheduler is still leaving".to_owned()).await?;
+        }
+    }
+}
+
+/// The error for a leader that keeps no records of nodes.
+pub fn too_old() -> Error {
+    Error::refused("the leading scheduler is too old for this command: upgrade the other nodes")
+}
+
+/// The faults that the servers have just shown, and that the leader may not know yet.
+pub fn absences(status: &ClusterStatus) -> Vec<Absence> {
+    let of_store = |store_id, region_id, fault: Fault| Absence {
+        store_id,
+        region_id,
+        fault: fault.into(),
+        member_id: 0,
+    };
+    let silent_members = status.members.iter().filter(|member| member.silence.is_some());
+    let mut absences: Vec<Absence> = silent_members
+        .map(|member| Absence { member_id: member.id, ..of_store(0, 0, Fault::Silent) })
+        .collect();
+    let mut of_peers = Vec::new();
+    for row in &status.stores {
+        let id = row.store.id;
+        match &row.answer {
+            Err(_) => absences.push(of_store(id, 0, Fault::Silent)),
+            Ok(own) if !own.poisoned.is_empty() || !own.impairment().can_lead() => {
+                absences.push(of_store(id, 0, Fault::Impaired));
+            }
+            Ok(own) => {
+                let peers = own.regions.iter();
+                let damaged = peers.filter(|peer| peer.lost_index > 0 || peer.damage.is_some());
+                let regions = damaged.filter_map(|peer| peer.region.as_ref());
+                of_peers.extend(regions.map(|region| of_store(id, region.id, Fault::Damaged)));
+            }
+        }
+    }
+    let behind = status.catching_up().into_iter();
+    absences
+        .extend(behind.map(|(region, store)| of_store(store.get(), region.get(), Fault::Behind)));
+    absences.append(&mut of_peers);
+    absences.truncate(ABSENCES_MAX);
+    absences
+}
+
+/// The machines with a name, or else those at an address. An address has several if a node has
+/// returned there with an empty disk, and its earlier store still counts.
+pub fn find<'a>(machines: &'a [MachineView], typed: &str) -> Result<Vec<&'a MachineView>, Error> {
+    let mut found: Vec<_> = machines.iter().filter(|machine| machine.name == typed).collect();
+    if found.is_empty() {
+        let address = host_port(typed);
+        found.extend(machines.iter().filter(|one| !address.is_empty() && one.address == address));
+    }
+    if found.is_empty() {
+        let known = machines.iter().map(|one| format!("{} at {}", one.name, one.address));
+        let known = known.collect::<Vec<_>>().join(", ");
+        return Err(Error::NotFound(format!("a node {typed}; there are {known}")));
+    }
+    Ok(found)
+}

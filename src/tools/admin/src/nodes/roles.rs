@@ -1,0 +1,82 @@
+//! The roles at one address, by which etcd's calls for members name a node.
+
+use proto::flotillapb::{ListRegionsRequest, StoreLife, StoreView};
+use proto::metapb::{PeerRole, Region};
+use proto::pdpb::{Member, MemberState};
+use security::host_port;
+
+use crate::clock::Deadline;
+use crate::error::Error;
+use crate::schedulers::Admin;
+
+/// A group with this many voters outlives the loss of one.
+const VOTERS_MIN: usize = 3;
+
+fn is_member_at(member: &Member, address: &str) -> bool {
+    member.client_urls.iter().any(|url| host_port(url) == address)
+}
+
+fn address_of(view: &StoreView) -> &str {
+    view.store.as_ref().map_or("", |store| &store.address)
+}
+
+/// The roles that the cluster knows at one address.
+#[derive(Clone, Debug)]
+pub struct Node {
+    /// The ids of its store, and of earlier ones that are not yet removed.
+    pub stores: Vec<u64>,
+    /// The number of stores at other addresses that take part in the cluster.
+    others_up: usize,
+}
+
+impl Node {
+    /// Fails with [`Error::NotFound`] if no store or scheduler has the address.
+    pub async fn find(admin: &Admin, address: &str) -> Result<Node, Error> {
+        let mut stores = admin.stores(0).await?;
+        stores.retain(|view| view.life() != StoreLife::Tombstone);
+        let (own, others): (Vec<_>, Vec<_>) =
+            stores.iter().partition(|view| address_of(view) == address);
+        let members = admin.members().await?.members;
+        let scheduler = members.iter().rfind(|member| is_member_at(member, address));
+        if own.is_empty() && scheduler.is_none() {
+            let known: Vec<_> = others.into_iter().map(address_of).collect();
+            let known = known.join(", ");
+            return Err(Error::NotFound(format!("a node at {address}; there are {known}")));
+        }
+        Ok(Node {
+            stores: own.iter().flat_map(|view| &view.store).map(|store| store.id).collect(),
+            others_up: others.iter().filter(|view| view.life() == StoreLife::Up).count(),
+        })
+    }
+
+    /// Whether there are enough nodes to outlive the loss of one, but the schedulers or a region
+    /// still lack the voters for that.
+    pub async fn is_catching_up(&self, admin: &Admin) -> Result<bool, Error> {
+        if self.others_up + 1 < VOTERS_MIN {
+            return Ok(false);
+        }
+        let mut views = admin.regions(ListRegionsRequest::default()).await?;
+        views.retain(|view| !view.placement.is_empty() || view.operator.is_some());
+        let lacks_voters = |region: &Region| {
+            region.peers.iter().filter(|peer| peer.role() == PeerRole::Voter).count() < VOTERS_MIN
+        };
+        let mut regions = views.iter().flat_map(|view| &view.region);
+        Ok(voting_schedulers(admin).await? < VOTERS_MIN || regions.any(lacks_voters))
+    }
+
+    /// Has the node removed, whether it runs or not, and waits for that.
+    pub async fn remove(&self, admin: &Admin, deadline: &Deadline<'_>) -> Result<(), Error> {
+        for &store in &self.stores {
+            admin.remove_node(store, Vec::new()).await?;
+        }
+        for &store in &self.stores {
+            admin.await_node_removal(store, deadline).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn voting_schedulers(admin: &Admin) -> Result<usize, Error> {
+    let members = admin.members().await?.members;
+    Ok(members.iter().filter(|member| member.state() == MemberState::Voter).count())
+}

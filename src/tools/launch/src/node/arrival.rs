@@ -1,0 +1,173 @@
+//! How an empty node gets its cluster: it finds one, founds one with its peers, or is told to.
+//! [`admin::nodes::founding`] has the rules.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use admin::nodes::control::Control;
+use admin::nodes::founding::{
+    Contacts, InitRefusal, Listed, check_init, check_peers, may_join_peers,
+};
+use admin::{Admin, CALL_TIMEOUT};
+use admission::Gate;
+use futures::FutureExt;
+use futures::future::{join_all, select_ok};
+use internal::internalpb::Opening;
+use internal::internalpb::node_description::Stage;
+use slog::{Logger, info, warn};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep};
+
+use super::shared::{Node, Phase};
+use super::state::{Founding, Purpose};
+use crate::error::Error;
+
+/// The pause between two searches grows with the wait, within these limits.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// Nodes that start together wait for each other. Only a longer wait is logged, at this interval.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+const FIRST_LOG_DELAY: Duration = Duration::from_millis(500);
+
+const AWAITS_INIT: &str = "the node is empty, and has found no cluster: start the other nodes, or \
+                           run `flotilla init` if this is a new cluster";
+
+/// A request of `flotilla init`. The reply is the number of the first nodes.
+pub(super) struct Init {
+    pub(super) awaits_restore: bool,
+    pub(super) reply: oneshot::Sender<Result<u32, InitRefusal>>,
+}
+
+/// How a node has got its cluster.
+pub(super) enum Arrival {
+    Joins(Opening),
+    FoundsWithPeers,
+    FoundsAsTold,
+}
+
+/// Answers nobody from now on, until [`Node::open_gate`].
+pub(super) fn close_gate(node: &Node) {
+    let awaited = match node.options.contacts() {
+        Contacts::Peers => "the node is empty, and asks its peers",
+        Contacts::Join | Contacts::None => AWAITS_INIT,
+    };
+    node.port.set_gate(Gate::Closed(awaited.to_owned()));
+}
+
+pub(super) async fn wait(
+    node: &Node,
+    inits: &mut mpsc::Receiver<Init>,
+    log: &Logger,
+) -> Result<Arrival, Error> {
+    // The search pauses while a request is checked, so the node never does both.
+    let mut search = Box::pin(search(node, log));
+    loop {
+        let Init { awaits_restore, reply } = tokio::select! {
+            arrival = &mut search => return Ok(arrival),
+            Some(init) = inits.recv() => init,
+        };
+        node.phase.send_replace(Phase::Asked);
+        let outcome = may_found(node).await;
+        if let Ok(nodes) = outcome {
+            let purpose = if awaits_restore { Purpose::Restore } else { Purpose::NewCluster };
+            node.state.change(|state| {
+                state.founding = Some(Founding { purpose, nodes, is_done: false });
+                state.awaits_restore = awaits_restore;
+            })?;
+            info!(log, "founding a cluster, as `flotilla init` has asked"; "nodes" => nodes);
+            // The command may have ended. It can be repeated.
+            let _ = reply.send(outcome);
+            return Ok(Arrival::FoundsAsTold);
+        }
+        node.phase.send_replace(Phase::Waiting);
+        let _ = reply.send(outcome);
+    }
+}
+
+/// Returns the number of nodes with which the cluster would begin.
+async fn may_found(node: &Node) -> Result<u32, InitRefusal> {
+    let (listed, nodes) = ask_list(node).await;
+    let is_called = node.port.foreign_calls.has_any();
+    if node.options.contacts() == Contacts::Peers {
+        let awaited = check_peers(&listed, is_called).err();
+        return Err(InitRefusal::NotYet(awaited.unwrap_or("the peers are founding".to_owned())));
+    }
+    if is_called {
+        let reason = "a cluster calls this node: run `flotilla recover` at one of its survivors, \
+                      or stop all of them and restart this node";
+        return Err(InitRefusal::Final(reason.to_owned()));
+    }
+    check_init(&listed).map(|()| nodes)
+}
+
+/// Asks the nodes of the command line. Also returns the number of those that have answered.
+async fn ask_list(node: &Node) -> (Vec<(String, Listed)>, u32) {
+    let addresses = node.options.listed();
+    let ask = async |address| Control { address, security: node.security() }.describe().await;
+    let answers = join_all(addresses.iter().map(String::as_str).map(ask)).await;
+    let processes = answers.iter().flatten().flatten().map(|answer| answer.process_id);
+    let nodes = processes.collect::<BTreeSet<u64>>().len() as u32;
+    let mut listed = Vec::new();
+    for (address, answer) in addresses.into_iter().zip(answers) {
+        let answer = match answer {
+            _ if address == node.options.address() => Listed::Itself,
+            Err(_) => Listed::Silent,
+            Ok(None) => Listed::Older,
+            Ok(Some(answer)) if answer.process_id == node.process_id => Listed::Itself,
+            Ok(Some(answer)) => match answer.stage() {
+                Stage::Member => Listed::Member,
+                Stage::Empty => Listed::Empty,
+                Stage::Asked => Listed::Asked,
+                Stage::Founding => Listed::Founding,
+            },
+        };
+        listed.push((address, answer));
+    }
+    (listed, nodes.max(1))
+}
+
+async fn search(node: &Node, log: &Logger) -> Arrival {
+    let started = Instant::now();
+    let mut next_log = started + FIRST_LOG_DELAY;
+    loop {
+        let (awaited, may_join) = match node.options.contacts() {
+            Contacts::Peers => {
+                let (listed, _) = ask_list(node).await;
+                let is_called = node.port.foreign_calls.has_any();
+                match check_peers(&listed, is_called) {
+                    Ok(()) => return Arrival::FoundsWithPeers,
+                    Err(awaited) => (awaited, may_join_peers(&listed, is_called)),
+                }
+            }
+            Contacts::Join | Contacts::None => (AWAITS_INIT.to_owned(), true),
+        };
+        node.port.set_gate(Gate::Closed(awaited.clone()));
+        let mut last_answer = String::new();
+        if may_join {
+            match find_cluster(node).await {
+                Ok(opening) => return Arrival::Joins(opening),
+                Err(error) => last_answer = format!(" ({error})"),
+            }
+        }
+        if Instant::now() >= next_log {
+            warn!(log, "{awaited}{last_answer}");
+            next_log = Instant::now() + LOG_INTERVAL;
+        }
+        sleep((started.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+    }
+}
+
+/// Finds a cluster that takes new stores, and returns whom it serves.
+async fn find_cluster(node: &Node) -> Result<Opening, admin::Error> {
+    let ask = |address: String| async move {
+        let admin = Admin::connect(&[address], CALL_TIMEOUT, node.security()).await?;
+        match admin.opening(false).await?.opening() {
+            Opening::AwaitsRecovery => Err(admin::Error::refused("it is being recovered")),
+            opening => Ok(opening),
+        }
+    };
+    let mut others = node.options.listed();
+    others.retain(|address| address != node.options.address());
+    let found = select_ok(others.into_iter().map(|address| ask(address).boxed())).await;
+    found.map(|(opening, _)| opening)
+}
