@@ -22,11 +22,13 @@ def volume_of(pod: str) -> str:
 
 
 def lose_volumes(pods: list[str]) -> None:
-    run(*KUBECTL, "delete", "pvc", *(f"data-{pod}" for pod in pods), "--wait=false")
-    run(*KUBECTL, "delete", "pods", *pods)
+    deleted = {get("pod", pod)["metadata"]["uid"] for pod in pods}
+    # While kubectl waits for several pods, it can take a successor for the deleted pod, and then waits forever.
+    run(*KUBECTL, "delete", "--wait=false", *(f"pvc/data-{pod}" for pod in pods), *(f"pod/{pod}" for pod in pods))
 
     def have_started() -> bool:
-        containers = [one for pod in get("pods")["items"] for one in pod["status"].get("containerStatuses", [])]
+        current = [pod for pod in get("pods")["items"] if pod["metadata"]["uid"] not in deleted]
+        containers = [container for pod in current for container in pod["status"].get("containerStatuses", [])]
         return [container.get("started") for container in containers] == [True] * len(FIRST_PODS)
 
     wait_until("the new pods run", have_started)
