@@ -118,8 +118,8 @@ impl Loss {
         };
         let survey = Survey::of(reports, known);
         if let Some(begun) = survey.begun_plan() {
-            self.lost = stores.to_vec();
-            self.lost.retain(|store| begun.lost_store_ids.contains(&store.id));
+            let lost = [self.lost_ids(), begun.lost_store_ids.clone()].concat();
+            self.lost = stores.iter().filter(|store| lost.contains(&store.id)).cloned().collect();
             self.plan = begun;
             self.is_begun = true;
         } else if !self.lost.is_empty() {

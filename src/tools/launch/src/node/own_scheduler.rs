@@ -79,7 +79,9 @@ impl OwnScheduler {
     /// The member in the directory.
     pub(super) fn member(&self) -> Result<Option<StoredMember>, Error> {
         let Some(engine) = &self.engine else { return Ok(None) };
-        stored_member(&**engine).map_err(Error::failed)
+        // The running scheduler may write its identity between two reads of the first attempt,
+        // which then finds data without an identity.
+        stored_member(&**engine).or_else(|_| stored_member(&**engine)).map_err(Error::failed)
     }
 
     /// Whether the node has a directory for a scheduler, with or without an id.
