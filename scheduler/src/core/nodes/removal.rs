@@ -1,6 +1,6 @@
 //! How a node leaves: by a command, or because a new node replaces it.
 //!
-//! Both record the wish together with the drain of the node's store. The checkers then move its
+//! Both record the removal together with the drain of the node's store. The checkers then move its
 //! peers, and [`super::voters`] its scheduler. A node whose drain is cancelled stays. So does one
 //! whose successor is removed or dies, unless a command has removed the node too.
 

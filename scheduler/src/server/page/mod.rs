@@ -99,9 +99,10 @@ async fn status(State(driver): State<Arc<Driver>>, uri: Uri) -> Response {
         Err(reason) => return respond(StatusCode::BAD_REQUEST, TEXT, reason),
     };
     let walked = driver.walk(|core, now_ms| Ok(core.begin_overview(selection, now_ms))).await;
-    let (Ok(overview), Ok(listed)) = (walked, driver.machines(&[]).await) else {
-        return respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, driver.no_leader_text() + "\n");
-    };
+    let no_leader =
+        || respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, driver.no_leader_text() + "\n");
+    let Ok(overview) = walked else { return no_leader() };
+    let Ok(listed) = driver.machines(&[]).await else { return no_leader() };
     let active = driver.active();
     let members = driver.members.all_to_proto().map(|member| Member {
         is_leader: driver.members.me().get() == member.member_id,
