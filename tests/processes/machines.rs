@@ -174,6 +174,29 @@ fn an_emptied_node_that_founds_a_second_cluster_ends_when_the_first_calls() {
 }
 
 #[test]
+fn a_node_that_has_joined_a_second_cluster_ends_when_the_first_claims_its_address() {
+    let mut cluster = founded(3, &[]);
+    let stray = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let mut founder = ServerProcess::new("stray", cluster.dir.path(), &["node", "--addr", &stray]);
+    founder.start();
+    // The first cluster is stopped, so the node joins the second before it is called.
+    cluster.stores.iter_mut().for_each(ServerProcess::kill);
+    let args = ["node", "--addr", &cluster.endpoints[0], "--join", &stray];
+    let mut joined = ServerProcess::new("joined", cluster.dir.path(), &args);
+    joined.start();
+    let is_ready = || cluster.run_args(&["put", "k", "v", "-e", &cluster.endpoints[0]]).code == 0;
+    wait_for("the second cluster", || is_ready().then_some(()));
+
+    cluster.stores[1..].iter_mut().for_each(ServerProcess::start);
+    wait_for("the end of the joined node", || (!joined.is_running()).then_some(()));
+    let dir = joined.data_dir.display().to_string();
+    let again = cluster.run_args(&[&args[..], &["--data-dir", &dir]].concat());
+    again.ends(2).says("an earlier cluster still calls");
+    cluster.run("get kept").is(0, "yes\n");
+    assert!(cluster.stores[1..].iter_mut().all(ServerProcess::is_running), "{}", cluster.logs());
+}
+
+#[test]
 fn one_command_recovers_from_the_loss_of_most_nodes() {
     let mut cluster = founded(3, &["--store-down-ms=3000"]);
     cluster.run("recover --yes").ends(0).says("nothing to recover");

@@ -6,10 +6,11 @@
 //!
 //! [`version`] has the cluster's version and its features, and [`upgrade`] says what the versions
 //! of the servers mean for an upgrade. [`coverage`] adds up the stores' answers about changed
-//! ranges.
+//! ranges, and [`cluster_id`] tells which of two clusters is the earlier one.
 
 #![warn(missing_docs)]
 
+pub mod cluster_id;
 pub mod coverage;
 pub mod key_set;
 pub mod upgrade;

@@ -6,7 +6,7 @@ use settings::{ConfigError, Declared};
 
 use super::error::MembersError;
 use super::members::configured::ConfiguredMembers;
-use super::members::random;
+use super::members::{id_founded_now, random};
 use crate::core;
 
 /// Replicas of the first regions if there are enough stores.
@@ -64,7 +64,7 @@ impl Config {
             store_down_ms: self.store_down_ms,
             max_store_down_ms: self.max_store_down_ms,
             region_ids_above: REGION_IDS.start
-                + self.fresh_cluster_id() % (REGION_IDS.end - REGION_IDS.start),
+                + self.random_id() % (REGION_IDS.end - REGION_IDS.start),
             opening: self.opening,
             ..core::Config::default()
         }
@@ -108,8 +108,16 @@ impl Config {
         }
     }
 
-    /// A random id for a new cluster: not 0, and positive as a signed 64-bit number.
+    /// The id for a cluster that is founded now.
     pub(super) fn fresh_cluster_id(&self) -> u64 {
+        match self.cluster_id_seed {
+            Some(_) => self.random_id(),
+            None => id_founded_now(),
+        }
+    }
+
+    /// A number that is not 0, and positive as a signed 64-bit number.
+    fn random_id(&self) -> u64 {
         let seed = self.cluster_id_seed.unwrap_or_else(random);
         // One step of SplitMix64, which gives unrelated ids to seeds that are close together.
         let mut id = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);

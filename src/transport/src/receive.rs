@@ -138,10 +138,8 @@ impl Transport for Receiver {
         while let Some(batch) = batches.message().await? {
             let RaftBatch { cluster_id, from_store_id, to_store_id, mut messages, incarnations } =
                 batch;
-            if let Some(foreign_calls) = &foreign_calls
-                && cluster_id != self.identity.cluster_id
-            {
-                foreign_calls.note();
+            if let Some(foreign_calls) = &foreign_calls {
+                foreign_calls.note_messages(cluster_id, self.identity.cluster_id);
             }
             self.admit(cluster_id, from_store_id, to_store_id)?;
             if let Some(theirs) = incarnations {

@@ -83,11 +83,11 @@ impl World {
         }
     }
 
-    /// A node answers from its cluster whenever that has a leading scheduler.
+    /// A node answers from its cluster whenever that has a leading scheduler, and its store runs.
     pub(super) fn check_answers(&self) -> Result<(), Failure> {
         for Machine { address, disk, process, .. } in &self.machines {
             if let Some(other @ 1..) = disk.cluster
-                && process.as_ref().is_some_and(|process| process.is_called_by_first)
+                && process.as_ref().is_some_and(|it| it.is_called_by_first && it.is_registered)
                 && self.clusters[other].core().is_some()
             {
                 let what = format!("{address} was called, and answers from cluster {other}");

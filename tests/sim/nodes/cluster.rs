@@ -39,6 +39,11 @@ pub(super) struct Cluster {
     catch_up_steps_max: u64,
 }
 
+/// The id of the cluster that was founded after so many others.
+pub(super) fn id_at(position: usize) -> u64 {
+    internal::cluster_id::founded_at(START_MS + position as u64, 0)
+}
+
 pub(super) fn member(name: &str, address: &str) -> Member {
     let peer_address = address.to_owned();
     let client_url = format!("http://{address}");

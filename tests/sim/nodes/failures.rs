@@ -126,16 +126,7 @@ impl World {
     }
 
     /// Leaves a machine with an empty disk.
-    ///
-    /// A first node without contacts then founds another cluster, which a node that lists it would
-    /// join for good. So the operator takes its address out of all lists.
     fn take_disk(&mut self, at: usize) -> Disk {
-        if self.machines[at].command.contacts == Contacts::None {
-            let address = self.machines[at].address.clone();
-            for machine in &mut self.machines {
-                machine.command.list.retain(|listed| *listed != address);
-            }
-        }
         std::mem::take(&mut self.machines[at].disk)
     }
 
@@ -195,13 +186,13 @@ impl World {
     }
 
     /// Whether a listed machine has data of the first cluster.
-    pub(super) fn lists_contact(&self, at: usize) -> bool {
+    fn lists_contact(&self, at: usize) -> bool {
         let list = &self.machines[at].command.list;
         self.machines.iter().any(|it| World::is_contact(it) && list.contains(&it.address))
     }
 
     /// Gives an empty node a new list if its old one no longer leads to the cluster.
-    pub(super) fn prepare_start(&mut self, at: usize) {
+    pub(super) fn correct_list(&mut self, at: usize) {
         let Machine { command, disk, .. } = &self.machines[at];
         let is_astray = self.is_configured
             && disk.cluster.is_none()

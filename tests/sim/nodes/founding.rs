@@ -1,9 +1,10 @@
 //! How a node starts, and how an empty one gets a cluster.
 
-use admin::nodes::founding::{self, Contacts, Directory, InitRefusal, Listed, Start};
+use admin::nodes::founding::{self, Contacts, Directory, InitRefusal, Listed, Rivalry, Start};
+use internal::cluster_id::is_earlier;
 use scheduler::membership::Member;
 
-use super::cluster::{Cluster, member};
+use super::cluster::{Cluster, id_at, member};
 use super::machine::{Machine, Process, name_at};
 use super::world::World;
 
@@ -13,7 +14,9 @@ impl World {
         if self.machines[at].start_ms.take_if(|start_ms| *start_ms <= now_ms).is_none() {
             return;
         }
-        self.prepare_start(at);
+        if self.rng.chance(500) {
+            self.correct_list(at);
+        }
         let Machine { address, command, disk, process, .. } = &mut self.machines[at];
         if disk.name.is_empty() {
             disk.name = name_at(address);
@@ -52,7 +55,7 @@ impl World {
     }
 
     fn add_cluster(&mut self, members: Vec<Member>, initial_stores: usize) -> usize {
-        let id = self.clusters.len() as u64 + 1;
+        let id = id_at(self.clusters.len());
         let stores = initial_stores as u32;
         self.clusters.push(Cluster::new(id, members, stores, self.catch_up_steps_max, self.now_ms));
         self.clusters.len() - 1
@@ -80,7 +83,7 @@ impl World {
             process.init_ms = None;
             self.decide_start(at);
         } else if process.init_ms.is_some() {
-            let outcome = match process.is_called {
+            let outcome = match process.is_called || process.claimant.is_some() {
                 true => Err(InitRefusal::Final("a cluster calls this node".to_owned())),
                 false => founding::check_init(&listed),
             };
@@ -94,9 +97,12 @@ impl World {
         {
             self.found_with_peers(at);
         } else {
-            let mut clusters =
-                listed.iter().filter_map(|(it, _)| self.answering(at, it)?.disk.cluster);
-            let led = clusters.find(|cluster| self.clusters[*cluster].core().is_some());
+            let claimant = process.claimant.map(id_at);
+            let led = listed
+                .iter()
+                .filter_map(|(it, _)| self.answering(at, it)?.disk.cluster)
+                .filter(|cluster| founding::may_join(id_at(*cluster), claimant))
+                .find(|cluster| self.clusters[*cluster].core().is_some());
             self.machines[at].disk.cluster = led;
         }
     }
@@ -161,10 +167,34 @@ impl World {
             return;
         }
         let Some(process) = process else { return };
-        process.is_called |= is_from_store;
-        process.is_called_by_first |= caller == 0;
-        if disk.founded_unasked == Some((address.clone(), disk.member_id)) {
-            self.end_process(at, "another cluster calls");
+        process.is_called |= match disk.cluster {
+            Some(own) => !is_earlier(id_at(own), id_at(caller)),
+            None => is_from_store,
+        };
+        // Every store that runs here has registered.
+        let is_claim = is_from_store || cluster.core().is_some();
+        if is_claim {
+            process.claimant = process.claimant.into_iter().chain([caller]).min();
+        }
+        let has_founded_unasked = disk.founded_unasked == Some((address.clone(), disk.member_id));
+        process.is_called_by_first |= caller == 0 && (is_claim || has_founded_unasked);
+    }
+
+    /// Ends the nodes whose addresses belong to earlier clusters.
+    pub(super) fn yield_to_earlier_clusters(&mut self) {
+        for at in 0..self.machines.len() {
+            let Machine { address, disk, process, .. } = &self.machines[at];
+            let Some(process) = process else { continue };
+            let founded_here = Some((address.clone(), disk.member_id));
+            let rivalry = Rivalry {
+                own_cluster: disk.cluster.filter(|_| process.is_registered).map(id_at),
+                claimant: process.claimant.map(id_at),
+                has_founded_unasked: disk.founded_unasked == founded_here,
+                has_stray_messages: process.is_called,
+            };
+            if founding::must_yield(rivalry) {
+                self.end_process(at, "an earlier cluster calls");
+            }
         }
     }
 }

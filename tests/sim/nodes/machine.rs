@@ -50,9 +50,11 @@ pub(super) struct Process {
     pub(super) started_ms: u64,
     /// When `flotilla init` takes its next step, if that command runs.
     pub(super) init_ms: Option<u64>,
-    /// Whether a store has called the node while it was waiting.
+    /// Whether Raft messages have come from another cluster that is not a later one.
     pub(super) is_called: bool,
-    /// Whether the first cluster has called it in any way. Only the checks read this.
+    /// The position of the earliest cluster that has claimed the address.
+    pub(super) claimant: Option<usize>,
+    /// Whether the first cluster has made a call that the node must heed. Only checks read this.
     pub(super) is_called_by_first: bool,
     pub(super) is_registered: bool,
     pub(super) is_ready: bool,

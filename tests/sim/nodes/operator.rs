@@ -43,13 +43,7 @@ impl World {
     }
 
     /// Runs `flotilla init` at a waiting node with `--join`.
-    ///
-    /// If all listed nodes are empty, the command is meant to found a cluster. So the operator
-    /// repeats it only while one of them has data.
     pub(super) fn init(&mut self, at: usize) {
-        if self.is_configured && !self.lists_contact(at) {
-            return;
-        }
         let Machine { command, disk, process, .. } = &mut self.machines[at];
         if let Some(process) = process
             && command.contacts == Contacts::Join
@@ -87,9 +81,7 @@ impl World {
             18..=19 => self.init(at),
             _ => {
                 let mut fate = *self.rng.pick(&FATES);
-                // A founder heeds calls only at its first address, so a stray one is not moved.
-                let is_stray = self.machines[at].disk.cluster.is_some_and(|cluster| cluster != 0);
-                if fate == Fate::Move && (is_stray || self.machines[at].is_told_to_leave) {
+                if fate == Fate::Move && self.machines[at].is_told_to_leave {
                     fate = Fate::Restart;
                 }
                 if self.fail(at, fate)? && self.rng.chance(80) {
@@ -258,7 +250,7 @@ impl World {
                 _ if self.machines[at].process.is_none() => {}
                 Some(0) => {}
                 Some(_) => self.end_process(at, "the operator has found a second cluster"),
-                None => self.prepare_start(at),
+                None => self.correct_list(at),
             }
         }
         let cluster = &self.clusters[0];

@@ -75,6 +75,7 @@ impl World {
         for at in 0..self.machines.len() {
             self.run_process(at);
         }
+        self.yield_to_earlier_clusters();
         self.note_running();
         let before = self.clusters.first().map(|first| first.list.clone());
         for cluster in &mut self.clusters {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use admission::ConnectionKind;
+use admission::{ConnectionKind, claim_for_cluster};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use proto::boundary::FORMAT_ANY_BYTES;
@@ -93,7 +93,10 @@ impl MemberExchange {
         let channel =
             self.channels.lock().entry(address.to_owned()).or_insert_with(connect).clone();
         let mut client = MembersClient::new(channel);
-        let request = self.driver.own_version().attach_to(self.view());
+        let mut request = self.driver.own_version().attach_to(self.view());
+        if matches!(*self.driver.role().borrow(), Role::Serving(_)) {
+            claim_for_cluster(request.metadata_mut(), self.driver.known_cluster_id());
+        }
         let answer = tokio::time::timeout(ANSWER_TIMEOUT, client.exchange(request)).await;
         self.receive(answer.ok()?.ok()?.into_inner()).await
     }

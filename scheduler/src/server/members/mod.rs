@@ -233,3 +233,9 @@ fn to_proto(member: Member) -> pdpb::Member {
 pub(super) fn random() -> u64 {
     getrandom::u64().expect("the operating system provides randomness").max(1)
 }
+
+/// The id for a new cluster or group.
+pub(super) fn id_founded_now() -> u64 {
+    let since_epoch = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    internal::cluster_id::founded_at(since_epoch.as_millis() as u64, random())
+}

@@ -49,7 +49,8 @@ pub use self::open_files::OpenFiles;
 pub use self::reflection::with_reflection;
 pub use self::role_port::{OpenPort, Port};
 pub use self::shared_port::{
-    ForeignCalls, Gate, Mount, NodeRole, SharedPort, is_scheduler_path, reads_safe_point,
+    Callers, ForeignCalls, Gate, Mount, NodeRole, SharedPort, claim_for_cluster, is_scheduler_path,
+    reads_safe_point,
 };
 
 /// Calls that a client may cancel before the server has seen them, without losing its connection.

@@ -1,9 +1,6 @@
 //! Whom a node serves. A client must never get an answer from a cluster that only seems empty.
 
-use std::sync::Arc;
-
 use security::RESTORE_AGENT;
-use tokio::sync::watch;
 use tonic::codegen::http::Request;
 
 use super::SharedPort;
@@ -19,26 +16,6 @@ pub enum Gate {
     RestoreOnly,
     /// The node has no cluster. The text says what it waits for.
     Closed(String),
-}
-
-/// Tells a node that a cluster other than its own takes it for a member. The port attaches this to
-/// each stream of Raft messages, whose receiver knows the clusters.
-#[derive(Clone, Default)]
-pub struct ForeignCalls(Arc<watch::Sender<bool>>);
-
-impl ForeignCalls {
-    pub fn note(&self) {
-        self.0.send_replace(true);
-    }
-
-    pub fn has_any(&self) -> bool {
-        *self.0.borrow()
-    }
-
-    pub async fn await_first(&self) {
-        // The sender is a part of `self`, so this does not fail.
-        let _ = self.0.subscribe().wait_for(|has_any| *has_any).await;
-    }
 }
 
 impl SharedPort {
@@ -71,7 +48,7 @@ impl SharedPort {
             (Gate::Closed(reason), _) => {
                 // A store calls only registered stores, and this node has had none.
                 if target == Target::Role(NodeRole::Store) && is_link_path(path) {
-                    self.foreign_calls.note();
+                    self.foreign_calls.note_stray_call();
                 }
                 Err(reason.clone())
             }

@@ -7,6 +7,7 @@
 //!
 //! Tests: `tests/processes/nodes.rs`.
 
+mod foreign_calls;
 mod gate;
 mod pages;
 mod paths;
@@ -30,7 +31,8 @@ use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response, StatusCode};
 use tonic::service::Routes;
 
-pub use self::gate::{ForeignCalls, Gate};
+pub use self::foreign_calls::{Callers, ForeignCalls, claim_for_cluster};
+pub use self::gate::Gate;
 pub use self::paths::{NodeRole, is_scheduler_path};
 use self::paths::{Target, is_link_path, target};
 use crate::call::authorize::{is_grpc, plain_response};
@@ -158,6 +160,7 @@ impl SharedPort {
     }
 
     async fn dispatch(&self, request: Request<Body>) -> Response<Body> {
+        self.foreign_calls.note_claim(&request);
         let target = target(&request);
         if let Err(reason) = self.admit(target, &request) {
             return unavailable(&request, &reason);

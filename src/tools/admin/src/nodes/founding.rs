@@ -7,10 +7,12 @@
 //! | `--peers` | together with its peers, if all of them are empty |
 //! | neither | at once |
 //!
-//! In the last two cases nobody has asked for a cluster. So the node stops serving when another
-//! cluster calls its address.
+//! None of these rules can know of a cluster whose nodes are out of reach. So a node ends when an
+//! earlier cluster turns out to have a member at its address; see [`must_yield`].
 //!
 //! The simulator runs these decisions, in `tests/sim/nodes`.
+
+use internal::cluster_id::is_earlier;
 
 /// What a node finds in its directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -148,6 +150,33 @@ pub fn check_init(listed: &[(String, Listed)]) -> Result<(), InitRefusal> {
     Ok(())
 }
 
+/// What a node knows about the clusters that take it for a member.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Rivalry {
+    /// The node's own cluster, once its store has registered.
+    pub own_cluster: Option<u64>,
+    /// The earliest cluster that serves, and has called the node's address.
+    pub claimant: Option<u64>,
+    /// Whether the node has founded its cluster at this address, although nobody had asked for it.
+    pub has_founded_unasked: bool,
+    /// Whether any server of another cluster has called, unless that cluster is a later one.
+    pub has_stray_messages: bool,
+}
+
+/// Whether a node must end, because its address belongs to an earlier cluster.
+///
+/// The remains of a lost cluster end only a node that has founded its own unasked. They must not
+/// end the cluster that an administrator has founded in its place.
+pub fn must_yield(rivalry: Rivalry) -> bool {
+    let is_claimed = rivalry.own_cluster.is_some_and(|own| !may_join(own, rivalry.claimant));
+    is_claimed || (rivalry.has_founded_unasked && rivalry.has_stray_messages)
+}
+
+/// Whether a node may belong to a cluster, given the earliest one that has claimed its address.
+pub fn may_join(cluster: u64, claimant: Option<u64>) -> bool {
+    !claimant.is_some_and(|claimant| is_earlier(claimant, cluster))
+}
+
 /// The addresses that have given one of these answers, if any has.
 fn addresses(listed: &[(String, Listed)], answers: &[Listed]) -> Option<String> {
     let matching = listed.iter().filter(|(_, answer)| answers.contains(answer));
@@ -185,6 +214,17 @@ mod tests {
         assert!(silent.ends_with("start c too"), "{silent}");
         let member = check_peers(&list(&[Itself, Member, Silent]), false).unwrap_err();
         assert!(member.ends_with("the cluster of b"), "{member}");
+    }
+
+    #[test]
+    fn the_remains_of_a_lost_cluster_end_only_a_node_that_has_founded_unasked() {
+        let id = |unix_ms| Some(internal::cluster_id::founded_at(unix_ms, 0));
+        let called = Rivalry { own_cluster: id(5), has_stray_messages: true, ..Rivalry::default() };
+        assert!(!must_yield(called));
+        assert!(must_yield(Rivalry { has_founded_unasked: true, ..called }));
+        assert!(must_yield(Rivalry { claimant: id(4), ..called }));
+        assert!(!must_yield(Rivalry { claimant: id(5), ..called }));
+        assert!(!must_yield(Rivalry { claimant: id(6), ..called }));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use admin::nodes::control::Control;
 use admin::nodes::founding::{
-    Contacts, InitRefusal, Listed, check_init, check_peers, may_join_peers,
+    Contacts, InitRefusal, Listed, check_init, check_peers, may_join, may_join_peers,
 };
 use admin::{Admin, CALL_TIMEOUT};
 use admission::Gate;
@@ -87,12 +87,12 @@ pub(super) async fn wait(
 /// Returns the number of nodes with which the cluster would begin.
 async fn may_found(node: &Node) -> Result<u32, InitRefusal> {
     let (listed, nodes) = ask_list(node).await;
-    let is_called = node.port.foreign_calls.has_any();
+    let is_called = node.is_called();
     if node.options.contacts() == Contacts::Peers {
         let awaited = check_peers(&listed, is_called).err();
         return Err(InitRefusal::NotYet(awaited.unwrap_or("the peers are founding".to_owned())));
     }
-    if is_called {
+    if is_called || node.port.foreign_calls.callers().claimant.is_some() {
         let reason = "a cluster calls this node: run `flotilla recover` at one of its survivors, \
                       or stop all of them and restart this node";
         return Err(InitRefusal::Final(reason.to_owned()));
@@ -130,10 +130,10 @@ async fn search(node: &Node, log: &Logger) -> Arrival {
     let started = Instant::now();
     let mut next_log = started + FIRST_LOG_DELAY;
     loop {
-        let (awaited, may_join) = match node.options.contacts() {
+        let (awaited, looks_for_cluster) = match node.options.contacts() {
             Contacts::Peers => {
                 let (listed, _) = ask_list(node).await;
-                let is_called = node.port.foreign_calls.has_any();
+                let is_called = node.is_called();
                 match check_peers(&listed, is_called) {
                     Ok(()) => return Arrival::FoundsWithPeers,
                     Err(awaited) => (awaited, may_join_peers(&listed, is_called)),
@@ -143,7 +143,7 @@ async fn search(node: &Node, log: &Logger) -> Arrival {
         };
         node.port.set_gate(Gate::Closed(awaited.clone()));
         let mut last_answer = String::new();
-        if may_join {
+        if looks_for_cluster {
             match find_cluster(node).await {
                 Ok(opening) => return Arrival::Joins(opening),
                 Err(error) => last_answer = format!(" ({error})"),
@@ -161,6 +161,9 @@ async fn search(node: &Node, log: &Logger) -> Arrival {
 async fn find_cluster(node: &Node) -> Result<Opening, admin::Error> {
     let ask = |address: String| async move {
         let admin = Admin::connect(&[address], CALL_TIMEOUT, node.security()).await?;
+        if !may_join(admin.cluster_id, node.port.foreign_calls.callers().claimant) {
+            return Err(admin::Error::refused("an earlier cluster than that calls this node"));
+        }
         match admin.opening(false).await?.opening() {
             Opening::AwaitsRecovery => Err(admin::Error::refused("it is being recovered")),
             opening => Ok(opening),

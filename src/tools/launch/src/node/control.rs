@@ -35,7 +35,7 @@ impl Service {
         let store_id = node.store.borrow().as_ref().map_or(0, |ready| ready.store_id);
         let stage = match *node.phase.borrow() {
             // The cluster that calls may consist of nodes which the caller does not list.
-            Phase::Waiting | Phase::Asked if node.port.foreign_calls.has_any() => Stage::Member,
+            Phase::Waiting | Phase::Asked if node.is_called() => Stage::Member,
             Phase::Waiting => Stage::Empty,
             Phase::Asked => Stage::Asked,
             // A store is ready only when the first regions exist, for which all peers are needed.

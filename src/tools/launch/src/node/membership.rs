@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use admin::nodes::founding::{Directory, Start, start};
+use admin::nodes::founding::{Directory, Rivalry, Start, must_yield, start};
 use admin::{Admin, CALL_TIMEOUT};
+use admission::Callers;
 use futures::future::BoxFuture;
 use internal::internalpb::node_orders::Action;
 use internal::internalpb::{NodeOrders, NodeReport};
@@ -230,12 +231,28 @@ impl Membership {
     }
 }
 
-/// Resolves if the node has founded a cluster unasked where another one has a member.
+/// Resolves if the node's address belongs to an earlier cluster.
 async fn await_call_of_earlier_cluster(node: &Node) {
-    if node.state.get().founded_unasked_at.as_deref() != Some(node.options.address()) {
+    let state = node.state.get();
+    // etcd lets a member found a cluster at any address, and its tools rely on that.
+    if state.has_yielded || node.options.stands_in_for_etcd {
         return std::future::pending().await;
     }
-    node.port.foreign_calls.await_first().await;
+    let has_founded_unasked = state.founded_unasked_at.as_deref() == Some(node.options.address());
+    let mut calls = node.port.foreign_calls.subscribe();
+    let mut store = node.store.subscribe();
+    loop {
+        let Callers { has_stray_messages, claimant } = *calls.borrow_and_update();
+        let own_cluster = store.borrow_and_update().as_ref().map(|ready| ready.cluster_id);
+        if must_yield(Rivalry { own_cluster, claimant, has_founded_unasked, has_stray_messages }) {
+            return;
+        }
+        // The senders are parts of `node`, so neither fails.
+        tokio::select! {
+            _ = calls.changed() => {}
+            _ = store.changed() => {}
+        }
+    }
 }
 
 /// Pauses, and sends a report. The error says why there is no answer.

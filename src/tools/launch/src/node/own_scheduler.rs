@@ -114,10 +114,8 @@ impl OwnScheduler {
 
     /// Begins a group with the first members of the command line, which may be only this node.
     pub(super) fn found_unasked(&mut self) -> Result<(), Error> {
-        let options = &self.node.options;
-        // etcd lets a member found a cluster at any address, and its tools rely on that.
-        let address = (!options.stands_in_for_etcd).then(|| options.address().to_owned());
-        self.node.state.change(|state| state.founded_unasked_at = address)?;
+        let address = self.node.options.address().to_owned();
+        self.node.state.change(|state| state.founded_unasked_at = Some(address))?;
         self.start(self.node.options.scheduler.clone())
     }
 

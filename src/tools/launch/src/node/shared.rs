@@ -40,6 +40,7 @@ pub(super) struct Node {
 impl Node {
     pub(super) fn new(options: Options, port: SharedPort, state: StateFile) -> Node {
         let unreported = "the node has not reported to a scheduler yet".to_owned();
+        port.foreign_calls.set_own_address(options.address());
         Node {
             options,
             port,
@@ -54,6 +55,11 @@ impl Node {
 
     pub(super) fn security(&self) -> &Security {
         &self.options.store.security
+    }
+
+    /// Whether a store has called the node, while that was empty.
+    pub(super) fn is_called(&self) -> bool {
+        self.port.foreign_calls.callers().has_stray_messages
     }
 
     /// Waits until the node knows its cluster.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::Error;
 
 const STATE_FILE: &str = "node.json";
-/// This file exists once another cluster has called a node that had founded its own unasked.
+/// This file exists once the node has ended because an earlier cluster has called it.
 const CALLED_FILE: &str = "called_by_another_cluster";
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -23,6 +23,8 @@ pub(super) struct State {
     pub(super) is_new: bool,
     /// The address at which its scheduler has founded a cluster that nobody had asked for.
     pub(super) founded_unasked_at: Option<String>,
+    /// Whether it has ended for an earlier cluster before. If it runs, its operator wants it to.
+    pub(super) has_yielded: bool,
     /// The group that a command has told it to begin, for as long as it has that scheduler.
     pub(super) founding: Option<Founding>,
     /// Whether its cluster has served only a restore when the node has last heard of it.
@@ -102,15 +104,15 @@ impl StateFile {
     pub(super) fn note_call(&self) -> Error {
         let refusal = self.refusal();
         let recorded = write_line(&self.dir, CALLED_FILE, &refusal.to_string())
-            .and_then(|()| self.change(|state| state.founded_unasked_at = None));
+            .and_then(|()| self.change(|state| state.has_yielded = true));
         recorded.err().unwrap_or(refusal)
     }
 
     fn refusal(&self) -> Error {
         Error::Invalid(format!(
-            "this node has founded a new cluster in an empty directory, but an earlier cluster \
-             still calls its address. To return to that one, move {} away, and start the node with \
-             --join and the address of another node. To keep the new cluster, delete {}",
+            "this node belongs to a new cluster, but an earlier cluster still calls its address. To \
+             return to that one, move {} away, and start the node with --join and the address of \
+             one of its nodes. To keep the new cluster, delete {}",
             self.dir.display(),
             self.dir.join(CALLED_FILE).display()
         ))
