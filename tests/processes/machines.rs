@@ -4,6 +4,7 @@
 use client::Security;
 use etcd::api::kv_client::KvClient;
 use etcd::api::{PutRequest, RangeRequest, RangeResponse};
+use nix::sys::signal::{Signal, kill};
 use serde_json::Value;
 use tonic::{Code, Status};
 
@@ -194,6 +195,27 @@ fn a_node_that_has_joined_a_second_cluster_ends_when_the_first_claims_its_addres
     again.ends(2).says("an earlier cluster still calls");
     cluster.run("get kept").is(0, "yes\n");
     assert!(cluster.stores[1..].iter_mut().all(ServerProcess::is_running), "{}", cluster.logs());
+}
+
+#[test]
+fn the_remains_of_a_lost_cluster_do_not_end_its_successor() {
+    let mut cluster = founded(3, &[]);
+    let remains = cluster.stores.pop().unwrap();
+    cluster.endpoints.pop();
+    kill(remains.pid(), Signal::SIGSTOP).unwrap();
+    cluster.stores.iter_mut().for_each(empty);
+    let listed = cluster.endpoints.join(",");
+    for (at, address) in cluster.endpoints.iter().enumerate() {
+        let args = ["node", "--addr", address, "--join", &listed];
+        cluster.stores[at] = ServerProcess::new(&format!("new-{at}"), cluster.dir.path(), &args);
+        cluster.stores[at].start();
+    }
+    cluster.run("init").ends(0);
+
+    kill(remains.pid(), Signal::SIGCONT).unwrap();
+    wait_for("the calls of the old node", || cluster.logs().find("wrong cluster_id"));
+    cluster.run("put new yes").ends(0);
+    assert!(cluster.stores.iter_mut().all(ServerProcess::is_running), "{}", cluster.logs());
 }
 
 #[test]

@@ -6,7 +6,7 @@ use settings::{ConfigError, Declared};
 
 use super::error::MembersError;
 use super::members::configured::ConfiguredMembers;
-use super::members::{id_founded_now, random};
+use super::members::random;
 use crate::core;
 
 /// Replicas of the first regions if there are enough stores.
@@ -110,10 +110,11 @@ impl Config {
 
     /// The id for a cluster that is founded now.
     pub(super) fn fresh_cluster_id(&self) -> u64 {
-        match self.cluster_id_seed {
-            Some(_) => self.random_id(),
-            None => id_founded_now(),
+        if self.cluster_id_seed.is_some() {
+            return self.random_id();
         }
+        let since_epoch = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+        internal::cluster_id::founded_at(since_epoch.as_millis() as u64, random())
     }
 
     /// A number that is not 0, and positive as a signed 64-bit number.

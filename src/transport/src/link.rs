@@ -19,7 +19,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use admission::{LINK_WINDOW_BYTES, claim_for_cluster};
+use admission::LINK_WINDOW_BYTES;
 use futures::stream::{BoxStream, PollNext, select_with_strategy};
 use futures::{Stream, StreamExt};
 use proto::flotillapb::RaftBatch;
@@ -28,7 +28,6 @@ use proto::ids::StoreId;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::store::{is_bulk, is_ping};
 use tokio::time::Instant;
-use tonic::Request;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::SendError;
@@ -190,11 +189,7 @@ impl Link {
     }
 
     async fn stream(&self, channel: Channel, queued: Queued) -> Result<(), SendError> {
-        let mut request = Request::new(self.batches(queued));
-        if self.shared.incarnations.get().is_some_and(|check| check.own().is_registered) {
-            claim_for_cluster(request.metadata_mut(), self.shared.identity.cluster_id);
-        }
-        match TransportClient::new(channel).raft(request).await {
+        match TransportClient::new(channel).raft(self.batches(queued)).await {
             Ok(_) if self.mailboxes.is_closed() => Ok(()),
             Ok(_) => Err(SendError::Ended),
             Err(status) => Err(SendError::Refused(Box::new(status))),

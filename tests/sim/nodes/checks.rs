@@ -9,13 +9,15 @@ use scheduler::membership::{self, MemberList, MemberState};
 
 use super::machine::{Disk, Machine};
 use super::replicas::{NO_WRITE_LOST, Replicas};
-use super::world::World;
+use super::world::{STEP_MS, World};
 use crate::failure::Failure;
 
 const SERVICE: &str = "service goes on without a machine that may fail";
 const ONE_CLUSTER: &str = "no address answers from a second cluster";
 /// This covers two elections, and the time in which a scheduler catches up.
 const PAUSE_MS_MAX: u64 = 5000;
+/// This covers the time in which a new leader misses a store, and calls that are late.
+const STRAY_MS_MAX: u64 = 15_000;
 
 fn unsettled(what: String) -> Result<(), Failure> {
     Err(Failure::new("the nodes settle after the faults", what))
@@ -92,6 +94,26 @@ impl World {
             {
                 let what = format!("{address} was called, and answers from cluster {other}");
                 return Err(Failure::new(ONE_CLUSTER, what));
+            }
+        }
+        Ok(())
+    }
+
+    /// While the first cluster has a leader, it soon calls each address that it has lost.
+    pub(super) fn check_claims(&mut self) -> Result<(), Failure> {
+        let Some(first) = self.clusters.first() else { return Ok(()) };
+        for machine in &mut self.machines {
+            let mut stores = first.core().into_iter().flat_map(|core| core.stores());
+            let is_listed = stores.any(|store| {
+                store.meta.address == machine.address && store.meta.state() != StoreState::Tombstone
+            });
+            let is_stray = matches!(machine.disk.cluster, Some(1..))
+                && machine.runs_store()
+                && machine.answers(self.now_ms);
+            let Some(process) = &mut machine.process else { continue };
+            process.stray_ms = if is_listed && is_stray { process.stray_ms + STEP_MS } else { 0 };
+            if process.stray_ms > STRAY_MS_MAX {
+                return Err(Failure::new(ONE_CLUSTER, format!("nobody calls {}", machine.address)));
             }
         }
         Ok(())

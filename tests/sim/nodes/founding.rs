@@ -147,7 +147,7 @@ impl World {
         self.become_founder(at, cluster, member_id, true);
     }
 
-    /// Delivers the Raft messages of clusters to nodes that do not belong to them. Some are late.
+    /// Delivers the messages and claims of clusters to nodes that are not theirs. Some are late.
     pub(super) fn deliver_calls(&mut self) {
         for at in 0..self.machines.len() {
             for caller in 0..self.clusters.len() {
@@ -163,16 +163,14 @@ impl World {
         let Machine { address, disk, process, .. } = &mut self.machines[at];
         let cluster = &self.clusters[caller];
         let is_from_store = cluster.store_calls(address);
-        if !(is_from_store || cluster.scheduler_calls(address)) || self.rng.chance(600) {
+        let silent = cluster.core().map(|core| core.silent_addresses(cluster.unix_ms()));
+        let is_claim = silent.is_some_and(|addresses| addresses.contains(address));
+        if !(is_from_store || is_claim) || self.rng.chance(600) {
             return;
         }
         let Some(process) = process else { return };
-        process.is_called |= match disk.cluster {
-            Some(own) => !is_earlier(id_at(own), id_at(caller)),
-            None => is_from_store,
-        };
-        // Every store that runs here has registered.
-        let is_claim = is_from_store || cluster.core().is_some();
+        let is_later = disk.cluster.is_some_and(|own| is_earlier(id_at(own), id_at(caller)));
+        process.is_called |= is_from_store && !is_later;
         if is_claim {
             process.claimant = process.claimant.into_iter().chain([caller]).min();
         }

@@ -56,6 +56,8 @@ pub(super) struct Process {
     pub(super) claimant: Option<usize>,
     /// Whether the first cluster has made a call that the node must heed. Only checks read this.
     pub(super) is_called_by_first: bool,
+    /// For how long it has answered from a second cluster at an address that the first one lists.
+    pub(super) stray_ms: u64,
     pub(super) is_registered: bool,
     pub(super) is_ready: bool,
     pub(super) heartbeat_ms: u64,

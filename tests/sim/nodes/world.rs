@@ -86,6 +86,7 @@ impl World {
             self.check_added_first(&before)?;
         }
         self.check_answers()?;
+        self.check_claims()?;
         self.check_service()?;
         self.check_drains()
     }

@@ -9,11 +9,15 @@ use proto::pdpb::MemberState;
 use super::group::Group;
 use super::state::{Contact, FOREIGN_MEMBER, entry};
 use super::voters::Move;
+use crate::core::cluster::store::StoreInfo;
 use crate::core::error::check_length;
 use crate::core::{Change, Error, Scheduler};
 
 /// The longest name of a member.
 const NAME_BYTES_MAX: usize = 64;
+
+/// A node reports every second.
+const REPORT_OVERDUE_MS: u64 = 1500;
 
 impl Scheduler {
     /// Records what a node reports, and tells it what to do about its scheduler.
@@ -92,6 +96,18 @@ impl Scheduler {
         } else if is_spare && self.has_member_for(node, group) {
             orders.awaited = "the group counts on a scheduler that the node has lost".to_owned();
         }
+    }
+
+    /// The addresses at which the cluster has a node that has missed a report, or a silent store.
+    /// An emptied machine there may be about to serve a second cluster.
+    pub fn silent_addresses(&self, now_ms: u64) -> Vec<String> {
+        let is_silent = |store: &&StoreInfo| match self.nodes.contacts.get(&store.meta.id) {
+            Some(contact) => now_ms >= contact.heard_ms + REPORT_OVERDUE_MS,
+            None => !store.is_alive(now_ms, self.settings.store_disconnect_ms),
+        };
+        let members = self.stores.iter().filter(|store| !store.is_tombstone());
+        let addresses = members.filter(is_silent).map(|store| store.meta.address.clone());
+        addresses.filter(|address| !address.is_empty()).collect()
     }
 
     /// Whether the group has the member of a node, or another one at its address. The leader takes

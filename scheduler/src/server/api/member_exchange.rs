@@ -17,8 +17,10 @@ use proto::flotillapb::MemberView;
 use proto::flotillapb::members_client::MembersClient;
 use slog::{Logger, info};
 use tokio::time::Instant;
+use tonic::Request;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::core::Scheduler;
 use crate::membership::{Member, MemberList};
 use crate::server::driver::{Driver, Role};
 use crate::server::members::configured::check_member;
@@ -52,10 +54,41 @@ impl MemberExchange {
 
     /// Exchanges views at intervals, and never returns.
     pub(crate) async fn run(&self) {
-        loop {
-            self.ask_all().await;
-            tokio::time::sleep(INTERVAL).await;
+        let exchanging = async {
+            loop {
+                self.ask_all().await;
+                tokio::time::sleep(INTERVAL).await;
+            }
+        };
+        let claiming = async {
+            loop {
+                tokio::time::sleep(INTERVAL).await;
+                self.claim_silent_addresses().await;
+            }
+        };
+        tokio::join!(exchanging, claiming);
+    }
+
+    /// Tells whoever has the address of a silent node that this cluster counts on it. Only a leader
+    /// with a majority gets the addresses.
+    async fn claim_silent_addresses(&self) {
+        let list = |core: &mut Scheduler, now_ms| core.silent_addresses(now_ms);
+        // Usually there is none, and then the leadership need not be confirmed.
+        if !self.driver.unconfirmed(list).is_ok_and(|(_, addresses)| !addresses.is_empty()) {
+            return;
         }
+        let addresses = self.driver.with_core(list).await.unwrap_or_default();
+        let claim = async |address: &String| {
+            let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
+            let endpoint = ConnectionKind::Server.mark(endpoint.connect_timeout(ANSWER_TIMEOUT));
+            let mut client =
+                MembersClient::new(self.driver.replica.security.connect_lazy(&endpoint));
+            // The port of a node notes the claim, and a scheduler ignores a view without a sender.
+            let mut request = Request::new(MemberView::default());
+            claim_for_cluster(request.metadata_mut(), self.driver.known_cluster_id());
+            tokio::time::timeout(ANSWER_TIMEOUT, client.exchange(request)).await.ok()
+        };
+        join_all(addresses.iter().map(claim)).await;
     }
 
     /// Exchanges views with all members; without a leader also with the addresses in the settings.
@@ -93,10 +126,7 @@ impl MemberExchange {
         let channel =
             self.channels.lock().entry(address.to_owned()).or_insert_with(connect).clone();
         let mut client = MembersClient::new(channel);
-        let mut request = self.driver.own_version().attach_to(self.view());
-        if matches!(*self.driver.role().borrow(), Role::Serving(_)) {
-            claim_for_cluster(request.metadata_mut(), self.driver.known_cluster_id());
-        }
+        let request = self.driver.own_version().attach_to(self.view());
         let answer = tokio::time::timeout(ANSWER_TIMEOUT, client.exchange(request)).await;
         self.receive(answer.ok()?.ok()?.into_inner()).await
     }

@@ -352,7 +352,7 @@ impl Driver {
     }
 
     /// Runs a step at once. Its answer holds only if the leadership is confirmed in its term.
-    fn unconfirmed<R>(
+    pub(super) fn unconfirmed<R>(
         &self,
         step: impl FnOnce(&mut Scheduler, u64) -> R,
     ) -> Result<(Term, R), Refusal> {

@@ -2,13 +2,14 @@
 //! are. The list may be later than this member's replica; it is kept beside the identity on disk.
 //!
 //! A member's address is, in this order: the one in this process's `peers`, if the member is one of
-//! the first; the one that it has announced to this process; the one in the list.
+//! the first and has not moved since; the one that it has announced to this process; the one in the
+//! list.
 
 pub(super) mod configured;
 pub(super) mod registry;
 pub(super) mod start;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use engine::{Cf, Engine, WriteBatch};
@@ -45,6 +46,8 @@ struct Known {
     list: MemberList,
     /// What members have said of themselves, by id.
     announced: BTreeMap<u64, Member>,
+    /// The members that have announced one address, and later another.
+    moved: BTreeSet<u64>,
     /// Since when each member owes an answer, by id.
     asked_at: BTreeMap<u64, Instant>,
     /// When the newest member became known to this process.
@@ -57,6 +60,7 @@ impl Members {
         let known = Known {
             list,
             announced: BTreeMap::new(),
+            moved: BTreeSet::new(),
             asked_at: BTreeMap::new(),
             grown_at: Instant::now(),
         };
@@ -104,8 +108,12 @@ impl Members {
         {
             return vec![at_address_of(only, self.configured.own())];
         }
+        // The settings of this process are older than a move that it has seen.
+        let has_moved = |member: &Member| self.known.read().moved.contains(&member.id);
         let locate = |member: &Member| match self.configured.peer(&member.name) {
-            Some(peer) if member.join_token == 0 => at_address_of(member, peer),
+            Some(peer) if member.join_token == 0 && !has_moved(member) => {
+                at_address_of(member, peer)
+            }
             _ => self.as_announced(member),
         };
         list.members.iter().map(locate).collect()
@@ -125,6 +133,10 @@ impl Members {
         let mut known = self.known.write();
         let is_listed = membership::find(&known.list, member.id).is_some();
         if is_listed && !is_unspecified(&member.peer_address) {
+            let earlier = known.announced.get(&member.id);
+            if earlier.is_some_and(|earlier| earlier.peer_address != member.peer_address) {
+                known.moved.insert(member.id);
+            }
             known.announced.insert(member.id, member);
         }
     }
@@ -232,10 +244,4 @@ fn to_proto(member: Member) -> pdpb::Member {
 /// Returns a random number other than 0.
 pub(super) fn random() -> u64 {
     getrandom::u64().expect("the operating system provides randomness").max(1)
-}
-
-/// The id for a new cluster or group.
-pub(super) fn id_founded_now() -> u64 {
-    let since_epoch = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
-    internal::cluster_id::founded_at(since_epoch.as_millis() as u64, random())
 }

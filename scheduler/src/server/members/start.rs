@@ -15,7 +15,7 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
 use super::configured::ConfiguredMembers;
-use super::{Members, id_founded_now, random, registry};
+use super::{Members, random, registry};
 use crate::membership::{Member, MemberList};
 use crate::server::error::Error;
 
@@ -98,9 +98,9 @@ async fn create(
     engine: &dyn Engine,
 ) -> Result<Members, Error> {
     let is_alone = configured.is_alone();
-    // A single member can ask nobody whether it had a disk before. With a new id, the group that
+    // A single member can ask nobody whether it had a disk before. With a random id, the group that
     // has grown from an earlier one does not take it for its member.
-    let group_id = if is_alone { id_founded_now() } else { configured.digest() };
+    let group_id = if is_alone { random() } else { configured.digest() };
     let me = configured.own().id;
     let list = configured.first_list(group_id);
     let members = Members::new(configured, me, list);

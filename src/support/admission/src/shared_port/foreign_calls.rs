@@ -1,8 +1,8 @@
 //! Tells a node that another cluster takes it for a member. The node decides what follows.
 //!
 //! Any server may send Raft messages, even the last one of a lost cluster that is switched on by
-//! mistake. A *claim* is stronger: it comes only from a leading scheduler, or from a store that
-//! such a scheduler has accepted since its start.
+//! mistake. A *claim* is stronger: only a leading scheduler makes one, at the address of a node
+//! that has stopped reporting.
 
 use std::sync::{Arc, OnceLock};
 
@@ -29,7 +29,7 @@ pub struct Callers {
     pub claimant: Option<u64>,
 }
 
-/// The port attaches this to each stream of Raft messages, whose receiver knows the clusters.
+/// The port attaches this to the Raft streams of stores, whose receiver knows the clusters.
 #[derive(Clone, Default)]
 pub struct ForeignCalls {
     callers: Arc<watch::Sender<Callers>>,
@@ -43,7 +43,7 @@ impl ForeignCalls {
         self.own_address.get_or_init(|| address.to_owned());
     }
 
-    /// Notes Raft messages by the ids of the sender's and the receiver's cluster or group.
+    /// Notes Raft messages by the ids of the sender's and the receiver's cluster.
     pub fn note_messages(&self, sender: u64, own: u64) {
         if sender != own && !is_earlier(own, sender) {
             self.note_stray_call();

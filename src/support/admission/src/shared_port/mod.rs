@@ -214,7 +214,10 @@ impl SharedPort {
             Ok(handler) => handler,
             Err(why) => return unavailable(&request, &why.to_string()),
         };
-        request.extensions_mut().insert(self.foreign_calls.clone());
+        // The streams of schedulers name their group, whose id does not tell its age.
+        if role == NodeRole::Store {
+            request.extensions_mut().insert(self.foreign_calls.clone());
+        }
         let is_mounted =
             |slot: &Slot| slot.handler().is_some_and(|now| Arc::ptr_eq(&now, &handler));
         let mut changes = self.slot(role).subscribe();

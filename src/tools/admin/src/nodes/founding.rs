@@ -159,7 +159,7 @@ pub struct Rivalry {
     pub claimant: Option<u64>,
     /// Whether the node has founded its cluster at this address, although nobody had asked for it.
     pub has_founded_unasked: bool,
-    /// Whether any server of another cluster has called, unless that cluster is a later one.
+    /// Whether a store of another cluster has called, unless that cluster is a later one.
     pub has_stray_messages: bool,
 }
 
