@@ -2,6 +2,9 @@
 //!
 //! A hash takes a processor for some 50 ms. So it runs on another thread, at most half of the
 //! processors hash, and the logins of one address wait behind each other, not in front of others.
+//!
+//! A wrong password counts once, however often it is repeated. Otherwise one client with an old
+//! password would lock out all others behind the same load balancer.
 
 use std::net::IpAddr;
 use std::num::NonZero;
@@ -11,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use lru::LruCache;
 use parking_lot::Mutex;
+use ring::hmac;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -24,13 +28,30 @@ const FAILURE_INTERVAL: Duration = Duration::from_secs(1);
 const ADDRESSES_MAX: NonZero<usize> = NonZero::new(1024).unwrap();
 /// To push a user out of this many takes longer than to wait for its failures to be forgiven.
 const USERS_PER_ADDRESS_MAX: NonZero<usize> = NonZero::new(256).unwrap();
+const WRONG_PASSWORDS_PER_ADDRESS_MAX: NonZero<usize> = NonZero::new(256).unwrap();
 
-/// When the failures of an address are forgiven, by the checksum of the user's name.
-type Failures = LruCache<u32, Instant>;
+/// The failed logins of one address.
+struct Failures {
+    /// When they are forgiven, by the checksum of the user's name.
+    forgiven_at: LruCache<u32, Instant>,
+    /// The fingerprints of the attempts that have been counted.
+    counted: LruCache<Vec<u8>, ()>,
+}
+
+impl Failures {
+    fn new() -> Failures {
+        Failures {
+            forgiven_at: LruCache::new(USERS_PER_ADDRESS_MAX),
+            counted: LruCache::new(WRONG_PASSWORDS_PER_ADDRESS_MAX),
+        }
+    }
+}
 
 pub(crate) struct Passwords {
     cost: u32,
     threads: Arc<Semaphore>,
+    /// The secret key of the fingerprints.
+    fingerprints: hmac::Key,
     addresses: Mutex<LruCache<IpAddr, Arc<tokio::sync::Mutex<Failures>>>>,
 }
 
@@ -38,7 +59,9 @@ impl Passwords {
     pub(crate) fn new(cost: u32) -> Passwords {
         let threads = std::thread::available_parallelism().map_or(1, NonZero::get).div_ceil(2);
         let addresses = Mutex::new(LruCache::new(ADDRESSES_MAX));
-        Passwords { cost, threads: Arc::new(Semaphore::new(threads)), addresses }
+        let threads = Arc::new(Semaphore::new(threads));
+        let fingerprints = hmac::Key::new(hmac::HMAC_SHA256, &crate::cluster::secret());
+        Passwords { cost, threads, fingerprints, addresses }
     }
 
     pub(crate) async fn hash(&self, password: String) -> Result<Bytes> {
@@ -58,14 +81,20 @@ impl Passwords {
         password: String,
         hash: Option<Bytes>,
     ) -> Result {
-        let unseen = || Arc::new(Failures::new(USERS_PER_ADDRESS_MAX).into());
+        let unseen = || Arc::new(Failures::new().into());
         let of_address = Arc::clone(self.addresses.lock().get_or_insert(from, unseen));
         let mut failures = of_address.lock_owned().await;
+        let attempt = self.fingerprint(user, &password, hash.as_deref().unwrap_or_default());
         let user = crc32c::crc32c(user.as_bytes());
         let now = Instant::now();
-        let forgiven_at = failures.get(&user).map_or(now, |at| now.max(*at)) + FAILURE_INTERVAL;
+        let earlier = failures.forgiven_at.get(&user).map_or(now, |at| now.max(*at));
+        let forgiven_at = earlier + FAILURE_INTERVAL;
         if forgiven_at > now + FAILURES_AT_ONCE * FAILURE_INTERVAL {
             return Err(AuthError::TooManyAttempts.into());
+        }
+        // This comes after the limit, or else old passwords could be guessed at any rate.
+        if failures.counted.get(&attempt).is_some() {
+            return Err(AuthError::WrongPassword.into());
         }
         let cost = self.cost;
         // The failure counts also if the client does not wait for it.
@@ -77,10 +106,21 @@ impl Passwords {
             if is_right.unwrap_or(false) {
                 return Ok(());
             }
-            failures.put(user, forgiven_at);
+            failures.forgiven_at.put(user, forgiven_at);
+            failures.counted.put(attempt, ());
             Err(AuthError::WrongPassword.into())
         };
         self.on_other_thread(comparing).await?
+    }
+
+    /// With the stored hash in it, a password that has become the right one is compared again.
+    fn fingerprint(&self, user: &str, password: &str, hash: &[u8]) -> Vec<u8> {
+        let mut context = hmac::Context::with_key(&self.fingerprints);
+        for part in [user.as_bytes(), password.as_bytes(), hash] {
+            context.update(&part.len().to_be_bytes());
+            context.update(part);
+        }
+        context.sign().as_ref().to_vec()
     }
 
     async fn on_other_thread<T: Send + 'static>(
@@ -110,12 +150,29 @@ mod tests {
                 .await
         };
         let mut guesses = 0;
-        while log_in(1, "app", "wrong").await == Err(AuthError::WrongPassword.into()) {
+        while log_in(1, "app", &guesses.to_string()).await == Err(AuthError::WrongPassword.into()) {
             guesses += 1;
             assert!(guesses < 1_000, "nothing stops the guesses");
         }
         assert!(guesses >= FAILURES_AT_ONCE);
         assert_eq!(log_in(2, "app", "right").await, Ok(()));
         assert_eq!(log_in(1, "other", "right").await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn a_repeated_old_password_locks_nobody_out_and_works_once_it_is_set_again() {
+        let passwords = Passwords::new(4);
+        let log_in = async |password: &str, hash: &Bytes| {
+            passwords
+                .compare([10, 0, 0, 1].into(), "app", password.into(), Some(hash.clone()))
+                .await
+        };
+        let hash = passwords.hash("new".to_owned()).await.unwrap();
+        for _ in 0..10 * FAILURES_AT_ONCE {
+            assert_eq!(log_in("old", &hash).await, Err(AuthError::WrongPassword.into()));
+        }
+        assert_eq!(log_in("new", &hash).await, Ok(()));
+        let hash = passwords.hash("old".to_owned()).await.unwrap();
+        assert_eq!(log_in("old", &hash).await, Ok(()));
     }
 }
