@@ -5,10 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Client, Result, ScanOptions};
+use prost::Message;
 use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::history_request::{GatewayReport, OpenBreak};
 use proto::flotillapb::{GatewayRegistration, HistoryRequest};
 use tokio::task::JoinSet;
+
+use crate::core::Roster;
 
 /// The break of a command that was killed closes after this time.
 const BREAK_TTL_SECONDS: u64 = 15;
@@ -18,6 +21,18 @@ const BREAK_RENEW_INTERVAL: Duration = Duration::from_secs(5);
 pub async fn registrations(client: &Client) -> Result<Vec<GatewayRegistration>> {
     let history = client.history(HistoryRequest::default()).await?;
     Ok(history.registrations.unwrap_or_default().gateways)
+}
+
+/// Fails unless the roster under a prefix lets an empty node with etcd's flags join.
+pub fn check_admission(
+    registrations: &[GatewayRegistration],
+    prefix: &str,
+    address: &str,
+    token: &str,
+) -> crate::core::Result {
+    let own = registrations.iter().find(|registered| registered.prefix == prefix);
+    let stored = own.and_then(|own| own.roster.clone()).unwrap_or_default();
+    Roster::decode(stored.members).unwrap_or_default().check_admission(address, token)
 }
 
 pub(crate) async fn report(client: &Client, report: GatewayReport) -> Result<()> {

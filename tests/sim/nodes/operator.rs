@@ -116,7 +116,13 @@ impl World {
             value: value.to_string(),
             ..Default::default()
         };
-        let set = [("max_replicas", max_replicas), ("second_copy_delay_ms", 10_000)];
+        // Nodes with etcd's flags have as many copies as nodes, up to a limit.
+        let is_automatic = self.is_configured && self.rng.chance(300);
+        let set = [
+            ("max_replicas", if is_automatic { 0 } else { max_replicas }),
+            ("auto_replicas_max", if is_automatic { max_replicas } else { 0 }),
+            ("second_copy_delay_ms", if is_automatic { 0 } else { 10_000 }),
+        ];
         let request = ConfigRequest { header: None, set: set.map(item).to_vec() };
         let Some(outcome) = self.clusters[0].decide(|core, _| core.configure(&request)) else {
             return false;
@@ -124,7 +130,7 @@ impl World {
         outcome.expect("the settings are valid");
         self.max_replicas = max_replicas;
         self.configured_ms = self.now_ms;
-        self.note(format!("max_replicas is {max_replicas}"));
+        self.note(format!("the settings are {set:?}"));
         true
     }
 

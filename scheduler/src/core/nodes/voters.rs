@@ -130,7 +130,7 @@ impl Scheduler {
 
     fn wanted_voters(&self) -> usize {
         let copies = match self.settings.max_replicas {
-            0 => self.config.replicas as usize,
+            0 => self.settings.auto_replicas_max.max(self.config.replicas.into()) as usize,
             copies => copies as usize,
         };
         copies.max(VOTERS_MIN).max(self.nodes.records.voters_min as usize)

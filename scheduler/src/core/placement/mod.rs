@@ -150,7 +150,8 @@ impl ClusterView<'_> {
                 StoreCondition::Up | StoreCondition::Disconnected | StoreCondition::Down
             )
         };
-        self.stores.iter().filter(counts).take(REPLICAS.max(self.first_replicas)).count().max(1)
+        let most = REPLICAS.max(self.first_replicas).max(self.settings.auto_replicas_max as usize);
+        self.stores.iter().filter(counts).take(most).count().max(1)
     }
 
     /// Checks whether a store may receive a peer, whatever its running operators.

@@ -60,6 +60,8 @@ macro_rules! cluster_settings {
 cluster_settings! { |config|
     max_replicas: u64 = 0, Number { min: 0, max: 7 },
         "peers of each region; 0: three, or as many as there are stores";
+    auto_replicas_max: u64 = 0, Number { min: 0, max: 7 },
+        "without max_replicas, each store has a peer of each region, up to so many; 0: three";
     location_labels: Vec<String> = vec!["zone".into(), "host".into()],
         Names { max: STORE_LABELS_MAX },
         "labels that say where a store is, from the largest unit to the smallest, with commas";

@@ -29,6 +29,8 @@ pub struct ImportReport {
     pub last_revision: i64,
     /// The revision of the gateways after the import.
     pub revision: i64,
+    /// The size of the largest pair, if it cannot be written again with the default settings.
+    pub oversized_bytes: Option<usize>,
 }
 
 impl ImportReport {
@@ -43,37 +45,24 @@ impl ImportReport {
             copied_revision: source.header.revision,
             last_revision,
             revision: last_revision.saturating_add(1),
+            oversized_bytes: Some(source.largest_bytes)
+                .filter(|bytes| *bytes > Limits::default().request_bytes_max),
         })
     }
-}
-
-/// What an import would do.
-pub struct Check {
-    pub report: ImportReport,
-    /// The size of the largest pair, if it cannot be written again with the default settings.
-    pub oversized_bytes: Option<usize>,
 }
 
 /// Reads a whole source. `obstacle` is told everything that an import would refuse.
 pub async fn check_source(
     source: &mut Source,
     mut obstacle: impl FnMut(core::Error),
-) -> Result<Check, Error> {
+) -> Result<ImportReport, Error> {
     if let Err(error) = source.accounts.check_size() {
         obstacle(error);
     }
-    let mut largest = 0;
     while let Some(kvs) = source.next_page().await? {
-        for kv in &kvs {
-            match check_imported(kv) {
-                Ok(()) => largest = largest.max(kv.encoded_len()),
-                Err(error) => obstacle(error),
-            }
-        }
+        kvs.iter().filter_map(|kv| check_imported(kv).err()).for_each(&mut obstacle);
     }
-    let report = ImportReport::of(source, source.leases().await?.len()).await?;
-    let oversized_bytes = (largest > Limits::default().request_bytes_max).then_some(largest);
-    Ok(Check { report, oversized_bytes })
+    ImportReport::of(source, source.leases().await?.len()).await
 }
 
 /// Fails if the prefix cannot take the source. It writes nothing.

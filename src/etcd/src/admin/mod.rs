@@ -2,8 +2,9 @@
 //!
 //! Each command runs a gateway of its own, which serves nobody (`own_gateway`). So an `import`
 //! passes the log, and running gateways refuse until it has finished. Its `source` is a file, or a
-//! `live` etcd.
+//! `live` etcd. `adoption` chooses the source when nodes start on the directories of etcd.
 
+mod adoption;
 mod error;
 mod import;
 mod live;
@@ -14,8 +15,9 @@ use std::sync::Arc;
 
 use client::Client;
 
+pub use self::adoption::{check_adoptable, choose_source, has_history};
 pub use self::error::Error;
-pub use self::import::{Check, ImportReport, check_source, check_target, import};
+pub use self::import::{ImportReport, check_source, check_target, import};
 pub use self::live::Password;
 use self::own_gateway::with_gateway;
 pub use self::source::{Source, Users};

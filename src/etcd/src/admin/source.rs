@@ -35,6 +35,8 @@ pub struct Source {
     pub(super) read_keys: u64,
     /// It is known after the first page.
     pub(super) all_keys: u64,
+    /// The size of the largest pair that has been read.
+    pub(super) largest_bytes: usize,
     used_leases: BTreeSet<i64>,
 }
 
@@ -78,6 +80,7 @@ impl Source {
             accounts,
             read_keys: 0,
             all_keys: 0,
+            largest_bytes: 0,
             used_leases: BTreeSet::new(),
         }
     }
@@ -114,6 +117,8 @@ impl Source {
             }
         };
         self.read_keys += kvs.len() as u64;
+        self.largest_bytes =
+            kvs.iter().map(Message::encoded_len).fold(self.largest_bytes, Ord::max);
         self.used_leases.extend(kvs.iter().map(|kv| kv.lease).filter(|lease| *lease != 0));
         Ok((!kvs.is_empty()).then_some(kvs))
     }

@@ -65,6 +65,7 @@ pub use self::kv::request::{Import, ImportedLease, Reply, Request};
 pub use self::limits::{KEY_BYTES_MAX, Limits};
 pub use self::link::{ChannelResponses, Network};
 pub use self::repair::raise_revision;
+pub use self::roster::InitialCluster;
 pub(crate) use self::roster::{Presence, Roster, RosterEntry, id_of, member_of};
 pub use self::routing::serve::serve_channel;
 pub use self::state::accounts::StoredAccounts;

@@ -1,8 +1,9 @@
 //! The members that etcd's clients see. A gateway enters the roster when it starts, and stays until
 //! it is removed, because clients replace their endpoints by this list.
 //!
-//! The scheduler stores it, so a restore brings no members of another cluster. It decides nothing
-//! about replicas: a learner differs from other members only by its flag.
+//! The scheduler stores it, so a restore brings no members of another cluster. Among nodes with
+//! etcd's flags it decides who may join ([`Roster::check_admission`]), and each node that has
+//! joined gets a copy of all data. A learner differs from other members only by its flag.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -90,6 +91,17 @@ impl Presence {
     }
 }
 
+/// What etcd's flags say about the beginning of a cluster.
+#[derive(Clone, PartialEq, Message)]
+pub struct InitialCluster {
+    /// The cluster's token; empty if none was given.
+    #[prost(string, tag = 1)]
+    pub token: String,
+    /// The peer addresses of the first members, which need no `member add`.
+    #[prost(string, repeated, tag = 2)]
+    pub addresses: Vec<String>,
+}
+
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Roster {
     /// They are in the order of their arrival.
@@ -102,9 +114,39 @@ pub(crate) struct Roster {
     /// version 0.1.4 read it.
     #[prost(btree_map = "fixed64, uint32", tag = 3)]
     pub(crate) formats: BTreeMap<u64, u32>,
+    /// The first node with etcd's flags sets this.
+    #[prost(message, optional, tag = 4)]
+    pub(crate) initial: Option<InitialCluster>,
 }
 
 impl Roster {
+    /// Decides whether an empty node with etcd's flags may join at this address.
+    ///
+    /// etcd ignores the token of an added member, so many tools leave it out. Only two given
+    /// tokens are compared.
+    pub(crate) fn check_admission(&self, address: &str, token: &str) -> Result {
+        let initial = self.initial.clone().unwrap_or_default();
+        let is_listed = self.entries.iter().any(|entry| entry.is_at(address));
+        let is_first = initial.addresses.iter().any(|first| first == address);
+        let is_expected = is_listed || (is_first && !self.has_removed(address));
+        let has_other_token =
+            !token.is_empty() && !initial.token.is_empty() && token != initial.token;
+        if has_other_token {
+            Err(Error::Refused("the cluster has another --initial-cluster-token".to_owned()))
+        } else if is_expected {
+            Ok(())
+        } else {
+            Err(Error::Refused(format!("no member has {address}: run `etcdctl member add`")))
+        }
+    }
+
+    /// The addresses from which members may call. A removed one calls until it learns of that.
+    pub(crate) fn peer_addresses(&self) -> Vec<String> {
+        let listed = self.entries.iter().flat_map(RosterEntry::addresses);
+        let first = self.initial.iter().flat_map(|initial| &initial.addresses);
+        listed.chain(first.chain(&self.removed).cloned()).collect()
+    }
+
     /// The addresses of the members that are nodes.
     pub(crate) fn nodes(&self) -> Vec<String> {
         let nodes = self.entries.iter().filter(|entry| entry.is_node);
@@ -226,6 +268,12 @@ impl Roster {
         require(has_other, MemberError::TooFewStarted.into())
     }
 
+    /// Fails, as in etcd, unless the healthy nodes would be a majority without the new member.
+    pub(crate) fn check_room_for_one_more(&self, presence: &Presence, own: &str) -> Result {
+        let (healthy, others) = self.count_healthy(presence, own, None);
+        require(others == 0 || healthy > others + 1, MemberError::Unhealthy.into())
+    }
+
     /// Fails unless most of the nodes that stay are healthy. The one at `own` counts as healthy.
     pub(crate) fn check_health(
         &self,
@@ -233,11 +281,22 @@ impl Roster {
         own: &str,
         leaving: Option<u64>,
     ) -> Result {
+        let (healthy, others) = self.count_healthy(presence, own, leaving);
+        require(others == 0 || healthy > others, MemberError::Unhealthy.into())
+    }
+
+    /// The numbers of the nodes that stay and are healthy, and of the others that stay.
+    fn count_healthy(
+        &self,
+        presence: &Presence,
+        own: &str,
+        leaving: Option<u64>,
+    ) -> (usize, usize) {
         let nodes = self.entries.iter().filter(|entry| entry.is_node);
         let (healthy, others): (Vec<_>, Vec<_>) = nodes
             .filter(|entry| Some(entry.member.id) != leaving)
             .partition(|entry| entry.address == own || presence.is_healthy(entry));
-        require(others.is_empty() || healthy.len() > others.len(), MemberError::Unhealthy.into())
+        (healthy.len(), others.len())
     }
 }
 
@@ -280,6 +339,24 @@ mod tests {
     }
 
     #[test]
+    fn only_first_and_added_members_without_another_token_may_join() {
+        let addresses = vec!["a:1".to_owned(), "b:1".to_owned()];
+        let initial = Some(InitialCluster { token: "production".to_owned(), addresses });
+        let mut roster = Roster { initial, ..Roster::default() };
+        let admits =
+            |roster: &Roster, address, token| roster.check_admission(address, token).is_ok();
+        assert!(admits(&roster, "b:1", "production"));
+        assert!(!admits(&roster, "b:1", "staging"));
+        assert!(!admits(&roster, "c:1", "production"));
+
+        roster.add(node("c:1").member, &running(&[])).unwrap();
+        assert!(admits(&roster, "c:1", ""));
+        roster.enter(&node("b:1"), &running(&[])).unwrap();
+        roster.remove(id_of("b:1"));
+        assert!(!admits(&roster, "b:1", "production"));
+    }
+
+    #[test]
     fn a_member_is_listed_while_it_is_down_and_not_after_its_removal() {
         let mut roster = Roster::default();
         let presence = running(&["a:1", "b:1"]);
@@ -289,6 +366,7 @@ mod tests {
         assert_eq!(roster.list(&presence).len(), 3);
         assert!(roster.check_health(&presence, "a:1", Some(id_of("c:1"))).is_ok());
         assert!(roster.check_health(&presence, "a:1", Some(id_of("b:1"))).is_err());
+        assert!(roster.check_room_for_one_more(&presence, "a:1").is_err());
         roster.remove(id_of("b:1"));
         assert_eq!(roster.list(&presence).len(), 2);
     }

@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use security::{Address, Security, SecurityConfig, SecurityError};
+use security::{Address, Protocols, Security, SecurityConfig, SecurityError};
 use settings::{ConfigError, Declared};
 
 use super::auth::web_tokens::WebTokens;
 use crate::api::Member;
 use crate::cluster::{DEFAULT_PREFIX, check_prefix};
-use crate::core::Limits;
+use crate::core::{InitialCluster, Limits};
 
 /// The highest value of the setting `max_request_bytes`.
 pub const REQUEST_BYTES_MAX: usize = 32 << 20;
@@ -61,6 +61,10 @@ settings::declare! {
         key_file: PathBuf = PathBuf::new();
         /// Authorities from which those clients need a certificate, PEM; empty: they need none.
         trusted_ca_file: PathBuf = PathBuf::new();
+        /// Oldest version of TLS on the ports of a node, or for etcd's clients: TLS1.2 or TLS1.3.
+        tls_min_version: String = "TLS1.2".into();
+        /// Cipher suites of TLS 1.2 that those ports allow, by IANA's names; empty: all.
+        cipher_suites: Vec<String> = Vec::new();
         /// Whether the common name of a certificate counts as a login of that user of etcd.
         client_cert_auth: bool = true;
         /// Time after which an unused token ends, or any JSON web token.
@@ -76,6 +80,8 @@ settings::declare! {
     }
     internal {
         security: Security = Security::default();
+        /// It is set in a node that has got etcd's flags.
+        initial_cluster: Option<InitialCluster> = None;
         /// Where a snapshot is sorted.
         temporary_dir: PathBuf = std::env::temp_dir();
     }
@@ -141,8 +147,14 @@ impl Config {
         if self.security.is_enabled() || self.has_only_client_port() { "https" } else { "http" }
     }
 
+    /// The versions of TLS and the cipher suites that are allowed.
+    pub fn protocols(&self) -> Result<Protocols, SecurityError> {
+        Protocols::parse(&self.tls_min_version, &self.cipher_suites)
+    }
+
     /// Reads the files for TLS with etcd's clients.
     pub(super) fn client_security(&self) -> Result<Security, SecurityError> {
+        let protocols = self.protocols()?;
         let files = SecurityConfig::new(&self.trusted_ca_file, &self.cert_file, &self.key_file);
         if files == SecurityConfig::default() {
             return Ok(Security::default());
@@ -153,7 +165,8 @@ impl Config {
                 return Err(SecurityError { setting, reason });
             }
         }
-        Security::load_for_etcd_port(files).map_err(|error| {
+        let loaded = Security::load_for_etcd_port(files);
+        loaded.and_then(|security| security.with_protocols(protocols)).map_err(|error| {
             let setting = match error.setting {
                 "ca_path" => "trusted_ca_file",
                 "key_path" => "key_file",

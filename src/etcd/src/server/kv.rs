@@ -21,8 +21,27 @@ use crate::core::Error;
 const CHUNK_BYTES: usize = 1 << 20;
 /// A stream holds garbage collection back, so it ends if its client takes no chunk for this long.
 const CHUNK_TIME_MAX: Duration = Duration::from_secs(300);
+/// `etcdctl endpoint health` and other tools read this key to learn whether a member has caught up.
+const HEALTH_KEY: &[u8] = b"health";
+const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Service {
+    /// In etcd, every linearizable read waits until its member has all data. A gateway reads those
+    /// of other nodes meanwhile, so only the read that asks for its health has to wait.
+    fn asks_for_health(&self, request: &RangeRequest) -> bool {
+        request.key == HEALTH_KEY && !request.serializable && self.config.initial_cluster.is_some()
+    }
+
+    async fn await_replicas(&self) -> Result<(), Status> {
+        while (self.has_replicas)().await.is_err() {
+            tokio::select! {
+                () = tokio::time::sleep(HEALTH_POLL_INTERVAL) => {}
+                () = self.stopped() => return Err(Status::unavailable(Error::Stopped.to_string())),
+            }
+        }
+        Ok(())
+    }
+
     async fn execute(
         &self,
         method: &'static str,
@@ -56,6 +75,9 @@ impl Kv for Service {
     ) -> Result<Response<RangeResponse>, Status> {
         if safe_point::is_read_by(request.get_ref()) {
             return Box::pin(self.read_safe_point()).await;
+        }
+        if self.asks_for_health(request.get_ref()) {
+            Box::pin(self.await_replicas()).await?;
         }
         let answered = self.execute("Range", request.map(Op::Range)).await?;
         Ok(answered.map(|answer| match answer {

@@ -74,7 +74,18 @@ pub fn serve(
     log: Logger,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), String>> {
-    Box::pin(run(config, port, log, shutdown))
+    serve_after(Box::pin(std::future::ready(Ok(()))), config, port, log, shutdown)
+}
+
+/// Like [`serve`], but answers only probes until `preparation` has succeeded.
+pub fn serve_after(
+    preparation: BoxFuture<'static, Result<(), String>>,
+    config: Config,
+    port: Port,
+    log: Logger,
+    shutdown: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, Result<(), String>> {
+    Box::pin(run(preparation, config, port, log, shutdown))
 }
 
 /// Runs a gateway's runtime until `work` ends. On one thread, every request passes the loop of
@@ -85,6 +96,7 @@ pub fn block_on(runtime: &Runtime, work: LocalBoxFuture<'_, ()>) {
 }
 
 async fn run(
+    preparation: BoxFuture<'static, Result<(), String>>,
     config: Config,
     port: Port,
     log: Logger,
@@ -98,7 +110,11 @@ async fn run(
     // Until the cluster is reached, the ports answer only probes and scrapes of a node's metrics.
     let as_client = security_as_client(&config, ports.main_kind);
     let own = own_report(&config, ports.address);
-    let opening = Box::pin(open(&config, &as_client, limits, ports.address, &own, &log));
+    let address = ports.address;
+    let opening = Box::pin(async {
+        preparation.await?;
+        open(&config, &as_client, limits, address, &own, &log).await
+    });
     let Opened { client, heartbeat, gateway, work } = tokio::select! {
         opened = opening => opened?,
         () = ports.answer_probes() => unreachable!("probes are answered for ever"),
@@ -107,7 +123,8 @@ async fn run(
 
     let is_node = ports.main_kind == PortKind::Node;
     let members = Members::new(&gateway, Arc::clone(&heartbeat.registration), &config, is_node);
-    let shared = Arc::new(Shared::new(gateway, client, members, &config, &log)?);
+    let has_replicas = ports.replica_readiness();
+    let shared = Arc::new(Shared::new(gateway, client, members, has_replicas, &config, &log)?);
     let service = Service { shared, port: ports.main_kind };
     let tasks = start_tasks(&service, work).await;
 
@@ -154,8 +171,13 @@ async fn start_tasks(service: &Service, work: BoxFuture<'static, ()>) -> JoinSet
     let entered = service.members.enter().await.inspect_err(|error| {
         warn!(log, "the gateway is a member only while it runs"; "reason" => %error);
     });
+    // After a failure, `keep_current` tries again.
+    let _ = service.members.govern_membership().await;
     let service = service.clone();
-    tasks.spawn(async move { service.members.keep_current(entered.is_ok()).await });
+    tasks.spawn(async move {
+        let members = &service.members;
+        tokio::join!(members.keep_current(entered.is_ok()), members.guard_peer_port());
+    });
     tasks
 }
 

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use admission::{Acceptor, Readiness, Scrape, SharedPort};
+use admission::{Acceptor, Scrape, SharedPort};
 use axum::Router;
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
@@ -43,15 +43,13 @@ pub(super) enum MetricsSource {
 #[derive(Clone)]
 pub(super) struct Probes {
     pub(super) service: Service,
-    /// Fails until the gateway's node, if it has one, has its copies and its vote.
-    pub(super) has_replicas: Readiness,
     pub(super) startup: Arc<StartupProbe>,
 }
 
 impl Probes {
     pub(super) async fn readiness(&self) -> Result<(), String> {
         self.service.readiness()?;
-        (self.has_replicas)().await
+        (self.service.has_replicas)().await
     }
 
     /// Whether a probe of the readiness succeeds, given that it may be kubeadm's startup probe.
@@ -161,7 +159,7 @@ async fn check(probes: &Probes, name: &str) -> Result<(), String> {
     match name {
         "linearizable_read" => service.readiness(),
         "non_learner" if is_learner() => Err("the member is a learner".to_owned()),
-        "non_learner" => (probes.has_replicas)().await,
+        "non_learner" => (probes.service.has_replicas)().await,
         _ => service.gateway.refusal().map_or(Ok(()), |refusal| Err(refusal.to_string())),
     }
 }

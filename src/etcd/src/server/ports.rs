@@ -117,7 +117,7 @@ impl Ports {
     }
 
     /// Once a node has had its copies and its vote, only the gateway matters to etcd's probes.
-    fn replica_readiness(&self) -> Readiness {
+    pub(super) fn replica_readiness(&self) -> Readiness {
         let Port::Shared(node) = &self.all[0].port else {
             return Arc::new(|| Box::pin(ready(Ok(()))));
         };
@@ -130,14 +130,9 @@ impl Ports {
 
     /// Serves until the service has stopped, and the open calls have ended.
     pub(super) async fn serve(self, service: &Service) -> Result<(), String> {
-        let has_replicas = self.replica_readiness();
         let startup = Arc::new(StartupProbe::new(self.opened));
         let serving = self.all.into_iter().map(|port| {
-            let probes = Probes {
-                service: service.on(port.kind),
-                has_replicas: has_replicas.clone(),
-                startup: startup.clone(),
-            };
+            let probes = Probes { service: service.on(port.kind), startup: startup.clone() };
             port.serve(probes).boxed()
         });
         try_join_all(serving).await.map(drop).map_err(|error| error.to_string())

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use admission::Caller;
+use admission::{Caller, Readiness};
 use client::Client;
 use futures::stream::{self, BoxStream, StreamExt};
 use security::Role;
@@ -51,6 +51,8 @@ pub(super) struct Shared {
     pub(super) config: Config,
     pub(super) log: Logger,
     pub(super) members: Members,
+    /// Fails until the gateway's node, if it has one, has its copies and its vote.
+    pub(super) has_replicas: Readiness,
     pub(super) passwords: Passwords,
     pub(super) tokens: Tokens,
     /// They take the place of the other tokens.
@@ -70,6 +72,7 @@ impl Shared {
         gateway: Gateway,
         client: Client,
         members: Members,
+        has_replicas: Readiness,
         config: &Config,
         log: &Logger,
     ) -> std::result::Result<Shared, String> {
@@ -77,6 +80,7 @@ impl Shared {
             config: config.clone(),
             log: log.clone(),
             members,
+            has_replicas,
             passwords: Passwords::new(config.bcrypt_cost),
             tokens: Tokens::new(gateway.clone(), config.token_time_to_live()),
             web_tokens: config.web_tokens().map_err(|error| error.to_string())?,

@@ -16,6 +16,10 @@ const READ_BYTES: usize = 2 << 20;
 const CHUNK_BYTES: usize = 256 << 10;
 /// Other snapshots wait for this one, so it ends if its client takes no chunk for this long.
 const CHUNK_TIME_MAX: Duration = Duration::from_secs(300);
+/// etcd's clients would repeat the call for ever after an error that may pass.
+const NO_MAJORITY: &str = "a snapshot needs a majority of the members. If the others are lost for \
+                           good, restart this one with --force-new-cluster, or run `flotilla \
+                           recover`, and save the snapshot then";
 
 pub(super) async fn send_snapshot(
     service: &Service,
@@ -23,7 +27,10 @@ pub(super) async fn send_snapshot(
     chunks: &mpsc::Sender<SnapshotChunk>,
 ) -> Result {
     let _turn = service.snapshots.acquire().await;
-    let export = service.gateway.export(caller).await?;
+    let export = tokio::select! {
+        export = Box::pin(service.gateway.export(caller)) => export?,
+        () = service.gateway.until_cut_off() => return Err(Error::Refused(NO_MAJORITY.to_owned())),
+    };
     let header = service.header(export.revision);
     let snapshot = collect(service, export).await?;
 

@@ -1,4 +1,4 @@
-//! Reads the newest state from a snapshot, or from the directory of a member that has stopped.
+//! Reads the newest state from a snapshot, or from the database of a member that has stopped.
 //!
 //! Opening reads the whole file, so damage shows before anything is imported. It sorts the places
 //! of all versions by their keys; the values stay in the file until they are asked for.
@@ -16,7 +16,6 @@ use super::bolt_reader::{BoltReader, Element, read_at};
 use super::buckets::{self, DELETION_MARK, REVISION_KEY_BYTES, StoredLease};
 use super::save::Hashing;
 use super::sorter::{Merge, Sorter};
-use super::wal;
 use crate::api::{KeyValue, Role, User};
 use crate::core::{ImportedLease, StoredAccounts};
 
@@ -28,7 +27,11 @@ pub struct EtcdFile<F = File> {
     file: F,
     /// Each key with a [`Version`].
     versions: Merge,
-    applied_index: u64,
+    pub(super) applied_index: u64,
+    /// Version 3.4 records no term.
+    pub(super) has_term: bool,
+    /// The members in JSON.
+    pub(super) members: Vec<Bytes>,
     pub revision: i64,
     /// The number of keys at that revision.
     pub keys: u64,
@@ -76,32 +79,8 @@ impl Version {
 }
 
 impl EtcdFile {
-    /// Takes a file, or etcd's data directory. It changes neither.
-    pub fn open(path: &Path) -> io::Result<EtcdFile> {
-        if !path.is_dir() {
-            return EtcdFile::open_unused(path);
-        }
-        let database = path.join("member/snap/db");
-        if path.join("member").is_file() || !database.try_exists()? {
-            return Err(io::Error::other(
-                "it is no data directory of etcd: it lacks member/snap/db",
-            ));
-        }
-        let opened = EtcdFile::open_unused(&database)?;
-        let problem = match wal::last_write(&path.join("member/wal")) {
-            Ok(index) if index <= opened.applied_index => return Ok(opened),
-            Ok(_) => "its write-ahead log has writes that its database lacks".to_owned(),
-            Err(error) => format!("its write-ahead log cannot be read ({error})"),
-        };
-        Err(io::Error::other(format!(
-            "{problem}: start etcd once more and save a snapshot, or import {} and lose the last \
-             writes",
-            database.display()
-        )))
-    }
-
     /// etcd locks its database. The shared lock also keeps it from starting during the import.
-    fn open_unused(path: &Path) -> io::Result<EtcdFile> {
+    pub(super) fn open_unused(path: &Path) -> io::Result<EtcdFile> {
         let file = File::open(path)?;
         if matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
             return Err(io::Error::other("etcd is running on it: stop that, or give its address"));
@@ -132,6 +111,8 @@ impl<F: Read + Seek> EtcdFile<F> {
         Ok(EtcdFile {
             versions: sorted.merge()?,
             applied_index: number_in(&meta, buckets::APPLIED_INDEX)?,
+            has_term: meta.contains_key(buckets::APPLIED_TERM.as_bytes()),
+            members: read_bucket(&mut database, buckets::MEMBERS)?.into_values().collect(),
             revision,
             keys,
             leases: read_leases(&mut database)?,

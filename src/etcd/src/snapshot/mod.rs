@@ -3,7 +3,7 @@
 //! The file is a database of bbolt (`bolt`, `bolt_reader`, `bolt_writer`) with etcd's `buckets`. A
 //! snapshot is such a file, followed by its SHA-256. It has the keys in the order of their
 //! revisions, and a gateway in that of their names, so both `save` and `load` pass a `sorter`.
-//! `wal` finds out whether the file in a member's directory has all its writes.
+//! In a member's `directory`, the `wal` tells whether the file has all its writes.
 //!
 //! All of this blocks its thread. Tests: in the modules, the fuzz target `etcd_file`, and with etcd
 //! itself in `tests/clients/etcd`.
@@ -12,10 +12,13 @@ mod bolt;
 mod bolt_reader;
 mod bolt_writer;
 mod buckets;
+mod directory;
 mod load;
 mod save;
 mod sorter;
 mod wal;
 
+pub(crate) use self::directory::describe_lag;
+pub use self::directory::{DATABASE_PATH, EtcdDirectory, LOG_PATH, RecordedMember};
 pub use self::load::EtcdFile;
 pub use self::save::{Snapshot, SnapshotBuilder};

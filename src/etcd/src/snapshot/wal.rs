@@ -1,4 +1,4 @@
-//! Finds the last write in etcd's write-ahead log.
+//! Reads what etcd's write-ahead log says about its member.
 //!
 //! etcd commits its database only now and then, and at a clean stop. After a crash, writes that it
 //! has acknowledged may be only in this log.
@@ -9,13 +9,21 @@ use std::path::Path;
 
 use bytes::Bytes;
 use prost::Message;
+use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 /// Each record follows its length, in the low bits of 8 bytes, and is padded to a multiple of 8.
 const LENGTH_MASK: u64 = (1 << 56) - 1;
 const ALIGNMENT: u64 = 8;
+const METADATA_RECORD: i64 = 1;
 const ENTRY_RECORD: i64 = 2;
-/// Other entries change the members.
 const NORMAL_ENTRY: i32 = 0;
+const MEMBER_ENTRY: i32 = 1;
+
+/// A request with one of these fields of etcd's `InternalRaftRequest` changes no key, lease or
+/// account. They are the old API, reads, compactions, alarms, checkpoints of leases, logins, and
+/// the attributes of the cluster.
+const FIELDS_WITHOUT_WRITE: [u32; 14] =
+    [2, 3, 7, 10, 11, 1012, 1013, 1101, 1106, 1107, 1201, 1300, 1301, 1302];
 
 #[derive(Message)]
 struct Record {
@@ -23,6 +31,14 @@ struct Record {
     kind: i64,
     #[prost(bytes = "bytes", tag = 3)]
     data: Bytes,
+}
+
+#[derive(Message)]
+pub(super) struct Metadata {
+    #[prost(uint64, tag = 1)]
+    pub(super) member_id: u64,
+    #[prost(uint64, tag = 2)]
+    pub(super) cluster_id: u64,
 }
 
 #[derive(Message)]
@@ -35,42 +51,89 @@ struct Entry {
     data: Bytes,
 }
 
-/// Returns the index of the last entry that has a request, or 0.
-pub(super) fn last_write(dir: &Path) -> io::Result<u64> {
-    let paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path()));
-    let mut paths = paths.collect::<io::Result<Vec<_>>>()?;
-    paths.retain(|path| path.extension().is_some_and(|extension| extension == "wal"));
-    paths.sort();
-    for path in paths.iter().rev() {
-        if let Some(index) = last_write_in(BufReader::new(File::open(path)?))? {
-            return Ok(index);
-        }
-    }
-    Ok(0)
+#[derive(Message)]
+struct MemberChange {
+    /// The member in JSON, if one is added.
+    #[prost(bytes = "bytes", tag = 4)]
+    context: Bytes,
 }
 
-fn last_write_in(mut file: impl Read) -> io::Result<Option<u64>> {
-    let mut last = None;
-    loop {
-        let mut header = [0; 8];
-        match file.read_exact(&mut header) {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(last),
-            outcome => outcome?,
-        }
-        let length = u64::from_le_bytes(header) & LENGTH_MASK;
-        // The unused rest of a file has zeros.
-        if length == 0 {
-            return Ok(last);
-        }
-        let mut bytes = Vec::new();
-        file.by_ref().take(length.next_multiple_of(ALIGNMENT)).read_to_end(&mut bytes)?;
-        bytes.truncate(length as usize);
-        let record = Record::decode(Bytes::from(bytes))?;
-        if record.kind == ENTRY_RECORD {
-            let entry = Entry::decode(record.data)?;
-            if entry.kind == NORMAL_ENTRY && !entry.data.is_empty() {
-                last = Some(entry.index);
+/// What the newest files of a log contain, back to the last write.
+#[derive(Default)]
+pub(super) struct Log {
+    pub(super) metadata: Metadata,
+    /// The index of the last entry that may change data, or 0.
+    pub(super) last_write: u64,
+    /// Whether etcd has ever led this log. It has not after `etcdutl snapshot restore`.
+    pub(super) has_run: bool,
+    /// The members that entries add, in JSON.
+    pub(super) added_members: Vec<Bytes>,
+}
+
+impl Log {
+    pub(super) fn read(dir: &Path) -> io::Result<Log> {
+        let paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path()));
+        let mut paths = paths.collect::<io::Result<Vec<_>>>()?;
+        paths.retain(|path| path.extension().is_some_and(|extension| extension == "wal"));
+        paths.sort();
+        let mut log = Log::default();
+        while log.last_write == 0
+            && let Some(path) = paths.pop()
+        {
+            let mut file = BufReader::new(File::open(path)?);
+            while let Some(record) = read_record(&mut file)? {
+                log.add(record)?;
             }
         }
+        Ok(log)
     }
+
+    fn add(&mut self, record: Record) -> io::Result<()> {
+        if record.kind == METADATA_RECORD {
+            self.metadata = Metadata::decode(record.data)?;
+        } else if record.kind == ENTRY_RECORD {
+            let entry = Entry::decode(record.data)?;
+            if entry.kind == MEMBER_ENTRY {
+                self.added_members.push(MemberChange::decode(entry.data)?.context);
+            } else if entry.kind == NORMAL_ENTRY {
+                self.has_run = true;
+                if may_write(entry.data)? {
+                    self.last_write = entry.index;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn may_write(mut request: Bytes) -> io::Result<bool> {
+    // A new leader appends an empty entry.
+    if request.is_empty() {
+        return Ok(false);
+    }
+    while !request.is_empty() {
+        let (field, wire_type) = decode_key(&mut request)?;
+        if FIELDS_WITHOUT_WRITE.contains(&field) {
+            return Ok(false);
+        }
+        skip_field(wire_type, field, &mut request, DecodeContext::default())?;
+    }
+    Ok(true)
+}
+
+fn read_record(file: &mut impl Read) -> io::Result<Option<Record>> {
+    let mut header = [0; 8];
+    match file.read_exact(&mut header) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
+        outcome => outcome?,
+    }
+    let length = u64::from_le_bytes(header) & LENGTH_MASK;
+    // The unused rest of a file has zeros.
+    if length == 0 {
+        return Ok(None);
+    }
+    let mut bytes = Vec::new();
+    file.take(length.next_multiple_of(ALIGNMENT)).read_to_end(&mut bytes)?;
+    bytes.truncate(length as usize);
+    Ok(Some(Record::decode(Bytes::from(bytes))?))
 }

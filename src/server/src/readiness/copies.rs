@@ -14,7 +14,7 @@ use proto::metapb::{PeerRole, Region};
 
 use crate::diagnostics::Start;
 
-/// Fewer stores survive no failure, and the scheduler delays their second copy.
+/// Fewer stores survive no failure, and the scheduler usually delays their second copy.
 const STORES_MIN: usize = 3;
 
 /// What the scheduler and the stores have reported.
@@ -25,6 +25,8 @@ pub(super) struct Survey {
     pub(super) lacking: BTreeMap<u64, String>,
     /// The stores whose peers the scheduler does not replace. It expects a silent one to return.
     pub(super) staying: BTreeSet<u64>,
+    /// Whether a second store gets its copies at once, without a third.
+    pub(super) is_second_copy_due: bool,
 }
 
 /// Fails with what the store waits for. `own` is its status, read after the survey.
@@ -115,7 +117,7 @@ impl Survey {
         let voters = voting_stores(region).count();
         let rows = self.status.stores.iter();
         let stores = rows.filter(|row| row.is_up() || self.staying.contains(&row.store.id)).count();
-        let can_grow = stores >= STORES_MIN && stores > voters;
+        let can_grow = (stores >= STORES_MIN || self.is_second_copy_due) && stores > voters;
         // The scheduler also says that a copy is lacking while a voter is merely silent.
         let is_short =
             voters < STORES_MIN || voting_stores(region).all(|store| self.answers(store));
@@ -168,7 +170,7 @@ mod tests {
         if (voters.len() as u64) < stores.min(3) {
             lacking.insert(REGION, "too few copies".to_owned());
         }
-        Survey { status, lacking, staying: (1..=stores).collect() }
+        Survey { status, lacking, staying: (1..=stores).collect(), is_second_copy_due: false }
     }
 
     impl Survey {

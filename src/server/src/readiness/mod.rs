@@ -19,7 +19,9 @@ use admission::{Readiness, until_first_success};
 use client::scheduler::CallError;
 use client::{Client, Settings};
 use proto::flotillapb::operations_client::OperationsClient;
-use proto::flotillapb::{ListRegionsRequest, ListStoresRequest, RegionView, StoreLife};
+use proto::flotillapb::{
+    ConfigRequest, ListRegionsRequest, ListStoresRequest, RegionView, StoreLife,
+};
 use proto::pdpb::RequestHeader;
 
 use self::copies::Survey;
@@ -84,9 +86,21 @@ async fn survey(scheduler: &SchedulerClient) -> Result<Survey, Box<dyn Error + S
     }
 
     stores.retain(|view| matches!(view.life(), StoreLife::Up | StoreLife::Disconnected));
+    let is_second_copy_due = stores.len() == 2 && !delays_second_copy(&client, header).await?;
     let staying = stores.into_iter().filter_map(|view| Some(view.store?.id)).collect();
 
-    Ok(Survey { status: client.status().await?, lacking, staying })
+    Ok(Survey { status: client.status().await?, lacking, staying, is_second_copy_due })
+}
+
+async fn delays_second_copy(
+    client: &Client,
+    header: Option<RequestHeader>,
+) -> Result<bool, CallError> {
+    let read = |channel| async move {
+        OperationsClient::new(channel).config(ConfigRequest { header, set: Vec::new() }).await
+    };
+    let items = client.scheduler().call_leader(LIST_TIMEOUT, read).await?.items;
+    Ok(!items.iter().any(|item| item.name == "second_copy_delay_ms" && item.value == "0"))
 }
 
 async fn regions_lacking_copies(

@@ -42,13 +42,15 @@ impl CertificateInfo {
         let hosts: Vec<String> =
             names.iter().flat_map(|names| &names.value.general_names).filter_map(host).collect();
         let is_authority = parsed.is_ca();
+        // OpenSSL marks each self-signed certificate as an authority, also that of a server.
+        let is_only_authority = is_authority && hosts.is_empty();
         Ok(CertificateInfo {
             name: common_name(parsed.subject()),
             issuer: common_name(parsed.issuer()),
             public_key: parsed.public_key().subject_public_key.data.to_vec(),
             is_authority,
-            for_server: !is_authority && !hosts.is_empty() && usage.is_none_or(|u| u.server_auth),
-            for_client: !is_authority && usage.is_none_or(|usage| usage.client_auth),
+            for_server: !hosts.is_empty() && usage.is_none_or(|usage| usage.server_auth),
+            for_client: !is_only_authority && usage.is_none_or(|usage| usage.client_auth),
             hosts,
             not_after: parsed.validity().not_after.timestamp(),
             chain: Vec::new(),

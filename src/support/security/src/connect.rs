@@ -23,7 +23,7 @@ use tonic::transport::{Channel, Endpoint, Error, Uri};
 use crate::address::Address;
 use crate::counted::Counted;
 use crate::credentials::server_name;
-use crate::names::NAMES;
+use crate::names::{NAMES, own_listener};
 use crate::preamble::{Preamble, TUNNEL_OPENED};
 use crate::state::{Detour, Security};
 
@@ -77,7 +77,8 @@ impl Security {
     fn needs_connector(&self, endpoint: &Endpoint) -> bool {
         let address = endpoint.uri().authority().filter(|authority| authority.port().is_some());
         let has_name = address.is_some_and(|one| one.as_str().parse::<SocketAddr>().is_err());
-        has_name || self.connects_with_tls() || !self.is_direct()
+        let is_own = address.is_some_and(|one| own_listener(one.as_str()).is_some());
+        has_name || is_own || self.connects_with_tls() || !self.is_direct()
     }
 
     /// Why TLS, or the lack of it, has made a call to `address` fail. The status of the call

@@ -7,24 +7,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::client::{WantsClientCert, verify_server_name};
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{
     NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier,
 };
-use tokio_rustls::rustls::{
-    CertificateError, ClientConfig, ConfigBuilder, Error, RootCertStore, ServerConfig,
-};
+use tokio_rustls::rustls::{CertificateError, ClientConfig, ConfigBuilder, Error, ServerConfig};
 
 use crate::access::{AccessRules, Role};
 use crate::any_server::AnyServer;
 use crate::certificate::{CertificateInfo, parse_pem, without_mark};
 use crate::config::{SecurityConfig, SecurityError, is_unset};
+use crate::protocols::Protocols;
+use crate::verifier::{VERSION_3_REMEDY, Verifier};
 
-type Verifier = Arc<dyn ClientCertVerifier>;
+/// The size of a public key on the curve P-521, which ring lacks.
+const P521_KEY_BYTES: usize = 133;
+const KEY_REMEDY: &str = "keys must be RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or \
+                          Ed25519, as from `openssl ecparam -genkey -noout -name secp384r1`";
 
 #[derive(Clone, PartialEq, Eq)]
 struct File {
@@ -45,12 +48,13 @@ impl File {
         parse(content).map_err(|reason| self.error(reason))
     }
 
-    fn authorities(&self) -> Result<Arc<RootCertStore>, SecurityError> {
-        let mut roots = RootCertStore::empty();
-        for root in self.parse(parse_pem)? {
-            roots.add(root).map_err(|error| self.error(error))?;
+    fn verifier(&self, protocols: &Protocols) -> Result<Arc<Verifier>, SecurityError> {
+        let described = self.parse(CertificateInfo::from_pem)?;
+        if described.iter().all(|authority| authority.public_key.len() == P521_KEY_BYTES) {
+            return Err(self.error(format!("its authority has a key of P-521, but {KEY_REMEDY}")));
         }
-        Ok(Arc::new(roots))
+        let verifier = Verifier::new(self.parse(parse_pem)?, protocols.provider());
+        verifier.map(Arc::new).map_err(|error| self.error(error))
     }
 
     fn error(&self, reason: impl Display) -> SecurityError {
@@ -92,7 +96,7 @@ pub(crate) struct Credentials {
     pub(crate) files: Files,
     pub(crate) client: Arc<ClientConfig>,
     pub(crate) server: Arc<ServerConfig>,
-    verifier: Option<Verifier>,
+    verifier: Option<Arc<Verifier>>,
     /// The certificates of callers that `trusts` has verified. Many connections share one.
     trusted: Mutex<BTreeSet<Vec<u8>>>,
     pub(crate) own: CertificateInfo,
@@ -102,24 +106,23 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    pub(crate) fn new(files: Files) -> Result<Credentials, SecurityError> {
+    pub(crate) fn new(files: Files, protocols: &Protocols) -> Result<Credentials, SecurityError> {
         let Files { ca, cert, key, access } = &files;
-        let roots = ca.as_ref().map(File::authorities).transpose()?;
+        let verifier = ca.as_ref().map(|ca| ca.verifier(protocols)).transpose()?;
         let certificates = cert.parse(parse_pem)?;
         let private = key.parse(|pem| {
             PrivateKeyDer::from_pem_slice(pem)
                 .map_err(|_| "it has no private key in PEM format without a passphrase".to_owned())
         })?;
-        let configs = rustls_configs(roots, certificates, private);
-        let (client, server, verifier) = configs.map_err(|error| match error {
+        let configs = rustls_configs(verifier.clone(), protocols, certificates, private);
+        let (client, server) = configs.map_err(|error| match error {
             Error::InconsistentKeys(_) => {
                 key.error(format!("it is not the key of {}", cert.path.display()))
             }
-            Error::InvalidCertificate(_) => cert.error(format!("X.509 v3 is required: {error}")),
-            error => key.error(format!(
-                "keys must be RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519 \
-                 ({error})"
-            )),
+            Error::InvalidCertificate(_) => {
+                cert.error(format!("X.509 v3 is required ({error}): {VERSION_3_REMEDY}"))
+            }
+            error => key.error(format!("{KEY_REMEDY} ({error})")),
         })?;
         let chain = cert.parse(CertificateInfo::from_pem)?;
         let own = chain[0].clone();
@@ -226,36 +229,26 @@ pub(crate) fn server_name(address: &str) -> std::io::Result<ServerName<'static>>
     ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(std::io::Error::other)
 }
 
-fn provider() -> Arc<CryptoProvider> {
-    #[allow(
-        deprecated,
-        reason = "no post-quantum key exchange; aws-lc has, but builds for minutes"
-    )]
-    let mut provider = ring::default_provider();
-    // AES-128 is the fastest cipher where the processor supports AES.
-    provider.cipher_suites.sort_by_key(|s| *s != ring::cipher_suite::TLS13_AES_128_GCM_SHA256);
-    Arc::new(provider)
-}
-
 /// The configuration of a client that verifies its server, and has no certificate.
 pub(crate) fn anonymous_client(ca_path: &Path) -> Result<ClientConfig, SecurityError> {
     let ca = File::read("ca_path", ca_path);
-    let client = client_builder(Some(ca.authorities()?)).map_err(|error| ca.error(error))?;
-    Ok(offering_http2(client.with_no_client_auth()))
+    let protocols = Protocols::default();
+    let client = client_builder(Some(ca.verifier(&protocols)?), &protocols);
+    Ok(offering_http2(client.map_err(|error| ca.error(error))?.with_no_client_auth()))
 }
 
 fn client_builder(
-    roots: Option<Arc<RootCertStore>>,
+    verifier: Option<Arc<Verifier>>,
+    protocols: &Protocols,
 ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, Error> {
-    let builder =
-        ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
-    Ok(match roots {
-        Some(roots) => builder.with_root_certificates(roots),
-        None => {
-            let verifier = AnyServer(provider().signature_verification_algorithms);
-            builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
-        }
-    })
+    let provider = protocols.provider();
+    let of_servers: Arc<dyn ServerCertVerifier> = match verifier {
+        Some(verifier) => verifier,
+        None => Arc::new(AnyServer(provider.signature_verification_algorithms)),
+    };
+    let builder = ClientConfig::builder_with_provider(provider);
+    let builder = builder.with_protocol_versions(&protocols.versions())?;
+    Ok(builder.dangerous().with_custom_certificate_verifier(of_servers))
 }
 
 fn offering_http2(mut client: ClientConfig) -> ClientConfig {
@@ -264,23 +257,24 @@ fn offering_http2(mut client: ClientConfig) -> ClientConfig {
 }
 
 fn rustls_configs(
-    roots: Option<Arc<RootCertStore>>,
+    verifier: Option<Arc<Verifier>>,
+    protocols: &Protocols,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-) -> Result<(ClientConfig, ServerConfig, Option<Verifier>), Error> {
-    let client = client_builder(roots.clone())?;
+) -> Result<(ClientConfig, ServerConfig), Error> {
+    let client = client_builder(verifier.clone(), protocols)?;
     let client = offering_http2(client.with_client_auth_cert(chain.clone(), key.clone_key())?);
-    let verifier =
-        roots.map(|roots| WebPkiClientVerifier::builder_with_provider(roots, provider()).build());
-    let verifier = verifier.transpose().map_err(|error| Error::General(error.to_string()))?;
-    let of_clients = verifier.clone().unwrap_or_else(WebPkiClientVerifier::no_client_auth);
-    let mut server = ServerConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()?
+    let of_clients: Arc<dyn ClientCertVerifier> = match verifier {
+        Some(verifier) => verifier,
+        None => WebPkiClientVerifier::no_client_auth(),
+    };
+    let mut server = ServerConfig::builder_with_provider(protocols.provider())
+        .with_protocol_versions(&protocols.versions())?
         .with_client_cert_verifier(of_clients)
         .with_single_cert(chain, key)?;
     server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
     // A resumed session is not verified again, so it would outlast its certificate.
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
-    Ok((client, server, verifier))
+    Ok((client, server))
 }

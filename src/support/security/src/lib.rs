@@ -3,6 +3,7 @@
 //! - [`config`]: the settings. [`certificate`]: what a certificate says.
 //! - [`access`]: maps a certificate to [`Rights`].
 //! - [`credentials`]: the files as rustls needs them. [`Security`] keeps them up to date.
+//! - [`verifier`], [`protocols`] and [`peers`]: the certificates, ciphers and callers it accepts.
 //! - [`connect`]: outgoing connections. Incoming ones are in `admission`.
 //! - [`address`]: where a server is. [`preamble`]: how a connection passes through another server.
 //!
@@ -17,16 +18,21 @@ mod connect;
 mod counted;
 mod credentials;
 mod names;
+mod peers;
 mod preamble;
+mod protocols;
 mod state;
+mod verifier;
 
 pub use self::access::{AccessRules, CallerLimits, Opening, Rights, Role};
 pub use self::address::{Address, AddressError, is_unspecified};
 pub use self::certificate::CertificateInfo;
 pub use self::config::{SecurityConfig, SecurityError, TlsMode};
 pub use self::connect::{RESTORE_AGENT, Stream, connect_tcp, host_port, interface_to};
-pub use self::names::await_any_name;
+pub use self::names::{await_any_name, dial_locally};
+pub use self::peers::Peers;
 pub use self::preamble::{Preamble, Principal, TUNNEL_OPENED};
+pub use self::protocols::Protocols;
 pub use self::state::Security;
 
 /// The advice for a cluster that runs without TLS.

@@ -6,7 +6,8 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -22,6 +23,27 @@ const NAMES_MAX: usize = 4096;
 
 /// The names that this process has looked up.
 pub(crate) static NAMES: Names = Names(Mutex::new(BTreeMap::new()));
+
+/// The advertised address of this process, and where it listens.
+static OWN_ADDRESS: OnceLock<(String, SocketAddr)> = OnceLock::new();
+
+/// Makes this process reach its own `host:port` at its listener. That address may then be one that
+/// only other machines can reach, or none. Only the first call counts.
+pub fn dial_locally(address: &str, mut listening: SocketAddr) {
+    match listening.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => listening.set_ip(Ipv4Addr::LOCALHOST.into()),
+        IpAddr::V6(ip) if ip.is_unspecified() => listening.set_ip(Ipv6Addr::LOCALHOST.into()),
+        _ => {}
+    }
+    if address != listening.to_string() {
+        OWN_ADDRESS.get_or_init(|| (address.to_owned(), listening));
+    }
+}
+
+/// The listener of this process, if [`dial_locally`] has got that address.
+pub(crate) fn own_listener(address: &str) -> Option<SocketAddr> {
+    OWN_ADDRESS.get().filter(|(own, _)| own == address).map(|(_, listening)| *listening)
+}
 
 type Answer = Result<Vec<SocketAddr>, String>;
 
@@ -59,8 +81,8 @@ impl Names {
 
     /// The addresses of `host:port`.
     pub(crate) async fn resolve(&'static self, address: &str) -> io::Result<Vec<SocketAddr>> {
-        if let Ok(literal) = address.parse() {
-            return Ok(vec![literal]);
+        if let Some(known) = own_listener(address).or_else(|| address.parse().ok()) {
+            return Ok(vec![known]);
         }
         let ask_system = |address: &str| Ok(address.to_socket_addrs()?.collect());
         self.resolve_with(address, ask_system).await

@@ -11,9 +11,11 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::access::{CallerLimits, Opening, Rights, Role};
 use crate::certificate::CertificateInfo;
-use crate::config::{SecurityConfig, SecurityError, TlsMode};
+use crate::config::{SecurityConfig, SecurityError, TlsMode, is_unset};
 use crate::credentials::{Credentials, Files, anonymous_client};
+use crate::peers::Peers;
 use crate::preamble::Principal;
+use crate::protocols::Protocols;
 
 /// How connections are secured. The default is plaintext. Clones share their state.
 #[derive(Clone, Default)]
@@ -65,6 +67,8 @@ impl Holder {
 struct Tls {
     config: SecurityConfig,
     holder: Holder,
+    protocols: Protocols,
+    peers: RwLock<Peers>,
     current: RwLock<Credentials>,
     /// The files as [`Security::reload_if_stable`] has last read them.
     last_read: Mutex<Files>,
@@ -87,7 +91,7 @@ impl Tls {
     }
 
     fn replace(&self, files: Files) -> Result<(), SecurityError> {
-        let new = credentials(files, &self.config, self.holder)?;
+        let new = credentials(files, &self.config, self.holder, &self.protocols)?;
         if self.holder.calls_its_kind() && self.current.read().verify().is_ok() {
             new.verify()?;
         }
@@ -136,10 +140,39 @@ impl Security {
     }
 
     fn read(config: SecurityConfig, holder: Holder) -> Result<Security, SecurityError> {
+        Security::read_with(config, holder, Protocols::default())
+    }
+
+    fn read_with(
+        config: SecurityConfig,
+        holder: Holder,
+        protocols: Protocols,
+    ) -> Result<Security, SecurityError> {
         let files = Files::read(&config);
-        let current = RwLock::new(credentials(files.clone(), &config, holder)?);
-        let tls = Tls { config, holder, current, last_read: files.into() };
+        let current = RwLock::new(credentials(files.clone(), &config, holder, &protocols)?);
+        let peers = RwLock::default();
+        let tls = Tls { config, holder, protocols, peers, current, last_read: files.into() };
         Ok(Security { tls: Some(Arc::new(tls)), ..Security::default() })
+    }
+
+    /// The same files with fewer protocols. The result shares no state with `self`.
+    #[doc(hidden)]
+    pub fn with_protocols(self, protocols: Protocols) -> Result<Security, SecurityError> {
+        match &self.tls {
+            Some(tls) => Security::read_with(tls.config.clone(), tls.holder, protocols),
+            None => Ok(self),
+        }
+    }
+
+    /// Narrows who may connect to a server, unless its settings name the callers.
+    #[doc(hidden)]
+    pub fn admit_only(&self, peers: Peers) {
+        let Some(tls) = self.tls.as_ref().filter(|tls| tls.holder == Holder::Server) else {
+            return;
+        };
+        if tls.config.cert_allowed_cn.is_empty() && is_unset(&tls.config.access_path) {
+            *tls.peers.write() = peers;
+        }
     }
 
     /// The same credentials, for the connections that a server makes on behalf of a caller.
@@ -223,6 +256,7 @@ impl Security {
         let tls = self.tls.as_ref().filter(|tls| tls.config.allows(name));
         let tls =
             tls.ok_or_else(|| format!("the name {name:?} is not in the server's cert_allowed_cn"))?;
+        tls.peers.read().check(certificate)?;
         if let Some(role) = tls.holder.role_of_all() {
             return Ok(Rights::of(role));
         }
@@ -240,7 +274,10 @@ impl Security {
 
     /// What the rules allow to names that they do not list. Without TLS there are no names.
     pub fn openings(&self) -> Vec<Opening> {
-        let tls = self.tls.as_ref().filter(|tls| tls.holder != Holder::EtcdPort);
+        let is_for_clients = |tls: &&Arc<Tls>| {
+            tls.holder != Holder::EtcdPort && *tls.peers.read() == Peers::Everybody
+        };
+        let tls = self.tls.as_ref().filter(is_for_clients);
         let has = |opening: &Opening| {
             tls.is_some_and(|tls| tls.current.read().rules.has_opening(*opening))
         };
@@ -286,8 +323,9 @@ fn credentials(
     files: Files,
     config: &SecurityConfig,
     holder: Holder,
+    protocols: &Protocols,
 ) -> Result<Credentials, SecurityError> {
-    let credentials = Credentials::new(files)?;
+    let credentials = Credentials::new(files, protocols)?;
     if holder.calls_its_kind() {
         credentials.check_usage()?;
     }

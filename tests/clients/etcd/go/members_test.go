@@ -36,14 +36,28 @@ func freeURL() string {
 type member struct {
 	t                       *testing.T
 	dir, clientURL, peerURL string
+	name                    string
+	// initialCluster has the entries of that flag.
+	initialCluster []string
+	// process is the one that was started last.
+	process *process
 }
 
 func newMember(t *testing.T) *member {
-	return &member{t, filepath.Join(t.TempDir(), "data"), freeURL(), freeURL()}
+	m := &member{t: t, dir: filepath.Join(t.TempDir(), "data"), clientURL: freeURL(), peerURL: freeURL(), name: "default"}
+	m.initialCluster = []string{m.entry()}
+	return m
+}
+
+func (m *member) entry() string {
+	return m.name + "=" + m.peerURL
 }
 
 func (m *member) identity() []string {
-	return []string{"--data-dir", m.dir, "--initial-advertise-peer-urls", m.peerURL, "--initial-cluster", "default=" + m.peerURL}
+	return []string{
+		"--name", m.name, "--data-dir", m.dir, "--initial-advertise-peer-urls", m.peerURL,
+		"--initial-cluster", strings.Join(m.initialCluster, ","),
+	}
 }
 
 func (m *member) spawn(program string, flags ...string) *server {
@@ -53,7 +67,8 @@ func (m *member) spawn(program string, flags ...string) *server {
 	}
 	line = append(line, "--listen-client-urls", m.clientURL, "--advertise-client-urls", m.clientURL, "--listen-peer-urls", m.peerURL)
 	s := dial(m.t, m.clientURL, nil)
-	s.kill = spawn(m.t, append(append(line, m.identity()...), flags...)...).kill
+	m.process = spawn(m.t, append(append(line, m.identity()...), flags...)...)
+	s.kill = m.process.kill
 	return s
 }
 
@@ -61,6 +76,48 @@ func (m *member) start(program string, flags ...string) *server {
 	s := m.spawn(program, flags...)
 	s.awaitHealth(m.t)
 	return s
+}
+
+func (m *member) restore(snapshot string, flags ...string) {
+	line := append([]string{"snapshot", "restore", snapshot}, m.identity()...)
+	if output, err := exec.Command(etcdutlBin, append(line, flags...)...).CombinedOutput(); err != nil {
+		m.t.Fatalf("%v: %s", err, output)
+	}
+}
+
+// hasPrinted tells whether the member's last process has printed a text.
+func (m *member) hasPrinted(text string) bool {
+	return strings.Contains(string(must(os.ReadFile(m.process.log))), text)
+}
+
+func (m *member) awaitLog(text string) {
+	m.t.Helper()
+	eventually(m.t, m.name+" prints "+text, func() bool { return m.hasPrinted(text) })
+}
+
+// newMembers returns the first members of a cluster.
+func newMembers(t *testing.T, count int) (members []*member) {
+	var entries []string
+	for number := range count {
+		m := newMember(t)
+		m.name = fmt.Sprint("m", number)
+		members = append(members, m)
+		entries = append(entries, m.entry())
+	}
+	for _, m := range members {
+		m.initialCluster = entries
+	}
+	return members
+}
+
+func startAll(members []*member, program string, flags ...string) (servers []*server) {
+	for _, m := range members {
+		servers = append(servers, m.spawn(program, flags...))
+	}
+	for _, s := range servers {
+		s.awaitHealth(members[0].t)
+	}
+	return servers
 }
 
 func (s *server) awaitHealth(t *testing.T) {
@@ -150,10 +207,7 @@ func TestSnapshotsLeadFromEtcdAndBack(t *testing.T) {
 	expectCopy(ctx, t, node, source)
 
 	back := newMember(t)
-	restore := append([]string{"snapshot", "restore", node.saveSnapshot(ctx, t)}, back.identity()...)
-	if output, err := exec.Command(etcdutlBin, restore...).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, output)
-	}
+	back.restore(node.saveSnapshot(ctx, t))
 	t.Log("restored")
 	expectCopy(ctx, t, back.start(etcdBin), source)
 
@@ -194,18 +248,8 @@ func TestImportTakesALoginOrADirectory(t *testing.T) {
 
 func TestMembersAnswerWithoutAMajorityAndReturn(t *testing.T) {
 	ctx := begin(t)
-	members := []*member{newMember(t), newMember(t), newMember(t)}
-	var entries []string
-	for i, m := range members {
-		entries = append(entries, fmt.Sprintf("m%d=%s", i, m.peerURL))
-	}
-	var nodes []*server
-	for i, m := range members {
-		nodes = append(nodes, m.spawn(flotillaBin, fmt.Sprint("--name=m", i), "--initial-cluster", strings.Join(entries, ",")))
-	}
-	for _, node := range nodes {
-		node.awaitHealth(t)
-	}
+	members := newMembers(t, 3)
+	nodes := startAll(members, flotillaBin)
 	last := nodes[0]
 	statusOf := func(s *server) *pb.StatusResponse { return must(s.Status(ctx, &pb.StatusRequest{})) }
 	hashOf := func(s *server) uint32 { return must(s.HashKV(ctx, &pb.HashKVRequest{})).Hash }
@@ -233,7 +277,9 @@ func TestMembersAnswerWithoutAMajorityAndReturn(t *testing.T) {
 	expect(t, "a list from memory", must(last.Range(ctx, read)).Count, 1)
 
 	// As in etcd, the initial cluster no longer counts.
-	members[1].start(flotillaBin, "--name=m1", "--initial-cluster", strings.Join(entries, ","), "--initial-cluster-state=existing")
+	members[1].start(flotillaBin, "--initial-cluster-state=existing")
+	members[2].name = "default"
+	members[2].initialCluster = []string{members[2].entry()}
 	expect(t, "keys after a restart", must(members[2].start(flotillaBin).list(ctx, 0)).Count, 1)
 	last.awaitHealth(t)
 	expect(t, "the same list afterwards", must(last.Range(ctx, read)).Count, 1)

@@ -8,11 +8,15 @@ pub(super) mod nodes;
 use std::sync::Arc;
 use std::time::Duration;
 
+use security::Peers;
+
 use self::nodes::Nodes;
 use super::config::Config;
-use super::heartbeat::{Known, Registration};
+use super::heartbeat::{HEARTBEAT_INTERVAL, Known, Registration};
 use crate::api::Member;
-use crate::core::{Error, Gateway, MemberError, Presence, Result, Roster, RosterEntry};
+use crate::core::{
+    Error, Gateway, InitialCluster, MemberError, Presence, Result, Roster, RosterEntry,
+};
 
 const MEND_INTERVAL: Duration = Duration::from_secs(1);
 /// A call that can use the copy waits this long for the scheduler.
@@ -26,6 +30,8 @@ pub(super) struct Members {
     pub(super) own: RosterEntry,
     /// Whether a change of the nodes needs most of them healthy.
     is_strict: bool,
+    /// It is set in a node with etcd's flags, for which the roster is the membership.
+    initial_cluster: Option<InitialCluster>,
 }
 
 impl Members {
@@ -44,6 +50,7 @@ impl Members {
                 .then(|| Nodes { address: address.clone(), security: config.security.clone() }),
             own: RosterEntry { member, address, is_node },
             is_strict: config.strict_reconfig_check,
+            initial_cluster: config.initial_cluster.clone(),
         }
     }
 
@@ -116,6 +123,40 @@ impl Members {
         }
     }
 
+    /// Makes the roster the membership, unless a node has done so before. It fails while the
+    /// leading scheduler is of version 0.1.4.
+    pub(super) async fn govern_membership(&self) -> Result {
+        let (Some(initial), Some(nodes)) = (&self.initial_cluster, &self.nodes) else {
+            return Ok(());
+        };
+        if self.known().roster.initial.is_some() {
+            return Ok(());
+        }
+        nodes.replicate_to_all().await?;
+        let record = |roster: &mut Roster, _: &Presence| {
+            roster.initial.get_or_insert_with(|| initial.clone());
+            Ok(())
+        };
+        self.change(&record).await.map(drop)
+    }
+
+    /// Keeps all but the members from the node's own port. Never ends.
+    pub(super) async fn guard_peer_port(&self) {
+        let (Some(initial), Some(nodes)) = (&self.initial_cluster, &self.nodes) else {
+            return std::future::pending().await;
+        };
+        loop {
+            let Known { roster, running, .. } = self.known();
+            // A roster without this record is being made anew, and may lack members.
+            if roster.initial.is_some() {
+                let own = vec![self.own.address.clone()];
+                let all = [roster.peer_addresses(), initial.addresses.clone(), running, own];
+                nodes.security.admit_only(Peers::At(all.concat()));
+            }
+            tokio::time::sleep(HEARTBEAT_INTERVAL).await;
+        }
+    }
+
     /// Never ends.
     pub(super) async fn keep_current(&self, mut has_entered: bool) {
         loop {
@@ -124,6 +165,7 @@ impl Members {
                 has_entered = self.enter().await.is_ok();
             }
             // The other work of the gateway reports a scheduler that does not answer.
+            let _ = self.govern_membership().await;
             let _ = self.mend().await;
         }
     }
@@ -152,7 +194,9 @@ impl Members {
 
     pub(super) async fn add(&self, member: Member) -> Result<(Member, Known)> {
         let add = |roster: &mut Roster, presence: &Presence| {
-            if self.is_strict {
+            if self.is_strict && self.initial_cluster.is_some() {
+                roster.check_room_for_one_more(presence, &self.own.address)?;
+            } else if self.is_strict {
                 roster.check_health(presence, &self.own.address, None)?;
             }
             roster.add(member.clone(), presence)
@@ -166,7 +210,7 @@ impl Members {
         let entry = roster.get(id)?;
         if entry.member.is_learner
             && let Some(nodes) = &self.nodes
-            && nodes.is_catching_up(&entry.address).await?
+            && !nodes.is_ready(&entry.address).await
         {
             return Err(MemberError::LearnerNotReady.into());
         }

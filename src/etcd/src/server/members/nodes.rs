@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use admin::nodes::Node;
 use admin::{Admin, CALL_TIMEOUT, Deadline, SystemClock};
+use proto::flotillapb::ConfigItem;
 use proto::flotillapb::add_operator_request::{TransferLeader, Wish};
 use security::Security;
 
@@ -11,6 +12,8 @@ use crate::core::{Error, LOG_END, Result};
 
 /// After this time, nobody waits for a removal any more. The scheduler goes on with it.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// A region has no more peers than this. etcd advises no more members either.
+const COPIES_MAX: u64 = 7;
 
 pub(crate) struct Nodes {
     /// The address of this node.
@@ -25,10 +28,14 @@ impl From<admin::Error> for Error {
 }
 
 impl Nodes {
+    async fn connect(&self) -> Result<Admin> {
+        let own = std::slice::from_ref(&self.address);
+        Ok(Box::pin(Admin::connect(own, CALL_TIMEOUT, &self.security)).await?)
+    }
+
     /// Returns `None` if no store or scheduler has the address.
     async fn find(&self, address: &str) -> Result<Option<(Admin, Node)>> {
-        let own = std::slice::from_ref(&self.address);
-        let admin = Box::pin(Admin::connect(own, CALL_TIMEOUT, &self.security)).await?;
+        let admin = self.connect().await?;
         match Box::pin(Node::find(&admin, address)).await {
             Err(admin::Error::NotFound(_)) => Ok(None),
             found => Ok(Some((admin, found?))),
@@ -39,9 +46,21 @@ impl Nodes {
         Ok(self.find(address).await?.is_some())
     }
 
-    pub(super) async fn is_catching_up(&self, address: &str) -> Result<bool> {
-        let Some((admin, node)) = self.find(address).await? else { return Ok(false) };
-        Ok(Box::pin(node.is_catching_up(&admin)).await?)
+    /// Whether the node at an address has its copies and its vote.
+    pub(super) async fn is_ready(&self, address: &str) -> bool {
+        self.security.get(address, "/readyz").await.is_ok()
+    }
+
+    /// Makes the cluster give each node a copy and a vote as soon as it joins, as etcd does.
+    pub(super) async fn replicate_to_all(&self) -> Result {
+        let item = |(name, value): (&str, u64)| ConfigItem {
+            name: name.to_owned(),
+            value: value.to_string(),
+            ..ConfigItem::default()
+        };
+        let settings = [("auto_replicas_max", COPIES_MAX), ("second_copy_delay_ms", 0)];
+        Box::pin(self.connect().await?.config(settings.map(item).to_vec())).await?;
+        Ok(())
     }
 
     /// Ends when the cluster no longer needs the node.

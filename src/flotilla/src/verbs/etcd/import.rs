@@ -3,7 +3,7 @@
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
-use etcd::admin::{self, Check, ImportReport, Password, Source, Users};
+use etcd::admin::{self, ImportReport, Password, Source, Users};
 use security::{Address, Security, SecurityConfig};
 use serde_json::json;
 
@@ -126,6 +126,9 @@ pub(super) async fn run(context: &mut Context, args: Import) -> Result<(), Failu
         true => check(context, &args, &prefix, &mut source).await?,
         false => copy(context, &args, &prefix, &mut source).await?,
     };
+    if let Some(bytes) = report.oversized_bytes {
+        note(&format!("warning: to write its largest pair, max_request_bytes must exceed {bytes}"));
+    }
     let fields = [
         ("keys", report.keys.to_string()),
         ("leases", report.leases.to_string()),
@@ -177,11 +180,7 @@ async fn check(
         note(&format!("obstacle: {obstacle}"));
         obstacles += 1;
     };
-    let checked = admin::check_source(source, |obstacle| list(&obstacle)).await;
-    let Check { report, oversized_bytes } = checked?;
-    if let Some(bytes) = oversized_bytes {
-        note(&format!("warning: to write its largest pair, max_request_bytes must exceed {bytes}"));
-    }
+    let report = admin::check_source(source, |obstacle| list(&obstacle)).await?;
     let is_cluster_named = context.options.endpoints.iter().any(|address| !address.is_empty());
     if is_cluster_named {
         let checked = Box::pin(admin::check_target(&context.client().await?, prefix, source)).await;

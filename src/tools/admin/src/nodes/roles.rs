@@ -1,16 +1,12 @@
 //! The roles at one address, by which etcd's calls for members name a node.
 
-use proto::flotillapb::{ListRegionsRequest, StoreLife, StoreView};
-use proto::metapb::{PeerRole, Region};
-use proto::pdpb::{Member, MemberState};
+use proto::flotillapb::{StoreLife, StoreView};
+use proto::pdpb::Member;
 use security::host_port;
 
 use crate::clock::Deadline;
 use crate::error::Error;
 use crate::schedulers::Admin;
-
-/// A group with this many voters outlives the loss of one.
-const VOTERS_MIN: usize = 3;
 
 fn is_member_at(member: &Member, address: &str) -> bool {
     member.client_urls.iter().any(|url| host_port(url) == address)
@@ -25,8 +21,6 @@ fn address_of(view: &StoreView) -> &str {
 pub struct Node {
     /// The ids of its store, and of earlier ones that are not yet removed.
     pub stores: Vec<u64>,
-    /// The number of stores at other addresses that take part in the cluster.
-    others_up: usize,
 }
 
 impl Node {
@@ -43,25 +37,7 @@ impl Node {
             let known = known.join(", ");
             return Err(Error::NotFound(format!("a node at {address}; there are {known}")));
         }
-        Ok(Node {
-            stores: own.iter().flat_map(|view| &view.store).map(|store| store.id).collect(),
-            others_up: others.iter().filter(|view| view.life() == StoreLife::Up).count(),
-        })
-    }
-
-    /// Whether there are enough nodes to outlive the loss of one, but the schedulers or a region
-    /// still lack the voters for that.
-    pub async fn is_catching_up(&self, admin: &Admin) -> Result<bool, Error> {
-        if self.others_up + 1 < VOTERS_MIN {
-            return Ok(false);
-        }
-        let mut views = admin.regions(ListRegionsRequest::default()).await?;
-        views.retain(|view| !view.placement.is_empty() || view.operator.is_some());
-        let lacks_voters = |region: &Region| {
-            region.peers.iter().filter(|peer| peer.role() == PeerRole::Voter).count() < VOTERS_MIN
-        };
-        let mut regions = views.iter().flat_map(|view| &view.region);
-        Ok(voting_schedulers(admin).await? < VOTERS_MIN || regions.any(lacks_voters))
+        Ok(Node { stores: own.iter().flat_map(|view| &view.store).map(|store| store.id).collect() })
     }
 
     /// Has the node removed, whether it runs or not, and waits for that.
@@ -74,9 +50,4 @@ impl Node {
         }
         Ok(())
     }
-}
-
-async fn voting_schedulers(admin: &Admin) -> Result<usize, Error> {
-    let members = admin.members().await?.members;
-    Ok(members.iter().filter(|member| member.state() == MemberState::Voter).count())
 }

@@ -85,21 +85,50 @@ pub(super) fn translate_clients(translation: &mut Translation<'_>) -> Result<Vec
     Ok([listening, advertised, metrics].concat())
 }
 
-/// Returns the URL on which the node listens. `saved` replaces the initial cluster.
+/// What tells a node its first members.
+pub(super) enum Origin {
+    /// The node is empty.
+    Flags,
+    /// The node has a cluster.
+    Saved(FirstMembers),
+    /// The node founds a cluster with the members of etcd's. If its data name them, these are the
+    /// entries that replace `--initial-cluster`.
+    Etcd(Option<Vec<String>>),
+}
+
+pub(super) struct Placement {
+    /// The URL on which the node listens.
+    pub(super) peer_url: Url,
+    pub(super) first_members: FirstMembers,
+    /// The addresses of all members of a new cluster; none if the node is added to an existing one.
+    pub(super) first_addresses: Vec<String>,
+}
+
 pub(super) fn translate_peers(
     translation: &mut Translation<'_>,
     name: &str,
-    saved: Option<FirstMembers>,
-) -> Result<(Url, FirstMembers), String> {
+    origin: Origin,
+) -> Result<Placement, String> {
     let flags = translation.flags;
+    let is_new = matches!(origin, Origin::Etcd(_)) || is_state_new(flags)?;
+    let (saved, recorded) = match origin {
+        Origin::Flags => (None, None),
+        Origin::Saved(saved) => (Some(saved), None),
+        Origin::Etcd(recorded) => (None, recorded),
+    };
     let all_listening = urls(flags, "listen-peer-urls", Some(DEFAULT_PEER_URL))?;
     let listening = preferred(&all_listening).clone();
     if all_listening.len() > 1 {
         translation.warn("listen-peer-urls", &format!("a node listens only on {listening}"));
     }
     let advertised = urls(flags, "initial-advertise-peer-urls", None)?;
-    let mut members = initial_cluster(flags)?;
+    let entries = match &recorded {
+        Some(recorded) => recorded.iter().map(String::as_str).collect(),
+        None => flags.list("initial-cluster")?,
+    };
+    let mut members = initial_cluster(flags, entries)?;
     let own = match members.get(name) {
+        Some(listed) if recorded.is_some() => listed.clone(),
         Some(listed) if advertised.is_empty() || advertised.contains(listed) => listed.clone(),
         _ if !members.is_empty() && saved.is_none() => {
             let reason = format!("it must list '{name}' with its --initial-advertise-peer-urls");
@@ -118,21 +147,30 @@ pub(super) fn translate_peers(
         return Err(flags.error("listen-peer-urls", reason));
     }
     // A lone etcd may advertise 0.0.0.0, because it never calls itself.
-    let peers = members.into_iter().map(|(name, url)| (name, url.address.connectable())).collect();
-    let first = match saved {
+    let peers: Members<'_> =
+        members.into_iter().map(|(name, url)| (name, url.address.connectable())).collect();
+    let first_members = match saved {
         Some(saved) => saved,
-        None => FirstMembers::choose(name, &peers, is_new_cluster(flags, &peers)?),
+        None if !is_new && peers.len() == 1 => {
+            let reason = "--initial-cluster names no member to join";
+            return Err(flags.error("initial-cluster-state", reason));
+        }
+        None => FirstMembers::choose(name, &peers, is_new),
     };
-    first.translate(translation, &peers[name], &peers);
+    first_members.translate(translation, &peers[name], &peers);
     let address = listening.clone().for_listening().address;
     translation.set("addr", address.to_string(), "listen-peer-urls");
-    Ok((listening, first))
+    let first_addresses = peers.values().filter(|_| is_new).map(Address::to_string).collect();
+    Ok(Placement { peer_url: listening, first_members, first_addresses })
 }
 
-fn initial_cluster(flags: &Flags) -> Result<BTreeMap<&str, Url>, String> {
+fn initial_cluster<'a>(
+    flags: &Flags,
+    entries: Vec<&'a str>,
+) -> Result<BTreeMap<&'a str, Url>, String> {
     let invalid = |reason| flags.error("initial-cluster", reason);
     let mut members = BTreeMap::<&str, Vec<Url>>::new();
-    for entry in flags.list("initial-cluster")? {
+    for entry in entries {
         let Some((name, url)) = entry.split_once('=') else {
             return Err(invalid(format!("'{entry}' is not name=URL")));
         };
@@ -141,12 +179,10 @@ fn initial_cluster(flags: &Flags) -> Result<BTreeMap<&str, Url>, String> {
     Ok(members.into_iter().map(|(name, urls)| (name, preferred(&urls).clone())).collect())
 }
 
-fn is_new_cluster(flags: &Flags, members: &Members<'_>) -> Result<bool, String> {
-    let invalid = |reason| flags.error("initial-cluster-state", reason);
+fn is_state_new(flags: &Flags) -> Result<bool, String> {
     match flags.text("initial-cluster-state")? {
         None | Some("new") => Ok(true),
-        Some("existing") if members.len() > 1 => Ok(false),
-        Some("existing") => Err(invalid("--initial-cluster names no member to join")),
-        Some(_) => Err(invalid("it must be new or existing")),
+        Some("existing") => Ok(false),
+        Some(_) => Err(flags.error("initial-cluster-state", "it must be new or existing")),
     }
 }

@@ -1,51 +1,74 @@
-//! Keeps etcd and Flotilla from starting an empty cluster beside each other's data.
-//!
-//! etcd has its data in the directory `member`, and ignores everything beside it. So a node
-//! refuses that directory, and leaves a *file* of that name, with which etcd does not start.
+//! Finds what etcd has left in the data directory.
 
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use etcd::snapshot::{EtcdDirectory, LOG_PATH, RecordedMember};
+use internal::internalpb::EtcdData;
+
 use super::sources::Flags;
 use crate::error::Error;
+use crate::node::member_dir;
 
-const MEMBER: &str = "member";
-const NOTICE: &str = "This directory holds data of Flotilla, which etcd cannot read. This file \
-                      keeps etcd from starting without them.\nTo go back to etcd, run `etcdctl \
-                      snapshot save` on Flotilla, and then `etcdutl snapshot restore`.\n";
+/// A directory that etcd has used or restored, and whose keys a cluster can take.
+pub(super) struct Inheritance {
+    pub(super) data: EtcdData,
+    member_id: u64,
+    members: Option<Vec<RecordedMember>>,
+}
 
-/// Returns the data directory of the member `name`, unless etcd has used it.
-pub(super) fn find(flags: &Flags, name: &str) -> Result<PathBuf, String> {
-    let dir = flags.text("data-dir")?.map_or_else(|| format!("{name}.etcd"), str::to_owned);
-    let refusal = |flag, path: &str| {
-        let reason = format!(
-            "{path} holds data of etcd, which Flotilla leaves as they are: start with an empty \
-             directory, and then run `flotilla etcd import --from {dir}`"
-        );
-        Err(flags.error(flag, reason))
-    };
-    if Path::new(&dir).join(MEMBER).is_dir() {
-        return refusal("data-dir", &dir);
-    }
-    if let Some(log_dir) = flags.text("wal-dir")? {
-        let mut files = std::fs::read_dir(log_dir).into_iter().flatten().flatten();
-        if files.any(|file| file.path().extension().is_some_and(|extension| extension == "wal")) {
-            return refusal("wal-dir", log_dir);
+impl Inheritance {
+    /// Reads all of etcd's data, if the directory has any.
+    pub(super) fn read(flags: &Flags, dir: &Path) -> Result<Option<Inheritance>, String> {
+        let log_dir = flags.text("wal-dir")?.map_or_else(|| dir.join(LOG_PATH), PathBuf::from);
+        if !member_dir::has_etcd_data(dir) {
+            return check_no_log(flags, dir, &log_dir).map(|()| None);
         }
+        let refused = |error: std::io::Error| {
+            let reason = format!("etcd's data in {} cannot be adopted: {error}", dir.display());
+            flags.error("data-dir", reason)
+        };
+        let EtcdDirectory { database, data, member_id, members } =
+            EtcdDirectory::open(dir, &log_dir).map_err(refused)?;
+        etcd::admin::check_adoptable(database).map_err(refused)?;
+        Ok(Some(Inheritance { data, member_id, members }))
     }
-    Ok(dir.into())
+
+    /// The members as entries of `--initial-cluster`, which etcd ignores once it has data. A lone
+    /// member has none, because it may have moved. Returns `None` if only the flags can tell.
+    pub(super) fn initial_cluster(&self, own_name: &str) -> Option<Vec<String>> {
+        let members = self.members.as_ref()?;
+        members.iter().find(|member| member.id == self.member_id)?;
+        let mut entries = Vec::new();
+        for member in members.iter().filter(|_| members.len() > 1) {
+            let name = if member.id == self.member_id { own_name } else { &member.name };
+            entries.extend(member.peer_urls.iter().map(|url| format!("{name}={url}")));
+        }
+        Some(entries)
+    }
+}
+
+/// A log without its database means that a volume is missing. After an adoption it is left over.
+fn check_no_log(flags: &Flags, dir: &Path, log_dir: &Path) -> Result<(), String> {
+    let mut files = std::fs::read_dir(log_dir).into_iter().flatten().flatten();
+    let has_log = files.any(|file| file.path().extension().is_some_and(|it| it == "wal"));
+    if !has_log || member_dir::is_used_by_node(dir) {
+        return Ok(());
+    }
+    let reason = format!(
+        "{} holds a log of etcd, but {} lacks its database: restore that, or move the log away",
+        log_dir.display(),
+        dir.display()
+    );
+    Err(flags.error("data-dir", reason))
+}
+
+/// Returns the data directory of the member `name`.
+pub(super) fn find(flags: &Flags, name: &str) -> Result<PathBuf, String> {
+    Ok(flags.text("data-dir")?.map_or_else(|| format!("{name}.etcd").into(), PathBuf::from))
 }
 
 /// Creates the directory, which only its owner may read, as in etcd.
 pub(super) fn create(dir: &Path) -> Result<(), Error> {
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::file(dir))
-}
-
-pub(super) fn keep_etcd_out(dir: &Path) -> Result<(), Error> {
-    let notice = dir.join(MEMBER);
-    // A node must start with a full disk too.
-    if notice.exists() {
-        return Ok(());
-    }
-    std::fs::write(&notice, NOTICE).map_err(Error::file(&notice))
 }

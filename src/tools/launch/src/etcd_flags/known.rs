@@ -6,10 +6,11 @@ const TRANSLATED: &[&str] = &[
     "config-file", "name", "data-dir", "wal-dir",
     "listen-client-urls", "listen-client-http-urls", "advertise-client-urls", "listen-metrics-urls",
     "listen-peer-urls", "initial-advertise-peer-urls", "initial-cluster", "initial-cluster-state",
-    "strict-reconfig-check",
+    "initial-cluster-token", "force-new-cluster", "strict-reconfig-check",
     "cert-file", "key-file", "trusted-ca-file", "client-cert-auth", "auto-tls",
     "peer-cert-file", "peer-key-file", "peer-trusted-ca-file", "peer-client-cert-auth",
     "peer-cert-allowed-cn", "peer-auto-tls", "self-signed-cert-validity", "cipher-suites",
+    "tls-min-version",
     "auth-token", "auth-token-ttl", "bcrypt-cost",
     "max-txn-ops", "max-request-bytes", "quota-backend-bytes",
     "auto-compaction-mode", "auto-compaction-retention", "watch-progress-notify-interval",
@@ -19,7 +20,7 @@ const TRANSLATED: &[&str] = &[
 /// These tune parts of etcd that a node does not have, or ask for less protection than it gives.
 #[rustfmt::skip]
 const WITHOUT_EFFECT: &[&str] = &[
-    "initial-cluster-token", "heartbeat-interval", "election-timeout", "pre-vote", "max-learners",
+    "heartbeat-interval", "election-timeout", "pre-vote", "max-learners",
     "initial-election-tick-advance", "raft-read-timeout", "raft-write-timeout",
     "snapshot-count", "snapshot-catchup-entries", "max-snapshots", "max-wals", "memory-mlock",
     "backend-batch-interval", "backend-batch-limit", "backend-bbolt-freelist-type",
@@ -80,11 +81,6 @@ pub(super) const REFUSALS: &[Refusal] = &[
         reason: "Flotilla calls its peers with the certificate of --peer-cert-file",
     },
     Refusal {
-        flags: &["tls-min-version"],
-        harmless: &["TLS1.2"],
-        reason: "Flotilla always accepts TLS 1.2 and TLS 1.3",
-    },
-    Refusal {
         flags: &["host-whitelist"],
         harmless: &["*"],
         reason: "Flotilla has no list of hosts; it refuses the requests of all web pages",
@@ -99,12 +95,6 @@ pub(super) const REFUSALS: &[Refusal] = &[
         ],
         harmless: &[],
         reason: "Flotilla does not discover its members: name them in --initial-cluster",
-    },
-    Refusal {
-        flags: &["force-new-cluster"],
-        harmless: OFF,
-        reason: "after the loss of a majority, use `flotilla scheduler recover` and `flotilla \
-                 recover`",
     },
     Refusal {
         flags: &["proxy"],

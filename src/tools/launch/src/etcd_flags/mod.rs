@@ -3,13 +3,14 @@
 //!
 //! `known` says what becomes of each flag, and `sources` reads them. `addresses`, `tls` and
 //! `behaviour` each add some settings to the `translation`. The node validates those as always, and
-//! its errors name the flag. `data_dir` keeps the data of etcd and of Flotilla apart, and
-//! `first_members` remembers the initial cluster.
+//! its errors name the flag. `data_dir` finds the data that etcd has left,
+//! `first_members` remembers the initial cluster, and `forced_cluster` recovers a lone survivor.
 
 mod addresses;
 mod behaviour;
 mod data_dir;
 mod first_members;
+mod forced_cluster;
 mod known;
 mod sources;
 #[cfg(test)]
@@ -19,22 +20,31 @@ mod translation;
 
 use std::path::PathBuf;
 
-use futures::future::BoxFuture;
+use etcd::core::InitialCluster;
+use futures::future::{BoxFuture, pending};
 use input::settings::Given;
+use internal::internalpb::EtcdData;
+use security::Peers;
 use slog::{Logger, info, warn};
 
+use self::addresses::{Origin, Placement};
+use self::data_dir::Inheritance;
 use self::first_members::FirstMembers;
 pub use self::known::translated_flags;
 pub use self::sources::Flags;
 use self::tls::AutomaticCertificate;
 use self::translation::Translation;
 use crate::error::Error;
-use crate::node;
+use crate::node::{self, member_dir};
 
 /// What a node that stands in for etcd needs beside its settings.
 pub struct StandIn {
     data_dir: PathBuf,
     first_members: FirstMembers,
+    initial_cluster: InitialCluster,
+    etcd_data: Option<EtcdData>,
+    /// Whether the node is to go on without the members that do not answer.
+    is_forced: bool,
     certificate: AutomaticCertificate,
     /// The origins of the flags that have no effect.
     ignored: Vec<String>,
@@ -52,8 +62,21 @@ impl StandIn {
         let mut translation = Translation { flags, settings, warnings: Vec::new() };
         translation.set("member_name", name, "name");
         let client_urls = addresses::translate_clients(&mut translation)?;
-        let saved = FirstMembers::load(&data_dir)?;
-        let (peer_url, first_members) = addresses::translate_peers(&mut translation, name, saved)?;
+        let inheritance = Inheritance::read(flags, &data_dir)?;
+        let is_forced = flags.is_on("force-new-cluster")?;
+        let origin = match (&inheritance, FirstMembers::load(&data_dir)?) {
+            (Some(_), _) | (None, None) if is_forced => Origin::Etcd(Some(Vec::new())),
+            (Some(inheritance), _) => Origin::Etcd(inheritance.initial_cluster(name)),
+            (None, Some(saved)) => Origin::Saved(saved),
+            (None, None) => Origin::Flags,
+        };
+        let is_forced = is_forced && matches!(origin, Origin::Saved(_));
+        let Placement { peer_url, first_members, first_addresses } =
+            addresses::translate_peers(&mut translation, name, origin)?;
+        let initial_cluster = InitialCluster {
+            token: flags.text("initial-cluster-token")?.unwrap_or_default().to_owned(),
+            addresses: if is_forced { Vec::new() } else { first_addresses },
+        };
         let certificate = tls::translate(&mut translation, &client_urls, &peer_url, &data_dir)?;
         behaviour::translate(&mut translation)?;
         if flags.text("wal-dir")?.is_some() {
@@ -66,7 +89,17 @@ impl StandIn {
         warnings.extend(replaced.map(|origin| format!("{origin}: --config-file replaces it")));
         let ignored = flags.given.keys().filter(|flag| known::has_no_effect(flag));
         let ignored = ignored.map(|flag| flags.origin(flag)).collect();
-        Ok(StandIn { data_dir, first_members, certificate, ignored, warnings })
+        let etcd_data = inheritance.map(|inheritance| inheritance.data);
+        Ok(StandIn {
+            data_dir,
+            first_members,
+            initial_cluster,
+            etcd_data,
+            is_forced,
+            certificate,
+            ignored,
+            warnings,
+        })
     }
 
     /// Creates the files that the settings name, so it comes before their validation.
@@ -88,10 +121,32 @@ impl StandIn {
         for warning in &self.warnings {
             warn!(log, "{warning}");
         }
-        data_dir::keep_etcd_out(&self.data_dir)?;
+        match &self.etcd_data {
+            Some(data) => {
+                if let Some(place) = member_dir::begin_adoption(&self.data_dir, data)? {
+                    warn!(log, "the data of etcd replace those of an earlier cluster";
+                        "earlier_data" => %place.display());
+                }
+            }
+            None => member_dir::keep_etcd_out(&self.data_dir)?,
+        }
         self.first_members.save(&self.data_dir)?;
-        options.stands_in_for_etcd = true;
-        node::run(options, log, stop).await
+        options.gateway.initial_cluster = Some(self.initial_cluster);
+        options.etcd_data = self.etcd_data;
+        let security = options.store.security.clone();
+        security.admit_only(Peers::Servers);
+
+        let address = options.node.advertise_addr.clone();
+        let forcing = async {
+            if self.is_forced {
+                forced_cluster::recover(&address, &security, &log).await?;
+            }
+            pending().await
+        };
+        tokio::select! {
+            ended = Box::pin(node::run(options, log.clone(), stop)) => ended,
+            refused = Box::pin(forcing) => refused,
+        }
     }
 }
 

@@ -132,20 +132,18 @@ peer-transport-security: {cert-file: p.pem, trusted-ca-file: ca.pem, allowed-cn:
 #[test]
 fn what_cannot_work_or_would_protect_less_is_refused_by_name() {
     let dir = tempfile::tempdir().unwrap();
-    std::fs::create_dir(dir.path().join("member")).unwrap();
+    std::fs::create_dir_all(dir.path().join("member/snap")).unwrap();
+    std::fs::write(dir.path().join("member/snap/db"), "damaged").unwrap();
     let of_etcd = format!("--data-dir {}", dir.path().display());
     let file = with_file(dir.path(), "client-transport-security: {allowed-hostname: [a]}");
     for (line, expected) in [
-        (&of_etcd[..], "flotilla etcd import --from"),
+        (&of_etcd[..], "cannot be adopted: it is no snapshot or database"),
         (&file, "client-transport-security.allowed-hostname: Flotilla would admit"),
         ("--data-dri a", "did you mean `data-dir`"),
         ("--data-dir --name a", "--data-dir: it needs a value"),
         ("gateway start", "'gateway' is not a flag"),
         ("--name a ETCD_NAME=a", "ETCD_NAME and --name are both given"),
         ("ETCD_CLIENT_CRL_FILE=a", "ETCD_CLIENT_CRL_FILE: Flotilla reads no revocation lists"),
-        ("--tls-min-version TLS1.3", "--tls-min-version"),
-        ("--cipher-suites TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384", "cannot turn off"),
-        ("--force-new-cluster", "flotilla scheduler recover"),
         ("--listen-client-urls https://a:1 --auto-tls --client-cert-auth", "--trusted-ca-file"),
         ("--listen-peer-urls https://a:1 --peer-auto-tls --peer-client-cert-auth", "https needs"),
         ("--listen-client-urls unix://a:1", "no Unix sockets"),

@@ -3,20 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use super::addresses::Url;
-use super::sources::Flags;
 use super::translation::Translation;
 use crate::certificates::{self, DEFAULT_DAYS};
 use crate::error::Error;
 
-/// The suites of TLS 1.2 that rustls accepts. etcd's flag does not apply to TLS 1.3.
-const CIPHER_SUITES: [&str; 6] = [
-    "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
-    "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
-    "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305",
-    "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
-    "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
-    "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305",
-];
 const HOLDER: &str = "node";
 const VALIDITY_YEARS_MAX: i64 = 100;
 
@@ -57,7 +47,8 @@ pub(super) fn translate(
     data_dir: &Path,
 ) -> Result<AutomaticCertificate, String> {
     let flags = translation.flags;
-    check_cipher_suites(flags)?;
+    translation.copy("tls_min_version", "tls-min-version")?;
+    translation.set("cipher_suites", flags.list("cipher-suites")?, "cipher-suites");
     let years = flags.number("self-signed-cert-validity")?.unwrap_or(1);
     let mut automatic = AutomaticCertificate {
         dir: data_dir.join("certificates"),
@@ -121,16 +112,4 @@ fn translate_peers(
     automatic.assign(translation, ["cert_path", "key_path"], "peer-auto-tls");
     translation.set("verify_peers", false, "peer-auto-tls");
     Ok(false)
-}
-
-/// A list is accepted if it forbids nothing that a client could choose.
-fn check_cipher_suites(flags: &Flags) -> Result<(), String> {
-    let allowed = flags.list("cipher-suites")?;
-    // Go has two names for the suites with ChaCha20, of which one adds the hash.
-    let is_forbidden = |suite: &&str| !allowed.iter().any(|name| name.starts_with(suite));
-    let forbidden: Vec<_> = CIPHER_SUITES.into_iter().filter(is_forbidden).collect();
-    if allowed.is_empty() || forbidden.is_empty() {
-        return Ok(());
-    }
-    Err(flags.error("cipher-suites", format!("Flotilla cannot turn off {}", forbidden.join(","))))
 }

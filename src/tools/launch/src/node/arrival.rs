@@ -14,6 +14,7 @@ use futures::FutureExt;
 use futures::future::{join_all, select_ok};
 use internal::internalpb::Opening;
 use internal::internalpb::node_description::Stage;
+use proto::flotillapb::HistoryRequest;
 use slog::{Logger, info, warn};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
@@ -45,11 +46,18 @@ pub(super) enum Arrival {
     FoundsAsTold,
 }
 
+fn awaited_by_joiner(node: &Node) -> &'static str {
+    match node.options.stands_in_for_etcd() {
+        true => "the member is empty, and no cluster has admitted it yet",
+        false => AWAITS_INIT,
+    }
+}
+
 /// Answers nobody from now on, until [`Node::open_gate`].
 pub(super) fn close_gate(node: &Node) {
     let awaited = match node.options.contacts() {
         Contacts::Peers => "the node is empty, and asks its peers",
-        Contacts::Join | Contacts::None => AWAITS_INIT,
+        Contacts::Join | Contacts::None => awaited_by_joiner(node),
     };
     node.port.set_gate(Gate::Closed(awaited.to_owned()));
 }
@@ -139,7 +147,7 @@ async fn search(node: &Node, log: &Logger) -> Arrival {
                     Err(awaited) => (awaited, may_join_peers(&listed, is_called)),
                 }
             }
-            Contacts::Join | Contacts::None => (AWAITS_INIT.to_owned(), true),
+            Contacts::Join | Contacts::None => (awaited_by_joiner(node).to_owned(), true),
         };
         node.port.set_gate(Gate::Closed(awaited.clone()));
         let mut last_answer = String::new();
@@ -164,6 +172,7 @@ async fn find_cluster(node: &Node) -> Result<Opening, admin::Error> {
         if !may_join(admin.cluster_id, node.port.foreign_calls.callers().claimant) {
             return Err(admin::Error::refused("an earlier cluster than that calls this node"));
         }
+        check_admission(node, &admin).await?;
         match admin.opening(false).await?.opening() {
             Opening::AwaitsRecovery => Err(admin::Error::refused("it is being recovered")),
             opening => Ok(opening),
@@ -173,4 +182,14 @@ async fn find_cluster(node: &Node) -> Result<Opening, admin::Error> {
     others.retain(|address| address != node.options.address());
     let found = select_ok(others.into_iter().map(|address| ask(address).boxed())).await;
     found.map(|(opening, _)| opening)
+}
+
+/// A node with etcd's flags joins only if etcd's list of members expects it.
+async fn check_admission(node: &Node, admin: &Admin) -> Result<(), admin::Error> {
+    let gateway = &node.options.gateway;
+    let Some(initial) = &gateway.initial_cluster else { return Ok(()) };
+    let history = admin.history(HistoryRequest::default()).await?;
+    let registered = history.registrations.unwrap_or_default().gateways;
+    etcd::check_admission(&registered, &gateway.prefix, node.options.address(), &initial.token)
+        .map_err(|refusal| admin::Error::refused(refusal.to_string()))
 }

@@ -42,7 +42,8 @@ impl Service {
             Phase::WithPeers if store_id == 0 && node.state.get().is_new => Stage::Founding,
             Phase::WithPeers | Phase::Member => Stage::Member,
         };
-        NodeDescription { stage: stage.into(), process_id: node.process_id, store_id }
+        let etcd_data = node.options.etcd_data;
+        NodeDescription { stage: stage.into(), process_id: node.process_id, store_id, etcd_data }
     }
 
     /// No recovery stops a separate scheduler. It could give the lost group a majority again.

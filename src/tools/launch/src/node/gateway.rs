@@ -13,8 +13,11 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use proto::flotillapb::HistoryRequest;
 use slog::{Logger, error};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 use tokio::time::sleep;
 
+use super::adoption;
 use super::options::Options;
 use super::shared::Node;
 use crate::error::Error;
@@ -64,7 +67,7 @@ pub(super) async fn run(
     if options.node.serve_etcd {
         let is_on_demand = !options.gateway.has_further_ports();
         // The ports of etcd answer its probes from the start.
-        if is_on_demand || !options.stands_in_for_etcd {
+        if is_on_demand || !options.stands_in_for_etcd() {
             tokio::select! {
                 () = port.await_open_gate() => {}
                 () = stop.clone() => return Ok(()),
@@ -78,8 +81,15 @@ pub(super) async fn run(
             }
         }
         let shared = Port::Shared(port.clone());
-        let serving =
-            etcd::server::serve(options.gateway.clone(), shared, log.clone(), stop.clone().boxed());
+        let preparation = prepare(node.clone(), log.clone()).boxed();
+        let config = options.gateway.clone();
+        let serving = etcd::server::serve_after(
+            preparation,
+            config,
+            shared,
+            log.clone(),
+            stop.clone().boxed(),
+        );
         let on_own_threads = move || crate::gateway::on_own_threads(serving);
         let ended = tokio::task::spawn_blocking(on_own_threads).await.map_err(Error::failed)??;
         if !is_on_demand {
@@ -93,6 +103,25 @@ pub(super) async fn run(
     port.go_without(NodeRole::Gateway);
     stop.await;
     Ok(())
+}
+
+/// Runs the adoption on a thread of its own, until it ends or this is dropped.
+async fn prepare(node: Arc<Node>, log: Logger) -> Result<(), String> {
+    if !node.options.stands_in_for_etcd() {
+        return Ok(());
+    }
+    let (_keep_running, dropped) = oneshot::channel::<()>();
+    let runtime = Handle::current();
+    let preparing = move || {
+        runtime.block_on(async {
+            tokio::select! {
+                prepared = Box::pin(adoption::prepare(&node, &log)) => prepared,
+                _ = dropped => Ok(()),
+            }
+        })
+    };
+    let ended = tokio::task::spawn_blocking(preparing).await.map_err(|error| error.to_string())?;
+    ended.map_err(|error| error.to_string())
 }
 
 /// Waits until the cluster knows a gateway with the same prefix, so that all nodes are members.

@@ -60,7 +60,11 @@ impl Membership {
             has_emptied_scheduler: is_empty(&settings.scheduler_dir()),
         };
         if !directory.has_scheduler && !directory.has_store {
-            node.state.change(|state| state.is_new = true)?;
+            let initial_cluster = node.options.gateway.initial_cluster.as_ref();
+            node.state.change(|state| {
+                state.is_new = true;
+                state.awaits_adoption = initial_cluster.is_some_and(|it| it.addresses.len() > 1);
+            })?;
         }
         let start = start(directory, node.options.contacts());
         let is_one_of_peers = member.as_ref().is_some_and(|member| member.name.is_none());
@@ -235,7 +239,7 @@ impl Membership {
 async fn await_call_of_earlier_cluster(node: &Node) {
     let state = node.state.get();
     // etcd lets a member found a cluster at any address, and its tools rely on that.
-    if state.has_yielded || node.options.stands_in_for_etcd {
+    if state.has_yielded || node.options.stands_in_for_etcd() {
         return std::future::pending().await;
     }
     let has_founded_unasked = state.founded_unasked_at.as_deref() == Some(node.options.address());

@@ -10,14 +10,17 @@
 //! - `membership` reports to the leading scheduler, and follows its orders with `own_scheduler`.
 //! - `control` answers `flotilla init`, `flotilla recover`, and the questions of empty nodes.
 //! - `gateway` decides when the gateway runs.
+//! - `adoption` takes over the data that etcd has left in `member_dir`, before the gateway serves.
 //! - `readiness` tells systemd when the node is ready.
 //!
 //! Tests: `tests/processes/nodes.rs` and `tests/processes/machines.rs`.
 
+mod adoption;
 mod arrival;
 mod control;
 mod gateway;
 mod identity;
+pub(crate) mod member_dir;
 mod membership;
 mod options;
 mod own_scheduler;
@@ -98,6 +101,10 @@ async fn run_roles(
     let Ok(port) = port.await else { return listening.stop().await?.map(|()| Ended::ForGood) };
     let address = identity::own_address(&options.node, port.shared.address).await?;
     options.place_at(&address, &state.get().survivors)?;
+    if options.stands_in_for_etcd() {
+        // etcd never calls itself, so nobody has had to make that possible.
+        security::dial_locally(options.address(), port.shared.address);
+    }
     info!(logger, "node listens"; "address" => %address, "name" => &options.name,
         "data_dir" => %options.node.data_dir.display());
 
@@ -112,7 +119,7 @@ async fn run_roles(
     let store = Part::start(|stop| run_store(node.clone(), port.clone(), log_of("store"), stop));
     let gateway = Part::start(|stop| gateway::run(node.clone(), log_of("gateway"), stop));
     let mut announcing = JoinSet::new();
-    if node.options.stands_in_for_etcd {
+    if node.options.stands_in_for_etcd() {
         announcing.spawn(readiness::announce(port.shared.clone(), log_of("gateway")));
     }
     let (stop, verdict) =

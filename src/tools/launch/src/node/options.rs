@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use admin::nodes::founding::Contacts;
+use internal::internalpb::EtcdData;
 use security::{Address, Security, SecurityConfig, host_port};
 use settings::{Declared, Setting, Table};
 
@@ -33,8 +34,8 @@ pub struct Options {
     pub(super) name: String,
     /// The members with which the node would found a cluster, after [`Options::place_at`].
     pub(super) first_members: Vec<Peer>,
-    /// Whether the node has got etcd's flags. It then tells systemd and its log when it is ready.
-    pub(crate) stands_in_for_etcd: bool,
+    /// What etcd has left in the directory of a node that stands in for it.
+    pub(crate) etcd_data: Option<EtcdData>,
 }
 
 impl Options {
@@ -63,6 +64,8 @@ impl Options {
             true => Security::load_for_server(files),
             false => Security::load_unverified(files),
         };
+        let gateway = etcd::server::Config::from_table(table)?;
+        let security = security.and_then(|security| security.with_protocols(gateway.protocols()?));
         let security = security.map_err(|error| error.to_string())?;
         // One half is the store's, with the calls of all clients. The other half is for the calls
         // that the relay and the gateway make, for the gateway's cache and log, and the scheduler.
@@ -89,7 +92,7 @@ impl Options {
             memory_budget_bytes: half_budget,
             security,
             temporary_dir: node.data_dir.clone(),
-            ..Declared::from_table(table)?
+            ..gateway
         };
         gateway.validate()?;
         if gateway.has_only_client_port() {
@@ -102,8 +105,13 @@ impl Options {
             gateway,
             name: String::new(),
             first_members: Vec::new(),
-            stands_in_for_etcd: false,
+            etcd_data: None,
         })
+    }
+
+    /// Whether the node has got etcd's flags.
+    pub(super) fn stands_in_for_etcd(&self) -> bool {
+        self.gateway.initial_cluster.is_some()
     }
 
     /// The address of the node, after [`Options::place_at`].

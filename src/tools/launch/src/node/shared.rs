@@ -57,9 +57,10 @@ impl Node {
         &self.options.store.security
     }
 
-    /// Whether a store has called the node, while that was empty.
+    /// Whether a store has called the node, while that was empty. Whoever has put etcd's data into
+    /// its directory wants a new cluster, whatever is left of the old one.
     pub(super) fn is_called(&self) -> bool {
-        self.port.foreign_calls.callers().has_stray_messages
+        self.port.foreign_calls.callers().has_stray_messages && self.options.etcd_data.is_none()
     }
 
     /// Waits until the node knows its cluster.

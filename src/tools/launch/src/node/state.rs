@@ -29,6 +29,8 @@ pub(super) struct State {
     pub(super) founding: Option<Founding>,
     /// Whether its cluster has served only a restore when the node has last heard of it.
     pub(super) awaits_restore: bool,
+    /// Whether it has yet to learn if another first member has data of etcd.
+    pub(super) awaits_adoption: bool,
     /// Whether its scheduler is of a lost group, and is deleted at the next start.
     pub(super) has_lost_group: bool,
     /// The nodes that have survived the last recovery. Its command line may name none of them.

@@ -1,0 +1,108 @@
+//! Decides which member's data a new cluster adopts, when etcd has left data on its machines.
+//!
+//! Every member decides alone, from the same descriptions ([`EtcdData`]):
+//!
+//! | field | meaning |
+//! |---|---|
+//! | `cluster_id` | etcd's id of the cluster |
+//! | `revision`, `applied_index` | how far the database is |
+//! | `logged_index` | the last entry of the log that may change data |
+//! | `is_restored` | whether `etcdutl` has made the directory, and etcd has not run on it |
+
+use std::cmp::Reverse;
+use std::io;
+
+use client::Client;
+use internal::internalpb::EtcdData;
+
+use super::error::Error;
+use crate::cluster;
+use crate::core::{Limits, check_imported};
+use crate::snapshot::{EtcdFile, describe_lag};
+
+/// Returns the address of the member that imports, or `None` if no member has data. `members` has
+/// every member's address and data. The error says why no data are safe to take.
+pub fn choose_source(members: &[(String, Option<EtcdData>)]) -> Result<Option<&str>, String> {
+    let offers: Vec<(&str, &EtcdData)> =
+        members.iter().filter_map(|(address, data)| Some((&address[..], data.as_ref()?))).collect();
+    let rank = |(address, data): &&(&'_ str, &EtcdData)| {
+        (data.revision, data.applied_index, Reverse((*address).to_owned()))
+    };
+    let Some(&(source, newest)) = offers.iter().max_by_key(rank) else { return Ok(None) };
+    for (address, data) in &offers {
+        let difference = if data.is_restored != newest.is_restored {
+            "only one of them was restored from a snapshot"
+        } else if data.cluster_id != newest.cluster_id {
+            "they are of different clusters"
+        } else {
+            continue;
+        };
+        return Err(format!(
+            "etcd's data at {source} and at {address} do not belong together, because {difference}: \
+             restore the same snapshot on all members, or empty the wrong directory"
+        ));
+    }
+
+    // etcd acknowledges a write only when it is in the logs of a majority.
+    let mut logged: Vec<u64> = offers.iter().map(|(_, data)| data.logged_index).collect();
+    logged.sort_unstable_by_key(|index| Reverse(*index));
+    let majority = members.len() / 2 + 1;
+    let acknowledged = logged[majority.min(logged.len()) - 1];
+    if acknowledged > newest.applied_index {
+        return Err(format!("etcd's newest data are at {source}, but {}", describe_lag(newest)));
+    }
+    Ok(Some(source))
+}
+
+/// Reads all keys of a file, and fails at the first that an import would refuse.
+pub fn check_adoptable(mut file: EtcdFile) -> io::Result<()> {
+    file.accounts.check_size().map_err(io::Error::other)?;
+    while let Some(kv) = file.next_key()? {
+        check_imported(&kv).map_err(io::Error::other)?;
+    }
+    Ok(())
+}
+
+/// Whether a prefix has had a write or a whole import. Then it adopts nothing.
+pub async fn has_history(client: &Client, prefix: &str) -> Result<bool, Error> {
+    let (gateway, _) = cluster::open(client, prefix, Limits::default()).await?;
+    let (head, _) = gateway.heads();
+    Ok(head.revision > 1 && !head.is_importing())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn data(applied_index: u64, logged_index: u64) -> Option<EtcdData> {
+        Some(EtcdData { revision: 5, applied_index, logged_index, ..EtcdData::default() })
+    }
+
+    fn choose(members: &[Option<EtcdData>]) -> Result<Option<String>, String> {
+        let members: Vec<_> = ('a'..).map(String::from).zip(members.iter().copied()).collect();
+        choose_source(&members).map(|source| source.map(str::to_owned))
+    }
+
+    #[test]
+    fn the_newest_data_are_adopted_and_the_first_address_breaks_a_tie() {
+        assert_eq!(choose(&[None, None]), Ok(None));
+        assert_eq!(choose(&[None, data(7, 7), data(7, 7)]), Ok(Some("b".to_owned())));
+        assert_eq!(choose(&[data(6, 7), data(6, 7), data(7, 7)]), Ok(Some("c".to_owned())));
+    }
+
+    #[test]
+    fn only_a_write_that_may_have_been_acknowledged_must_be_in_the_database() {
+        assert_eq!(choose(&[data(7, 9), data(7, 7), data(7, 7)]), Ok(Some("a".to_owned())));
+        for members in [&[data(7, 9), data(7, 8), data(7, 7)][..], &[data(7, 8), None, None]] {
+            assert!(choose(members).unwrap_err().contains("start etcd once more"));
+        }
+    }
+
+    #[test]
+    fn data_of_different_origins_are_refused() {
+        let restored = data(1, 0).map(|data| EtcdData { is_restored: true, ..data });
+        let foreign = data(7, 7).map(|data| EtcdData { cluster_id: 9, ..data });
+        assert!(choose(&[restored, data(7, 7)]).unwrap_err().contains("only one of them"));
+        assert!(choose(&[foreign, data(7, 7)]).unwrap_err().contains("different clusters"));
+    }
+}

@@ -1,0 +1,249 @@
+//! Verifies the certificate at the other end of a connection.
+//!
+//! rustls does that, except for two kinds that it has no rules for, and that OpenSSL makes unless
+//! it is told otherwise:
+//!
+//! - A *pinned* certificate is itself one of the trusted authorities. It needs no signature, but
+//!   its validity, its usage and its hosts are checked.
+//! - A certificate of X.509 *version 1* has no extensions, and so names no host. A client may have
+//!   one, if a trusted authority without name constraints has signed it directly.
+//!
+//! All signatures are checked by the algorithms of rustls.
+
+use std::sync::Arc;
+
+use tokio_rustls::rustls::client::danger::{
+    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
+};
+use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
+use tokio_rustls::rustls::crypto::{
+    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key,
+};
+use tokio_rustls::rustls::pki_types::{
+    CertificateDer, ServerName, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime,
+};
+use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use tokio_rustls::rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
+    SignatureScheme,
+};
+use webpki::RawPublicKeyEntity;
+use x509_parser::asn1_rs::{Any, FromDer};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::ExtendedKeyUsage;
+use x509_parser::x509::X509Version;
+
+#[derive(Debug)]
+pub(crate) struct Verifier {
+    authorities: Vec<CertificateDer<'static>>,
+    algorithms: WebPkiSupportedAlgorithms,
+    of_clients: Arc<dyn ClientCertVerifier>,
+    of_servers: Arc<WebPkiServerVerifier>,
+}
+
+impl Verifier {
+    pub(crate) fn new(
+        authorities: Vec<CertificateDer<'static>>,
+        provider: Arc<CryptoProvider>,
+    ) -> Result<Verifier, Error> {
+        let mut roots = RootCertStore::empty();
+        for authority in &authorities {
+            roots.add(authority.clone())?;
+        }
+        let roots = Arc::new(roots);
+        let failed = |error: &dyn std::error::Error| Error::General(error.to_string());
+        let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
+        let servers = WebPkiServerVerifier::builder_with_provider(roots, provider.clone());
+        Ok(Verifier {
+            authorities,
+            algorithms: provider.signature_verification_algorithms,
+            of_clients: clients.build().map_err(|error| failed(&error))?,
+            of_servers: servers.build().map_err(|error| failed(&error))?,
+        })
+    }
+
+    fn is_pinned(&self, certificate: &CertificateDer<'_>) -> bool {
+        self.authorities.iter().any(|authority| authority[..] == certificate[..])
+    }
+
+    fn check_issuer(&self, der: &[u8], certificate: &X509Certificate<'_>) -> Result<(), Error> {
+        let algorithm_id = signature_algorithm_id(der).ok_or(CertificateError::BadEncoding)?;
+        let signed = certificate.tbs_certificate.as_ref();
+        let mut refusal = CertificateError::UnknownIssuer;
+        for authority in self.authorities.iter().flat_map(|der| parse(der)) {
+            let is_issuer = authority.subject().as_raw() == certificate.issuer().as_raw();
+            if !is_issuer || !matches!(authority.name_constraints(), Ok(None)) {
+                continue;
+            }
+            let known = self.algorithms.all.iter().copied();
+            let fitting = known.filter(|it| it.signature_alg_id().as_ref() == algorithm_id);
+            if is_signed_by(&authority, fitting, signed, &certificate.signature_value.data) {
+                return Ok(());
+            }
+            refusal = CertificateError::BadSignature;
+        }
+        Err(refusal.into())
+    }
+}
+
+fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Error> {
+    match X509Certificate::from_der(der) {
+        Ok(([], certificate)) => Ok(certificate),
+        _ => Err(CertificateError::BadEncoding.into()),
+    }
+}
+
+fn parse_version_1(der: &[u8]) -> Option<X509Certificate<'_>> {
+    parse(der).ok().filter(|it| it.version() == X509Version::V1 && it.extensions().is_empty())
+}
+
+/// The content of the second field of a certificate, by which rustls names its algorithms.
+fn signature_algorithm_id(der: &[u8]) -> Option<&[u8]> {
+    let (_, certificate) = Any::from_der(der).ok()?;
+    let (after_signed_part, _) = Any::from_der(certificate.data).ok()?;
+    let (_, algorithm) = Any::from_der(after_signed_part).ok()?;
+    Some(algorithm.data)
+}
+
+/// An algorithm refuses a key of another kind.
+fn is_signed_by(
+    signer: &X509Certificate<'_>,
+    mut algorithms: impl Iterator<Item = &'static dyn SignatureVerificationAlgorithm>,
+    message: &[u8],
+    signature: &[u8],
+) -> bool {
+    let key = SubjectPublicKeyInfoDer::from(signer.public_key().raw);
+    let Ok(key) = RawPublicKeyEntity::try_from(&key) else { return false };
+    algorithms.any(|algorithm| key.verify_signature(algorithm, message, signature).is_ok())
+}
+
+fn check_validity(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), Error> {
+    let now = now.as_secs().cast_signed();
+    if now < certificate.validity().not_before.timestamp() {
+        Err(CertificateError::NotValidYet.into())
+    } else if now > certificate.validity().not_after.timestamp() {
+        Err(CertificateError::Expired.into())
+    } else {
+        Ok(())
+    }
+}
+
+fn check_pinned(
+    der: &[u8],
+    now: UnixTime,
+    allows_usage: fn(&ExtendedKeyUsage<'_>) -> bool,
+) -> Result<(), Error> {
+    let certificate = parse(der)?;
+    check_validity(&certificate, now)?;
+    match certificate.extended_key_usage() {
+        Ok(usage) if usage.as_ref().is_none_or(|usage| allows_usage(usage.value)) => Ok(()),
+        _ => Err(CertificateError::InvalidPurpose.into()),
+    }
+}
+
+impl ClientCertVerifier for Verifier {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.of_clients.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        if self.is_pinned(own) {
+            check_pinned(own, now, |usage| usage.client_auth)?;
+        } else if let Some(certificate) = parse_version_1(own) {
+            check_validity(&certificate, now)?;
+            self.check_issuer(own, &certificate).map_err(|cause| {
+                Error::General(format!(
+                    "a certificate of X.509 version 1 must come directly from a trusted authority \
+                     ({cause}): {VERSION_3_REMEDY}"
+                ))
+            })?;
+        } else {
+            return self.of_clients.verify_client_cert(own, intermediates, now);
+        }
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let Some(certificate) = parse_version_1(own) else {
+            return self.of_clients.verify_tls12_signature(message, own, signed);
+        };
+        let of_scheme = self.algorithms.mapping.iter().filter(|(it, _)| *it == signed.scheme);
+        let algorithms = of_scheme.flat_map(|(_, algorithms)| algorithms.iter().copied());
+        match is_signed_by(&certificate, algorithms, message, signed.signature()) {
+            true => Ok(HandshakeSignatureValid::assertion()),
+            false => Err(CertificateError::BadSignature.into()),
+        }
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let Some(certificate) = parse_version_1(own) else {
+            return self.of_clients.verify_tls13_signature(message, own, signed);
+        };
+        let key = SubjectPublicKeyInfoDer::from(certificate.public_key().raw);
+        verify_tls13_signature_with_raw_key(message, &key, signed, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if !self.is_pinned(own) {
+            return self.of_servers.verify_server_cert(own, intermediates, name, ocsp, now);
+        }
+        check_pinned(own, now, |usage| usage.server_auth)?;
+        verify_server_name(&ParsedCertificate::try_from(own)?, name)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.of_servers.verify_tls12_signature(message, own, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.of_servers.verify_tls13_signature(message, own, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+/// Any extension makes OpenSSL write version 3.
+pub(crate) const VERSION_3_REMEDY: &str =
+    "sign it again with `openssl x509 -req -extfile <(echo basicConstraints=CA:FALSE)`";

@@ -1,0 +1,218 @@
+package etcd
+
+// These tests follow etcd's runbooks for its operators, with nodes in the place of etcd.
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+)
+
+// awaitKey waits for the first answer of a member, and returns the value in it.
+func (s *server) awaitKey(ctx context.Context, t *testing.T, key string) (value string) {
+	t.Helper()
+	eventually(t, s.url+" answers", func() bool {
+		found, err := s.Range(ctx, &pb.RangeRequest{Key: []byte(key)})
+		if err == nil && len(found.Kvs) == 1 {
+			value = string(found.Kvs[0].Value)
+		}
+		return err == nil
+	})
+	return value
+}
+
+func (s *server) awaitWrite(ctx context.Context, t *testing.T) {
+	t.Helper()
+	eventually(t, s.url+" takes a write", func() bool {
+		return errorOf(s.Put(ctx, &pb.PutRequest{Key: []byte("written")})) == nil
+	})
+}
+
+func (s *server) members(ctx context.Context) []*pb.Member {
+	return must(s.MemberList(ctx, &pb.MemberListRequest{})).Members
+}
+
+// newcomer returns a member whose flags name the cluster of the others.
+func newcomer(others []*member) *member {
+	m := newMember(others[0].t)
+	m.name = fmt.Sprint("m", len(others))
+	m.initialCluster = append(slices.Clone(others[len(others)-1].initialCluster), m.entry())
+	return m
+}
+
+func (s *server) add(ctx context.Context, m *member) {
+	eventually(m.t, m.name+" is added", func() bool {
+		return errorOf(s.MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{m.peerURL}})) == nil
+	})
+}
+
+func TestChangingTheBinaryMovesEtcdsDataIn(t *testing.T) {
+	ctx := begin(t)
+	members := newMembers(t, 3)
+	old := startAll(members, etcdBin)
+	// The first member lacks the last write, and kubeadm gives it a list of its own.
+	old[0].kill()
+	members[0].initialCluster = []string{members[0].entry()}
+	old[1].awaitWrite(ctx, t)
+	old[1].put(ctx, "last", "write", 0)
+	for _, m := range members[1:] {
+		m.process.signal("TERM")
+		m.awaitLog("closed etcd server")
+		m.process.kill()
+	}
+
+	var nodes []*server
+	for _, m := range members {
+		nodes = append(nodes, m.spawn(flotillaBin, "--initial-cluster-state=existing"))
+	}
+	for number, node := range nodes {
+		expect(t, "the first answer", node.awaitKey(ctx, t, "last"), "write")
+		must(os.Stat(filepath.Join(members[number].dir, "member.etcd/snap/db")))
+		must(os.ReadDir(filepath.Join(members[number].dir, "member/wal")))
+	}
+	nodes[0].kill()
+	members[0].spawn(etcdBin)
+	members[0].awaitLog("failed to open database")
+	members[0].process.kill()
+	nodes[1].put(ctx, "last", "changed", 0)
+	expect(t, "after a restart", members[0].spawn(flotillaBin).awaitKey(ctx, t, "last"), "changed")
+}
+
+func TestMembersOfDifferentClustersLeaveTheirDataToEtcd(t *testing.T) {
+	ctx := begin(t)
+	members := newMembers(t, 3)
+	for _, old := range startAll(members, etcdBin) {
+		old.kill()
+	}
+	foreign := members[2]
+	check(os.RemoveAll(foreign.dir))
+	foreign.initialCluster = []string{foreign.entry()}
+	foreign.start(etcdBin).put(ctx, "foreign", "", 0)
+	foreign.process.signal("TERM")
+	foreign.awaitLog("closed etcd server")
+	foreign.process.kill()
+
+	foreign.start(flotillaBin)
+	members[0].spawn(flotillaBin)
+	members[1].spawn(flotillaBin)
+	eventually(t, "a member refuses", func() bool {
+		return members[0].hasPrinted("different clusters") || members[1].hasPrinted("different clusters")
+	})
+	for _, m := range members {
+		m.process.kill()
+	}
+	startAll(members[:2], etcdBin)
+}
+
+func TestARestoreByEtcdsManualOutlastsAKill(t *testing.T) {
+	ctx := beginAlone(t)
+	source := newMember(t).start(flotillaBin, cheapHashes)
+	fill(ctx, source, 100)
+	fillBulk(ctx, source, 20)
+	source.requireLogin(ctx)
+	snapshot := source.saveSnapshot(ctx, t)
+
+	m := newMember(t)
+	m.restore(snapshot)
+	m.spawn(flotillaBin)
+	m.awaitLog("importing the data of etcd")
+	m.process.kill()
+	restored := m.start(flotillaBin)
+	want := must(source.list(source.logIn(ctx, "root"), 0))
+	expectKeys(t, must(restored.list(restored.logIn(ctx, "root"), 0)), want)
+	expectRefusal(t, "no login", errorOf(restored.list(ctx, 0)), codes.InvalidArgument, "user name is empty")
+
+	// Some runbooks replace only the directory `member`.
+	restored.put(restored.logIn(ctx, "root"), "after the snapshot", "", 0)
+	restored.kill()
+	dir := m.dir
+	m.dir = filepath.Join(t.TempDir(), "restored")
+	m.restore(snapshot)
+	check(os.RemoveAll(filepath.Join(dir, "member")))
+	check(os.Rename(filepath.Join(m.dir, "member"), filepath.Join(dir, "member")))
+	m.dir = dir
+	restored = m.start(flotillaBin)
+	expectKeys(t, must(restored.list(restored.logIn(ctx, "root"), 0)), want)
+}
+
+func TestFiveMembersThatWereAddedSurviveTheLossOfTwo(t *testing.T) {
+	ctx := beginAlone(t)
+	members := newMembers(t, 1)
+	nodes := startAll(members, flotillaBin, "--initial-cluster-token=production")
+	fillBulk(ctx, nodes[0], 5)
+	nodes[0].put(ctx, "kept", "yes", 0)
+
+	stray := newcomer(members)
+	stray.spawn(flotillaBin, "--initial-cluster-state=existing")
+	stray.awaitLog("etcdctl member add")
+	stray.process.kill()
+	for len(members) < 5 {
+		m := newcomer(members)
+		nodes[0].add(ctx, m)
+		if len(members) == 1 {
+			m.spawn(flotillaBin, "--initial-cluster-state=existing", "--initial-cluster-token=staging")
+			m.awaitLog("another --initial-cluster-token")
+			m.process.kill()
+		}
+		node := m.spawn(flotillaBin, "--initial-cluster-state=existing")
+		// This is how etcdctl asks for the health of a member.
+		node.awaitKey(ctx, t, "health")
+		members = append(members, m)
+		nodes = append(nodes, node)
+	}
+	nodes[0].kill()
+	nodes[1].kill()
+	nodes[4].awaitWrite(ctx, t)
+	expect(t, "the data", nodes[4].awaitKey(ctx, t, "kept"), "yes")
+}
+
+func TestASurvivorIsForcedToBeANewCluster(t *testing.T) {
+	ctx := begin(t)
+	members := newMembers(t, 3)
+	nodes := startAll(members, flotillaBin)
+	// With one member gone, the write reaches the survivor.
+	nodes[2].kill()
+	nodes[0].awaitWrite(ctx, t)
+	nodes[0].put(ctx, "kept", "yes", 0)
+	nodes[1].kill()
+	_, err := must(nodes[0].Snapshot(ctx, &pb.SnapshotRequest{})).Recv()
+	expectRefusal(t, "a snapshot", err, codes.FailedPrecondition, "--force-new-cluster")
+	nodes[0].kill()
+
+	survivor := members[0].spawn(flotillaBin, "--force-new-cluster")
+	expect(t, "the data", survivor.awaitKey(ctx, t, "kept"), "yes")
+	eventually(t, "the lost members are gone", func() bool { return len(survivor.members(ctx)) == 1 })
+	members[0].initialCluster = []string{members[0].entry()}
+	added := newcomer(members[:1])
+	survivor.add(ctx, added)
+	added.start(flotillaBin, "--initial-cluster-state=existing").awaitWrite(ctx, t)
+}
+
+func TestAMemberMovesWithoutARestartOfTheOthers(t *testing.T) {
+	ctx := begin(t)
+	members := newMembers(t, 3)
+	nodes := startAll(members, flotillaBin)
+	id := must(nodes[0].Status(ctx, &pb.StatusRequest{})).Header.MemberId
+	moved := members[0]
+	moved.peerURL = freeURL()
+	moved.initialCluster[0] = moved.entry()
+	must(nodes[1].MemberUpdate(ctx, &pb.MemberUpdateRequest{ID: id, PeerURLs: []string{moved.peerURL}}))
+	nodes[0].kill()
+	node := moved.start(flotillaBin)
+	nodes[1].kill()
+	node.awaitWrite(ctx, t)
+	expect(t, "its id", must(node.Status(ctx, &pb.StatusRequest{})).Header.MemberId, id)
+}
+
+func TestALoneMemberNeedsNoWayToItsAdvertisedAddress(t *testing.T) {
+	ctx := begin(t)
+	unused := freeURL()
+	node := newMember(t).start(flotillaBin, "--initial-advertise-peer-urls", unused, "--initial-cluster", "default="+unused)
+	node.put(ctx, "key", "value", 0)
+}
