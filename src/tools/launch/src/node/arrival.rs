@@ -190,6 +190,10 @@ async fn check_admission(node: &Node, admin: &Admin) -> Result<(), admin::Error>
     let Some(initial) = &gateway.initial_cluster else { return Ok(()) };
     let history = admin.history(HistoryRequest::default()).await?;
     let registered = history.registrations.unwrap_or_default().gateways;
+    if registered.is_empty() {
+        // A cluster without gateways has no such list. The node may take the place of another.
+        return admin::nodes::Node::find(admin, node.options.address()).await.map(drop);
+    }
     etcd::check_admission(&registered, &gateway.prefix, node.options.address(), &initial.token)
         .map_err(|refusal| admin::Error::refused(refusal.to_string()))
 }
