@@ -181,6 +181,8 @@ func TestASurvivorIsForcedToBeANewCluster(t *testing.T) {
 	nodes[0].awaitWrite(ctx, t)
 	nodes[0].put(ctx, "kept", "yes", 0)
 	nodes[1].kill()
+	// For a moment, the survivor may still read under its lease.
+	eventually(t, "the survivor has no leader", func() bool { return nodes[0].sample(t, "etcd_server_has_leader") == 0 })
 	_, err := must(nodes[0].Snapshot(ctx, &pb.SnapshotRequest{})).Recv()
 	expectRefusal(t, "a snapshot", err, codes.FailedPrecondition, "--force-new-cluster")
 	nodes[0].kill()
