@@ -1,4 +1,4 @@
-//! The ids of clusters, and of groups of schedulers.
+//! The ids of clusters.
 //!
 //! A new id contains the time of the founding. So a node that two clusters take for their member
 //! can tell which was first. The ids of earlier releases are random, and count as older.
@@ -9,7 +9,7 @@ const TIME_BITS: u32 = 42;
 /// These bits keep apart the clusters that are founded in the same millisecond.
 const RANDOM_BITS: u32 = 14;
 
-/// The id for a cluster or a group that is founded at this time.
+/// The id for a cluster that is founded at this time.
 pub fn founded_at(unix_ms: u64, random: u64) -> u64 {
     let time = unix_ms % (1 << TIME_BITS);
     let distinction = random % (1 << RANDOM_BITS);
