@@ -126,9 +126,8 @@ impl Members {
     /// Makes the roster the membership, unless a node has done so before. It fails while the
     /// leading scheduler is of version 0.1.4.
     pub(super) async fn govern_membership(&self) -> Result {
-        let (Some(initial), Some(nodes)) = (&self.initial_cluster, &self.nodes) else {
-            return Ok(());
-        };
+        let Some(initial) = &self.initial_cluster else { return Ok(()) };
+        let Some(nodes) = &self.nodes else { return Ok(()) };
         if self.known().roster.initial.is_some() {
             return Ok(());
         }
@@ -142,9 +141,8 @@ impl Members {
 
     /// Keeps all but the members from the node's own port. Never ends.
     pub(super) async fn guard_peer_port(&self) {
-        let (Some(initial), Some(nodes)) = (&self.initial_cluster, &self.nodes) else {
-            return std::future::pending().await;
-        };
+        let Some(initial) = &self.initial_cluster else { return std::future::pending().await };
+        let Some(nodes) = &self.nodes else { return std::future::pending().await };
         loop {
             let Known { roster, running, .. } = self.known();
             // A roster without this record is being made anew, and may lack members.
