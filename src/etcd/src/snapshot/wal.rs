@@ -23,7 +23,7 @@ const MEMBER_ENTRY: i32 = 1;
 /// account. They are the old API, reads, compactions, alarms, checkpoints of leases, logins, and
 /// the attributes of the cluster.
 const FIELDS_WITHOUT_WRITE: [u32; 14] =
-    [2, 3, 7, 10, 11, 1012, 1013, 1101, 1106, 1107, 1201, 1300, 1301, 1302];
+    [2, 3, 7, 10, 11, 1012, 1013, 1102, 1106, 1107, 1202, 1300, 1301, 1302];
 
 #[derive(Message)]
 struct Record {
@@ -136,4 +136,31 @@ fn read_record(file: &mut impl Read) -> io::Result<Option<Record>> {
     file.take(length.next_multiple_of(ALIGNMENT)).read_to_end(&mut bytes)?;
     bytes.truncate(length as usize);
     Ok(Some(Record::decode(Bytes::from(bytes))?))
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::encoding::bytes;
+
+    use super::*;
+
+    fn request_with(field: u32) -> Bytes {
+        const HEADER: u32 = 100;
+        let mut request = Vec::new();
+        bytes::encode(HEADER, &Bytes::new(), &mut request);
+        bytes::encode(field, &Bytes::new(), &mut request);
+        request.into()
+    }
+
+    #[test]
+    fn deleting_an_account_is_a_write_and_reading_one_is_not() {
+        for (name, field, is_write) in [
+            ("auth_user_delete", 1101, true),
+            ("auth_user_get", 1102, false),
+            ("auth_role_delete", 1201, true),
+            ("auth_role_get", 1202, false),
+        ] {
+            assert_eq!(may_write(request_with(field)).unwrap(), is_write, "{name}");
+        }
+    }
 }
