@@ -183,6 +183,13 @@ fn successor(list: &MemberList) -> MemberList {
     MemberList { version: list.version + 1, ..list.clone() }
 }
 
+/// Whether `ids` name most of the members that do not leave. Whoever knows these then reaches the
+/// group whenever it has a majority.
+pub fn most_stay_among(list: &MemberList, ids: &[u64]) -> bool {
+    let staying = || list.members.iter().filter(|member| member.state() != MemberState::Leaving);
+    2 * staying().filter(|member| ids.contains(&member.id)).count() > staying().count()
+}
+
 /// What the leader does to make list and region agree.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
@@ -300,6 +307,13 @@ mod tests {
 
     fn state(list: &MemberList, id: u64) -> Option<MemberState> {
         find(list, id).map(Member::state)
+    }
+
+    #[test]
+    fn a_member_that_leaves_does_not_count_among_the_known_ones() {
+        let list = remove(&voters("a b c d"), 1, &[1, 2, 3, 4]).unwrap().unwrap();
+        assert!(most_stay_among(&list, &[2, 3]));
+        assert!(!most_stay_among(&list, &[1, 2]));
     }
 
     #[test]

@@ -24,9 +24,8 @@ use crate::server::members::registry;
 
 const STEP_INTERVAL: Duration = Duration::from_millis(100);
 const NODES_INTERVAL: Duration = Duration::from_millis(500);
-/// For this long after a join no running voter is removed. Stores and clients ask for the members
-/// more often, so they learn the new address before the last one that they know is gone.
-const REMOVAL_DELAY: Duration = Duration::from_secs(5);
+/// Within this time, stores and clients have asked for the members and learned of a new one.
+const LEARNING_TIME: Duration = Duration::from_secs(5);
 
 pub(crate) struct MemberChanges {
     driver: Arc<Driver>,
@@ -89,9 +88,11 @@ impl MemberChanges {
             return Ok(());
         }
         self.check_not_old_copy(term).await?;
-        let deferred: Vec<u64> = match members.since_last_join() < REMOVAL_DELAY {
-            true => self.driver.active().iter().map(|id| id.get()).collect(),
-            false => Vec::new(),
+        // A running voter leaves only when stores and clients can find the group without it.
+        let is_findable = membership::most_stay_among(&list, &members.known_for(LEARNING_TIME));
+        let deferred: Vec<u64> = match is_findable {
+            true => Vec::new(),
+            false => self.driver.active().iter().map(|id| id.get()).collect(),
         };
         let mut steps = membership::steps(&list, &region, &deferred);
         // A member that has announced other addresses gets them written into the list.

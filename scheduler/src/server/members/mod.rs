@@ -50,19 +50,20 @@ struct Known {
     moved: BTreeSet<u64>,
     /// Since when each member owes an answer, by id.
     asked_at: BTreeMap<u64, Instant>,
-    /// When the newest member became known to this process.
-    grown_at: Instant,
+    /// When each member became known to this process, by id.
+    listed_at: BTreeMap<u64, Instant>,
 }
 
 impl Members {
     pub(super) fn new(configured: ConfiguredMembers, me: u64, list: MemberList) -> Members {
         let identity = Identity { cluster_id: list.group_id, store_id: StoreId::new(me) };
+        let listed_at = list.members.iter().map(|member| (member.id, Instant::now())).collect();
         let known = Known {
             list,
             announced: BTreeMap::new(),
             moved: BTreeSet::new(),
             asked_at: BTreeMap::new(),
-            grown_at: Instant::now(),
+            listed_at,
         };
         let members =
             Members { configured, identity, known: RwLock::new(known), saving: Mutex::new(()) };
@@ -93,9 +94,11 @@ impl Members {
         self.known.read().list.members.len()
     }
 
-    /// For how long this process has known the newest member.
-    pub(super) fn since_last_join(&self) -> Duration {
-        self.known.read().grown_at.elapsed()
+    /// The ids of the members that this process has known for at least this time.
+    pub(super) fn known_for(&self, time: Duration) -> Vec<u64> {
+        let known = self.known.read();
+        let earlier = known.listed_at.iter().filter(|(_, at)| at.elapsed() >= time);
+        earlier.map(|(id, _)| *id).collect()
     }
 
     /// All members with their current addresses.
@@ -194,9 +197,10 @@ impl Members {
         }
         self.save(engine, list.clone())?;
         let mut known = self.known.write();
-        if list.last_id > known.list.last_id {
-            known.grown_at = Instant::now();
+        for member in &list.members {
+            known.listed_at.entry(member.id).or_insert_with(Instant::now);
         }
+        known.listed_at.retain(|id, _| !membership::is_removed(&list, *id));
         known.announced.retain(|id, _| !membership::is_removed(&list, *id));
         known.list = list;
         Ok(true)
