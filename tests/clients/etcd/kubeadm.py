@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import shutil
 import subprocess
 import tempfile
 import unittest
@@ -10,7 +11,7 @@ import urllib.request
 from pathlib import Path
 
 from control_plane import ControlPlane
-from go_tests import etcd_tools
+from go_tests import etcd_tools, real_etcd
 from harness import STEP_SECONDS_MAX, environment, eventually
 from toolchains import kubernetes_programs, run
 
@@ -30,7 +31,15 @@ class Nodes(contextlib.ExitStack):
         self.pki = self.data_dir / "pki"
         self.flotilla("cert", "create", self.pki, f"--host={','.join(HOSTS)}")
         self.client_files = [self.pki / name for name in ["ca.pem", "client.pem", "client.key"]]
-        (self.data_dir / "etcd").symlink_to(Path(os.environ["FLOTILLA_BIN"]).resolve())
+        self.install(os.environ["FLOTILLA_BIN"])
+
+    def install(self, program):
+        """Makes a program the `etcd` of all later starts."""
+        (self.data_dir / "etcd").unlink(missing_ok=True)
+        (self.data_dir / "etcd").symlink_to(Path(program).resolve())
+
+    def api_server_flags(self):
+        return [f"--etcd-{kind}file={file}" for kind, file in zip(["ca", "cert", "key"], self.client_files)]
 
     def flotilla(self, *args):
         return run(os.environ["FLOTILLA_BIN"], *args, env=environment())
@@ -45,15 +54,21 @@ class Nodes(contextlib.ExitStack):
             member["peerURLs"][0]: member for member in json.loads(self.etcdctl("member", "list", via=via))["members"]
         }
 
-    def start(self, number):
-        flags = {
+    def identity(self, number, last):
+        """The flags that `etcdutl` needs too, in a cluster of the members up to `last`."""
+        return {
             "name": f"control-{number}",
             "data-dir": self.data_dir / str(number),
+            "initial-advertise-peer-urls": self.peer_urls[number],
+            "initial-cluster": ",".join(f"control-{n}={self.peer_urls[n]}" for n in range(last + 1)),
+        }
+
+    def start(self, number):
+        flags = {
+            **self.identity(number, last=number),
             "listen-client-urls": f"https://{HOSTS[number]}0:{CLIENT_PORT},{self.etcd_endpoints[number]}",
             "advertise-client-urls": self.etcd_endpoints[number],
             "listen-peer-urls": self.peer_urls[number],
-            "initial-advertise-peer-urls": self.peer_urls[number],
-            "initial-cluster": ",".join(f"control-{n}={self.peer_urls[n]}" for n in range(number + 1)),
             **({"initial-cluster-state": "existing"} if number else {}),
             "listen-metrics-urls": f"http://{HOSTS[number]}:{METRICS_PORT}",
             "snapshot-count": 10000,
@@ -74,6 +89,26 @@ class Nodes(contextlib.ExitStack):
     def kill(self, number):
         self.processes[number].kill()
         self.processes[number].wait()
+
+    def start_all(self):
+        for number in range(len(HOSTS)):
+            self.start(number)
+        for number in range(len(HOSTS)):
+            eventually(self.probe, number)
+
+    def stop_all(self):
+        for process in self.processes.values():
+            process.terminate()
+        for process in self.processes.values():
+            process.wait(STEP_SECONDS_MAX)
+
+    def restore_all(self, snapshot):
+        """Restores with the options that etcd's manual gives for Kubernetes."""
+        for number in range(len(HOSTS)):
+            shutil.rmtree(self.data_dir / str(number))
+            identity = [f"--{name}={value}" for name, value in self.identity(number, last=len(HOSTS) - 1).items()]
+            for_kubernetes = ["--bump-revision=1000000000", "--mark-compacted"]
+            run(etcd_tools().etcdutl, "snapshot", "restore", snapshot, *identity, *for_kubernetes)
 
     def probe(self, number):
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -102,7 +137,7 @@ class Kubeadm(unittest.TestCase):
         with Nodes() as nodes, ControlPlane(programs, nodes) as api:
             nodes.start(0)
             eventually(nodes.probe, 0)
-            api.start(*(f"--etcd-{kind}file={file}" for kind, file in zip(["ca", "cert", "key"], nodes.client_files)))
+            api.start(*nodes.api_server_flags())
             eventually(self.write, api, "a")
             self.join(nodes, 1)
             self.join(nodes, 2)
@@ -120,3 +155,54 @@ class Kubeadm(unittest.TestCase):
             self.write(api, "c")
             self.assertCountEqual(nodes.members(via=1), nodes.peer_urls[1:])
             self.assertEqual([item["metadata"]["name"] for item in api.call("GET", SECRETS)["items"]], ["a", "b", "c"])
+
+    def secrets(self, api):
+        """The identity and revision of each Secret, by its name."""
+        items = [item["metadata"] for item in api.call("GET", SECRETS)["items"]]
+        return {item["name"]: (item["uid"], item["resourceVersion"]) for item in items}
+
+    def check_and_write(self, api, known, name):
+        """Returns the Secrets after one more was added to those that must be there."""
+        self.assertEqual(self.secrets(api), known)
+        self.write(api, name)
+        return self.secrets(api)
+
+    def test_the_objects_outlive_the_move_in_a_replacement_a_restore_and_the_way_back(self):
+        programs = kubernetes_programs()
+        with Nodes() as nodes, ControlPlane(programs, nodes) as api:
+            nodes.install(real_etcd())
+            nodes.start(0)
+            eventually(nodes.probe, 0)
+            self.join(nodes, 1)
+            self.join(nodes, 2)
+            api.start(*nodes.api_server_flags())
+            eventually(self.write, api, "in-etcd")
+            known = self.secrets(api)
+
+            nodes.stop_all()
+            nodes.install(os.environ["FLOTILLA_BIN"])
+            nodes.start_all()
+            known = self.check_and_write(api, known, "moved-in")
+
+            nodes.kill(2)
+            shutil.rmtree(nodes.data_dir / "2")
+            lost = f"{nodes.members()[nodes.peer_urls[2]]['ID']:x}"
+            eventually(nodes.etcdctl, "member", "remove", lost)
+            self.join(nodes, 2)
+            known = self.check_and_write(api, known, "replaced")
+
+            snapshot = nodes.data_dir / "snapshot.db"
+            nodes.etcdctl("snapshot", "save", snapshot)
+            self.write(api, "after-the-snapshot")
+            nodes.stop_all()
+            nodes.restore_all(snapshot)
+            nodes.start_all()
+            known = self.check_and_write(api, known, "restored")
+
+            nodes.etcdctl("snapshot", "save", snapshot)
+            nodes.stop_all()
+            nodes.restore_all(snapshot)
+            nodes.install(real_etcd())
+            nodes.start_all()
+            known = self.check_and_write(api, known, "back-in-etcd")
+            self.assertCountEqual(known, ["in-etcd", "moved-in", "replaced", "restored", "back-in-etcd"])
