@@ -27,7 +27,9 @@ pub use self::response_op::Answer;
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 /// The release whose API is served. Kubernetes decides by it whether to use progress requests.
-pub const ETCD_VERSION: &str = "3.7.0";
+pub const ETCD_VERSION: &str = "3.7.4";
+/// etcd names the version of its cluster and of its storage without the patch.
+pub(crate) const ETCD_MINOR_VERSION: &str = "3.7.0";
 
 impl RangeRequest {
     /// Reads all keys at a revision, or with 0 at the newest.

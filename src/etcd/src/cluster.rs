@@ -9,6 +9,7 @@ use client::{
     Client, DiskFullOpt, Pair, ScanOptions, Settings, Snapshot, TransactionScanner, TxnOptions,
 };
 use futures::future::BoxFuture;
+use internal::version::UNREPORTED;
 use parking_lot::Mutex;
 use proto::flotillapb::HistoryBreaks;
 use tokio::sync::RwLock;
@@ -180,6 +181,10 @@ impl Store for Cluster {
 
     fn cluster_id(&self) -> u64 {
         self.client.cluster_id()
+    }
+
+    fn admits_previous_release(&self) -> bool {
+        self.client.cluster_version().is_none_or(|version| version <= UNREPORTED)
     }
 
     fn now(&self) -> Duration {

@@ -8,7 +8,7 @@
 //!   requests.
 //! - [`diagnostics`]: status, metrics and health. [`counters`]: counters and latencies.
 //! - `disk_space`: which writes are refused when the disk is nearly full. `scheduler_client`: calls
-//!   to the scheduler.
+//!   to the scheduler. `local_replicas`: what a node can still read without a majority.
 //!
 //! # Threads
 //! Network threads decode requests, serve lease reads and send responses. The store's own threads
@@ -27,6 +27,7 @@ mod disk_space;
 mod gc_failures;
 mod kv;
 mod limits;
+mod local_replicas;
 mod lock_count;
 mod memory_watch;
 mod process;
@@ -37,6 +38,7 @@ mod wall_clock;
 
 pub use addressee::addressed;
 pub use config::{Config, ConfigError};
+pub use local_replicas::{LocalReplicas, ReplicaSnapshot};
 pub use process::port::NodePort;
 pub use process::scheduler_addresses::{load as saved_schedulers, saved_scheduler_count};
 pub use process::standalone::run_standalone_on;

@@ -27,7 +27,7 @@ SHORT_RUNBOOKS = ["TestMemberReplace", "TestIssue6361", "TestCtlV3MemberPromoteW
 # The tests have deadlines of some seconds, but most of their time is the wait for the last members to stop.
 TESTS_AT_ONCE = 3 if IS_LONG else 1
 # These need most of their deadlines, and so all processors.
-ALONE = ("TestVerifyHashKV", "TestDefragOnline", "TestKV")
+ALONE = ("TestVerifyHashKV", "TestDefragOnline", "TestKV", "TestCtlV3AuthFromKeyPerm", "TestCtlV3AuthCertCNWithWith")
 IN_NAMESPACE = [
     "unshare",
     "--net",

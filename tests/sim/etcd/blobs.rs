@@ -45,6 +45,8 @@ struct BlobId {
     sequence: u64,
     #[prost(uint32, tag = 3)]
     number: u32,
+    #[prost(uint32, tag = 5)]
+    further_pieces: u32,
 }
 
 /// The letter that tells the kind of a record's part.
@@ -52,19 +54,23 @@ pub(super) fn kind_of_part(key: &[u8]) -> Option<u8> {
     if key.starts_with(b"l/") { key.get(KIND_INDEX).copied() } else { None }
 }
 
-/// The key of the blob that a stored key names.
-fn blob_of(stored_kv: &[u8]) -> Option<Bytes> {
-    let BlobId { first_revision, sequence, number } = Reference::decode(stored_kv).ok()?.blob?;
-    Some(format!("l/{first_revision:016x}/{sequence:016x}/b{number:04x}").into())
+/// The keys of the pieces of the blob that a stored key names; empty if it names none.
+fn pieces_of(stored_kv: &[u8]) -> Vec<Bytes> {
+    let Ok(Reference { blob: Some(id) }) = Reference::decode(stored_kv) else { return Vec::new() };
+    let BlobId { first_revision, sequence, number, further_pieces } = id;
+    let first = format!("l/{first_revision:016x}/{sequence:016x}/b{number:04x}");
+    let further = (1..=further_pieces.min(0xff)).map(|piece| format!("{first}+{piece:02x}"));
+    std::iter::once(first.clone()).chain(further).map(Bytes::from).collect()
 }
 
 /// The events of a part with their values. That of a missing blob stays empty.
 pub(super) fn events_of(part: Bytes, read: impl Fn(&Bytes) -> Option<Bytes>) -> Vec<Event> {
-    let read_blob = |stored_kv: &Bytes| Part::decode(read(&blob_of(stored_kv)?)?).ok()?.blob;
+    let read_piece = |key: &Bytes| Some(Part::decode(read(key)?).ok()?.blob?.value);
     let load = |stored_kv: Bytes| {
         let kv = KeyValue::decode(stored_kv.clone()).expect("it is a key");
-        match read_blob(&stored_kv) {
-            Some(blob) => KeyValue { value: blob.value, ..kv },
+        let pieces: Option<Vec<Bytes>> = pieces_of(&stored_kv).iter().map(read_piece).collect();
+        match pieces.filter(|pieces| !pieces.is_empty()) {
+            Some(pieces) => KeyValue { value: pieces.concat().into(), ..kv },
             None => kv,
         }
     };
@@ -90,9 +96,10 @@ pub(super) fn leaked<'a>(pairs: impl Iterator<Item = (&'a Bytes, Bytes)>) -> Vec
             Some(b'b') => _ = blobs.insert(key.clone()),
             Some(b'e') => {
                 let events = Part::decode(value).unwrap_or_default().events;
-                named.extend(events.iter().filter_map(|event| blob_of(event.prev_kv.as_ref()?)));
+                let replaced = events.iter().filter_map(|event| event.prev_kv.as_deref());
+                named.extend(replaced.flat_map(pieces_of));
             }
-            None if key.starts_with(b"k/") => named.extend(blob_of(&value)),
+            None if key.starts_with(b"k/") => named.extend(pieces_of(&value)),
             _ => {}
         }
     }

@@ -44,6 +44,7 @@ pub(super) fn prepare(world: &mut World) {
         apply_weight: 20_000,
         backlog_weight_max: 100_000,
         scan_window_bytes: 2_000_000,
+        piece_bytes_max: Limits::default().piece_bytes_max,
         ..world.limits
     };
 }

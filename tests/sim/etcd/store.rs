@@ -31,6 +31,9 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
 /// The versions of each key with their commit timestamps, the newest last.
 pub(super) type Versions = BTreeMap<Bytes, Vec<(u64, Option<Bytes>)>>;
 
+/// The value of each key at one moment.
+pub(super) type Values = BTreeMap<Bytes, Bytes>;
+
 struct Write {
     start_ts: u64,
     rows: Vec<Row>,
@@ -199,6 +202,12 @@ impl Cluster {
             state.versions.entry(key).or_default().push((commit_ts, value));
         }
         Ok(commit_ts)
+    }
+
+    pub(super) fn newest_values(&self) -> Values {
+        let state = lock(&self.state);
+        let versions = state.versions.iter();
+        versions.filter_map(|(key, all)| Some((key.clone(), visible(all, u64::MAX)?))).collect()
     }
 
     pub(super) fn leaked_blobs(&self) -> Vec<Bytes> {
@@ -415,6 +424,10 @@ impl Store for Connection {
 
     fn cluster_id(&self) -> u64 {
         lock(&self.cluster.state).cluster_id
+    }
+
+    fn admits_previous_release(&self) -> bool {
+        false
     }
 
     fn has_space(&self, _: u64) -> BoxFuture<'_, Result<bool>> {

@@ -21,6 +21,8 @@ use crate::rng::{Rng, Stream};
 /// A client stops waiting after this time.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const BLOB_BYTES_MIN: usize = 16;
+/// With this limit, the large unique values have two pieces.
+const PIECE_BYTES_MAX: usize = 16;
 
 /// For each sender and receiver, the time until which nothing passes.
 pub(super) type Cuts = BTreeMap<(usize, usize), Duration>;
@@ -74,6 +76,7 @@ impl World {
             trim_delay: Duration::from_secs(3),
             repair_keys: [8, 2048][(seed % 2) as usize],
             blob_bytes_min: BLOB_BYTES_MIN,
+            piece_bytes_max: if seed % 5 < 2 { PIECE_BYTES_MAX } else { usize::MAX },
             blob_cache_weight: [0, 2_000, 100_000][(seed % 3) as usize],
             lost_lease_seconds: 2,
             ..Limits::default()

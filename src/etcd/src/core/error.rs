@@ -84,6 +84,12 @@ pub enum Error {
     /// The set-up or the state of the cluster does not allow the request.
     #[error("{0}")]
     Refused(String),
+    /// The member is cut off, and its store's replicas are not of one moment.
+    #[error(
+        "without a majority, a snapshot needs a whole copy at this member, but {0}. If the others \
+         are lost for good, restart it with --force-new-cluster, or run `flotilla recover`"
+    )]
+    NoWholeCopy(String),
     #[error("an import has not finished; if it has failed, run `flotilla etcd import` again")]
     Importing,
     #[error("the prefix has data already; an import needs an unused one")]
@@ -231,6 +237,7 @@ impl Error {
             | Error::Importing
             | Error::NotEmpty
             | Error::Refused(_)
+            | Error::NoWholeCopy(_)
             | Error::Auth(_)
             | Error::Member(_) => Code::FailedPrecondition,
             Error::Unsupported(_) => Code::Unimplemented,

@@ -1,5 +1,7 @@
 //! Reads all data of one revision, for a snapshot or a hash.
 
+use std::sync::Arc;
+
 use prost::Message;
 use security::Role;
 
@@ -11,6 +13,8 @@ use super::kv::request::ImportedLease;
 use super::lease::calls::leases_by_time_left;
 use super::state::accounts::StoredAccounts;
 use super::state::view::View;
+use super::store::Transaction;
+use super::survivor;
 use crate::api::{HashResponse, Header, RangeRequest};
 
 const HASHED_CHUNK_BYTES: usize = 1 << 20;
@@ -28,14 +32,36 @@ impl Gateway {
         require(caller.rights.role >= Role::Client, Error::PermissionDenied)?;
         let read = |view: View| async move {
             view.accounts.admit(&caller.login)?.require_root()?;
-            Ok(Export {
-                revision: view.head.revision,
-                keys: RangeReader::open(&view, &[], &RangeRequest::of_all_keys(0)).await?,
-                leases: leases_by_time_left(&view, self.tail.contact_time()).await?,
-                accounts: view.accounts.stored.clone(),
-            })
+            self.export_view(&view).await
         };
         Box::pin(self.read(&[], read)).await
+    }
+
+    /// Like [`Gateway::export`], but from the `replicas` of one store, without the cluster.
+    pub async fn export_replicas(
+        &self,
+        replicas: Arc<dyn Transaction>,
+        caller: &Identity,
+    ) -> Result<Export> {
+        require(caller.rights.role >= Role::Client, Error::PermissionDenied)?;
+        let known = self.tail.view();
+        known.accounts.admit(&caller.login)?.require_root()?;
+        if let Some(refusal) = self.refusal() {
+            return Err(refusal);
+        }
+        let view = Box::pin(survivor::load(&replicas, &known, &self.tail.limits)).await?;
+        // The replicas may have newer accounts than this gateway knew.
+        view.accounts.admit(&caller.login)?.require_root()?;
+        Box::pin(self.export_view(&view)).await
+    }
+
+    async fn export_view(&self, view: &View) -> Result<Export> {
+        Ok(Export {
+            revision: view.head.revision,
+            keys: RangeReader::open(view, &[], &RangeRequest::of_all_keys(0)).await?,
+            leases: leases_by_time_left(view, self.tail.contact_time()).await?,
+            accounts: view.accounts.stored.clone(),
+        })
     }
 
     /// Hashes the keys of a revision as this gateway reads them. Unlike etcd's hash, it leaves out

@@ -9,6 +9,7 @@
 //! | `deletion` | a row with the progress of the last deletion that has needed several records |
 //! | `k/KEY` | a row with the revisions of a key, and its value or the id of its blob |
 //! | `l/REVISION/SEQUENCE/bN` | a blob: a large value that a record has put |
+//! | `l/REVISION/SEQUENCE/bN+M` | a further piece of a blob that exceeds one value of a store |
 //! | `l/REVISION/SEQUENCE/eN` | a part of the events of a record |
 //! | `l/REVISION/SEQUENCE/fN` | a part of the ids of the blobs that its compaction frees |
 //! | `l/REVISION/SEQUENCE/rN` | a part of the other rows that it changes |

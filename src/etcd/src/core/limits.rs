@@ -4,8 +4,10 @@ use std::time::Duration;
 
 /// With the prefix and a lease's id, a key still fits the limit of the stores.
 pub const KEY_BYTES_MAX: usize = 8_000;
-/// An event may have a key and its value twice, and is one value of a store.
-pub(crate) const VALUE_BYTES_MAX: usize = proto::limits::VALUE_BYTES_MAX / 2 - 2 * KEY_BYTES_MAX;
+/// The change that replaces such a value by another stays below [`Limits::change_weight_max`].
+pub(crate) const VALUE_BYTES_MAX: usize = 24 << 20;
+/// An event may have a key and a value of this size twice, and is one value of a store.
+const PIECE_BYTES_MAX: usize = proto::limits::VALUE_BYTES_MAX / 2 - 2 * KEY_BYTES_MAX;
 /// A stored revision or counter above this is damaged. Counting on from it cannot overflow.
 pub(crate) const STORED_NUMBER_MAX: i64 = 3 << 61;
 
@@ -38,6 +40,8 @@ pub struct Limits {
     /// A value of this size or more is stored once, as a blob. A smaller one is copied into its row
     /// and its events, which saves a key when it is written, and a request when it is read.
     pub blob_bytes_min: usize,
+    /// A blob above this size is stored in several pieces.
+    pub piece_bytes_max: usize,
     /// The weight of the blobs that are cached.
     pub blob_cache_weight: u64,
     /// The size of a result that is not streamed, and so is held in memory.
@@ -75,6 +79,7 @@ impl Default for Limits {
             history_weight: 32 << 20,
             cache_weight: 64 << 20,
             blob_bytes_min: 2 << 10,
+            piece_bytes_max: PIECE_BYTES_MAX,
             blob_cache_weight: 96 << 20,
             result_bytes_max: 512 << 20,
             scan_window_bytes: 32 << 20,

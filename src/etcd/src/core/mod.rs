@@ -19,6 +19,7 @@
 //! # Breaks in history
 //! A recovery, or a write that bypasses the log, may violate the first two invariants. Every
 //! transaction is checked for that (`breaks`), and the gateway refuses until a `repair` has ended.
+//! The replicas of one store may violate them too, so a `survivor` checks what it reads there.
 //!
 //! # Invariants
 //! 1. A record is written once, after the one that it was drafted on, and at no lower timestamp.
@@ -45,6 +46,7 @@ mod roster;
 mod routing;
 mod state;
 mod store;
+mod survivor;
 mod tasks;
 mod upkeep;
 mod watch;
@@ -58,7 +60,7 @@ pub use self::gateway::Gateway;
 pub use self::identity::Identity;
 pub(crate) use self::keys::LOG_END;
 pub use self::keys::log_around;
-pub(crate) use self::keys::{announcements, log_of};
+pub(crate) use self::keys::{announcements, log_of, successor};
 pub use self::kv::range::RangeReader;
 pub(crate) use self::kv::request::check_imported;
 pub use self::kv::request::{Import, ImportedLease, Reply, Request};

@@ -61,6 +61,8 @@ settings::declare! {
         key_file: PathBuf = PathBuf::new();
         /// Authorities from which those clients need a certificate, PEM; empty: they need none.
         trusted_ca_file: PathBuf = PathBuf::new();
+        /// Revocation list for the certificates of those clients, PEM or DER; empty: none.
+        crl_file: PathBuf = PathBuf::new();
         /// Oldest version of TLS on the ports of a node, or for etcd's clients: TLS1.2 or TLS1.3.
         tls_min_version: String = "TLS1.2".into();
         /// Cipher suites of TLS 1.2 that those ports allow, by IANA's names; empty: all.
@@ -156,7 +158,7 @@ impl Config {
     pub(super) fn client_security(&self) -> Result<Security, SecurityError> {
         let protocols = self.protocols()?;
         let files = SecurityConfig::new(&self.trusted_ca_file, &self.cert_file, &self.key_file);
-        if files == SecurityConfig::default() {
+        if files == SecurityConfig::default() && self.crl_file.as_os_str().is_empty() {
             return Ok(Security::default());
         }
         for (setting, path) in [("cert_file", &self.cert_file), ("key_file", &self.key_file)] {
@@ -166,10 +168,12 @@ impl Config {
             }
         }
         let loaded = Security::load_for_etcd_port(files);
-        loaded.and_then(|security| security.with_protocols(protocols)).map_err(|error| {
+        let loaded = loaded.and_then(|security| security.with_protocols(protocols));
+        loaded.and_then(|security| security.with_revocations(&self.crl_file)).map_err(|error| {
             let setting = match error.setting {
                 "ca_path" => "trusted_ca_file",
                 "key_path" => "key_file",
+                "crl_path" => "crl_file",
                 _ => "cert_file",
             };
             SecurityError { setting, ..error }

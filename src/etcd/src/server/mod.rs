@@ -3,8 +3,8 @@
 //! Each of its `ports` has a `router`. `service` has what all calls share, `memory` the budget, and
 //! `encoding` the frames of watches. The `heartbeat` registers the gateway, `members` changes the
 //! roster, and `auth` checks passwords. `previous_release` serves gateways of version 0.1.4, and
-//! `earlier_releases` detects older ones. The other modules translate the calls of one service for
-//! the core.
+//! `earlier_releases` detects older ones. Without a majority, a `snapshot` reads the node's own
+//! `replicas`. The other modules translate the calls of one service for the core.
 
 mod auth;
 mod call_metrics;
@@ -24,6 +24,7 @@ mod memory;
 mod pages;
 mod ports;
 mod previous_release;
+mod replicas;
 mod router;
 mod safe_point;
 mod service;
@@ -52,6 +53,7 @@ use self::link::GrpcNetwork;
 use self::members::Members;
 use self::memory::Budget;
 use self::ports::Ports;
+pub use self::replicas::{OpenReplicas, ScanReplicas};
 use self::service::{PortKind, Service, Shared};
 use crate::core::{Error, Gateway, Limits, keep_revisions, upkeep};
 
@@ -74,18 +76,25 @@ pub fn serve(
     log: Logger,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), String>> {
-    serve_after(Box::pin(std::future::ready(Ok(()))), config, port, log, shutdown)
+    Box::pin(run(None, config, port, log, shutdown))
 }
 
-/// Like [`serve`], but answers only probes until `preparation` has succeeded.
-pub fn serve_after(
-    preparation: BoxFuture<'static, Result<(), String>>,
+/// What a node gives to its gateway.
+pub struct OfNode {
+    /// The gateway answers only probes until this has succeeded.
+    pub preparation: BoxFuture<'static, Result<(), String>>,
+    pub replicas: OpenReplicas,
+}
+
+/// Like [`serve`], for the gateway of a node.
+pub fn serve_in_node(
+    node: OfNode,
     config: Config,
     port: Port,
     log: Logger,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), String>> {
-    Box::pin(run(preparation, config, port, log, shutdown))
+    Box::pin(run(Some(node), config, port, log, shutdown))
 }
 
 /// Runs a gateway's runtime until `work` ends. On one thread, every request passes the loop of
@@ -96,7 +105,7 @@ pub fn block_on(runtime: &Runtime, work: LocalBoxFuture<'_, ()>) {
 }
 
 async fn run(
-    preparation: BoxFuture<'static, Result<(), String>>,
+    node: Option<OfNode>,
     config: Config,
     port: Port,
     log: Logger,
@@ -111,8 +120,11 @@ async fn run(
     let as_client = security_as_client(&config, ports.main_kind);
     let own = own_report(&config, ports.address);
     let address = ports.address;
+    let replicas = node.as_ref().map(|node| Arc::clone(&node.replicas));
     let opening = Box::pin(async {
-        preparation.await?;
+        if let Some(node) = node {
+            node.preparation.await?;
+        }
         open(&config, &as_client, limits, address, &own, &log).await
     });
     let Opened { client, heartbeat, gateway, work } = tokio::select! {
@@ -124,8 +136,9 @@ async fn run(
     let is_node = ports.main_kind == PortKind::Node;
     let members = Members::new(&gateway, Arc::clone(&heartbeat.registration), &config, is_node);
     let has_replicas = ports.replica_readiness();
-    let shared = Arc::new(Shared::new(gateway, client, members, has_replicas, &config, &log)?);
-    let service = Service { shared, port: ports.main_kind };
+    let shared = Shared::new(gateway, client, members, has_replicas, &config, &log)?;
+    let service =
+        Service { shared: Arc::new(shared.with_replicas(replicas)), port: ports.main_kind };
     let tasks = start_tasks(&service, work).await;
 
     info!(log, "gateway listens"; "address" => %ports.address, "prefix" => &config.prefix,

@@ -18,7 +18,7 @@ use tonic::body::Body;
 
 use super::service::{PortKind, Service};
 use super::startup_probe::StartupProbe;
-use crate::api::ETCD_VERSION;
+use crate::api::{ETCD_MINOR_VERSION, ETCD_VERSION};
 
 /// etcd's probes, with the names of their checks.
 const PROBES: [(&str, &[&str]); 2] = [
@@ -72,8 +72,11 @@ pub(super) fn add(mut router: Router, probes: &Probes, source: MetricsSource) ->
     }
     let for_health = probes.clone();
     let for_metrics = probes.service.clone();
-    let version =
-        json!({ "etcdserver": ETCD_VERSION, "etcdcluster": ETCD_VERSION, "storage": ETCD_VERSION });
+    let version = json!({
+        "etcdserver": ETCD_VERSION,
+        "etcdcluster": ETCD_MINOR_VERSION,
+        "storage": ETCD_MINOR_VERSION,
+    });
     let metrics = async move |request: Request| {
         let page = match &source {
             MetricsSource::Gateway(acceptor) => gateway_metrics(&for_metrics, acceptor),
@@ -152,13 +155,9 @@ async fn probe(probes: &Probes, checks: &[&str], uri: Uri, headers: HeaderMap) -
 
 async fn check(probes: &Probes, name: &str) -> Result<(), String> {
     let service = &probes.service;
-    let is_learner = || {
-        let known = service.members.known();
-        known.roster.get(service.members.own_id()).is_ok_and(|own| own.member.is_learner)
-    };
     match name {
         "linearizable_read" => service.readiness(),
-        "non_learner" if is_learner() => Err("the member is a learner".to_owned()),
+        "non_learner" if service.members.is_learner() => Err("the member is a learner".to_owned()),
         "non_learner" => (probes.service.has_replicas)().await,
         _ => service.gateway.refusal().map_or(Ok(()), |refusal| Err(refusal.to_string())),
     }
@@ -226,6 +225,10 @@ fn add_series_of_etcd(service: &Service, page: &mut Exposition) {
         service.readiness().is_ok().into(),
     );
     page.gauge("is_leader", "1 if the status names this member as the leader.", is_leader.into());
+    let is_learner = service.members.is_learner();
+    page.gauge("is_learner", "1 if this member is listed as a learner.", is_learner.into());
+    let version = Some(("server_version", ETCD_VERSION));
+    page.labelled_gauge("version", "The release of etcd whose API is served.", version, 1);
     let changes = service.gateway.writer_changes();
     page.labelled_counter("leader_changes_seen_total", "Changes of the writer.", &[], changes);
     let failed = service.counters.writes_unavailable.get();

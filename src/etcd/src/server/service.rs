@@ -22,6 +22,7 @@ use super::heartbeat::Known;
 use super::json::FromJson;
 use super::members::Members;
 use super::memory::UnsentEvents;
+use super::replicas::OpenReplicas;
 use crate::api::link::Login;
 use crate::api::link::login::Proof;
 use crate::api::{Empty, Header};
@@ -53,6 +54,8 @@ pub(super) struct Shared {
     pub(super) members: Members,
     /// Fails until the gateway's node, if it has one, has its copies and its vote.
     pub(super) has_replicas: Readiness,
+    /// It is `None` at a separate gateway.
+    pub(super) replicas: Option<OpenReplicas>,
     pub(super) passwords: Passwords,
     pub(super) tokens: Tokens,
     /// They take the place of the other tokens.
@@ -81,6 +84,7 @@ impl Shared {
             log: log.clone(),
             members,
             has_replicas,
+            replicas: None,
             passwords: Passwords::new(config.bcrypt_cost),
             tokens: Tokens::new(gateway.clone(), config.token_time_to_live()),
             web_tokens: config.web_tokens().map_err(|error| error.to_string())?,
@@ -94,6 +98,10 @@ impl Shared {
             unsent_events: UnsentEvents::default(),
             is_stopping: watch::Sender::new(false),
         })
+    }
+
+    pub(super) fn with_replicas(self, replicas: Option<OpenReplicas>) -> Shared {
+        Shared { replicas, ..self }
     }
 }
 

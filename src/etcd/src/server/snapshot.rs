@@ -1,14 +1,17 @@
 //! Sends a snapshot. Other threads sort its keys and write its pages.
 
 use std::io::{self, BufWriter, Write};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use slog::warn;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
 
+use super::replicas::Replicas;
 use super::service::Service;
-use crate::api::{ETCD_VERSION, SnapshotChunk};
+use crate::api::{ETCD_MINOR_VERSION, SnapshotChunk};
 use crate::core::{Error, Export, Identity, Result};
 use crate::snapshot::{Snapshot, SnapshotBuilder};
 
@@ -16,10 +19,6 @@ const READ_BYTES: usize = 2 << 20;
 const CHUNK_BYTES: usize = 256 << 10;
 /// Other snapshots wait for this one, so it ends if its client takes no chunk for this long.
 const CHUNK_TIME_MAX: Duration = Duration::from_secs(300);
-/// etcd's clients would repeat the call for ever after an error that may pass.
-const NO_MAJORITY: &str = "a snapshot needs a majority of the members. If the others are lost for \
-                           good, restart this one with --force-new-cluster, or run `flotilla \
-                           recover`, and save the snapshot then";
 
 pub(super) async fn send_snapshot(
     service: &Service,
@@ -29,9 +28,9 @@ pub(super) async fn send_snapshot(
     let _turn = service.snapshots.acquire().await;
     let export = tokio::select! {
         export = Box::pin(service.gateway.export(caller)) => export?,
-        () = service.gateway.until_cut_off() => return Err(Error::Refused(NO_MAJORITY.to_owned())),
+        () = service.gateway.until_cut_off() => Box::pin(export_alone(service, caller)).await?,
     };
-    let header = service.header(export.revision);
+    let mut header = service.header(export.revision);
     let snapshot = collect(service, export).await?;
 
     let mut remaining_bytes = snapshot.database_bytes();
@@ -40,11 +39,23 @@ pub(super) async fn send_snapshot(
     let writing = spawn_blocking(move || snapshot.write(&mut out));
     while let Some(blob) = blobs.recv().await {
         remaining_bytes = remaining_bytes.saturating_sub(blob.len() as u64);
-        let chunk =
-            SnapshotChunk { header, remaining_bytes, blob, version: ETCD_VERSION.to_owned() };
+        let version = ETCD_MINOR_VERSION.to_owned();
+        // As etcd's API describes it, only the first chunk has a header.
+        let chunk = SnapshotChunk { header: header.take(), remaining_bytes, blob, version };
         chunks.send_timeout(chunk, CHUNK_TIME_MAX).await.map_err(|_| Error::Timeout)?;
     }
     outcome_of(writing).await
+}
+
+/// As in etcd, a member without a majority answers from what it has.
+async fn export_alone(service: &Service, caller: &Identity) -> Result<Export> {
+    let no_store = || Error::Refused("the cluster does not answer this gateway".to_owned());
+    let open = service.replicas.as_ref().ok_or_else(no_store)?;
+    let replicas = Replicas::open(open, &service.config.prefix).await?;
+    let export = service.gateway.export_replicas(Arc::new(replicas), caller).await?;
+    warn!(service.log, "the member has no majority, so its snapshot may lack the last writes";
+        "revision" => export.revision);
+    Ok(export)
 }
 
 async fn collect(service: &Service, export: Export) -> Result<Snapshot> {

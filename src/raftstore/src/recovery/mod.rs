@@ -31,5 +31,5 @@ pub use self::execute::{ExecuteError, check, execute, is_executed};
 pub(crate) use self::fence::Fence;
 pub use self::fence::fence_of;
 pub use self::plan::{PlanError, plan};
-pub use self::report::report;
+pub use self::report::{intact_regions, report};
 pub use crate::membership::has_majority;

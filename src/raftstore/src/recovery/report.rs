@@ -1,16 +1,17 @@
 //! What a surviving store tells the planner. It is read from the disk, so it is the same for a peer
 //! that is idle, campaigns or takes itself for the leader.
 
-use engine::Engine;
+use engine::{Engine, Snapshot};
 use proto::flotillapb::{
     PeerState, PendingSnapshot, RegionPeer, StoreIdent, SurvivingPeer, SurvivorReport,
 };
 use proto::ids::RegionId;
+use proto::metapb::Region;
 
 use super::stored;
 use crate::apply::{ApplyError, Replay};
 use crate::keys::Key;
-use crate::records::read_lost_entries;
+use crate::records::{ReadError, read_lost_entries};
 
 /// Describes the peers of a store, which may be running. Changes nothing.
 pub fn report(engine: &dyn Engine) -> Result<SurvivorReport, ApplyError> {
@@ -56,4 +57,18 @@ pub fn report(engine: &dyn Engine) -> Result<SurvivorReport, ApplyError> {
         report.peers.push(peer);
     }
     Ok(report)
+}
+
+/// The regions whose data a disk has as of some entry of their logs, from left to right.
+pub fn intact_regions(disk: &dyn Snapshot) -> Result<Vec<Region>, ReadError> {
+    let mut regions = Vec::new();
+    for record in stored::regions(disk)?.into_iter().rev() {
+        let has_data = record.state != PeerState::Tombstone && !record.is_uninitialized();
+        let pending = Key::PendingSnapshot(record.region.id.into());
+        let pending: Option<PendingSnapshot> = stored::message(disk, "pending snapshot", &pending)?;
+        if has_data && record.damage.is_none() && pending.is_none() {
+            regions.push(record.region);
+        }
+    }
+    Ok(regions)
 }

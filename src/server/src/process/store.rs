@@ -48,6 +48,7 @@ use crate::kv::txn::deadlock_detection::{
     ClusterDeadlockDetection, DeadlockService, SharedDetector,
 };
 use crate::kv::txn::scheduler_timestamps::SchedulerOracle;
+use crate::local_replicas::LocalReplicas;
 use crate::readiness::empty_start;
 use crate::scheduler_client::{SchedulerClient, SchedulerError};
 
@@ -71,12 +72,14 @@ pub async fn run_store(
 pub async fn run_store_in_node(
     config: Config,
     port: NodePort,
+    replicas: LocalReplicas,
     on_ready: OnReady,
     shutdown: impl Future<Output = ()>,
     log: slog::Logger,
 ) -> Result<(), RunError> {
     super::on_own_thread("store-upkeep", shutdown, log, move |hooks| {
         let engine = open_engine(&config, &hooks.log)?;
+        replicas.attach(&engine);
         let hooks = Hooks { on_ready, ..hooks };
         run_at(Place::Node(port), &config, engine, open_files(&config)?, hooks, &|_, _| {})
     })

@@ -22,6 +22,7 @@ use crate::any_server::AnyServer;
 use crate::certificate::{CertificateInfo, parse_pem, without_mark};
 use crate::config::{SecurityConfig, SecurityError, is_unset};
 use crate::protocols::Protocols;
+use crate::revocation::Revocations;
 use crate::verifier::{VERSION_3_REMEDY, Verifier};
 
 /// The size of a public key on the curve P-521, which ring lacks.
@@ -48,12 +49,16 @@ impl File {
         parse(content).map_err(|reason| self.error(reason))
     }
 
-    fn verifier(&self, protocols: &Protocols) -> Result<Arc<Verifier>, SecurityError> {
+    fn verifier(
+        &self,
+        revocations: Revocations,
+        protocols: &Protocols,
+    ) -> Result<Arc<Verifier>, SecurityError> {
         let described = self.parse(CertificateInfo::from_pem)?;
         if described.iter().all(|authority| authority.public_key.len() == P521_KEY_BYTES) {
             return Err(self.error(format!("its authority has a key of P-521, but {KEY_REMEDY}")));
         }
-        let verifier = Verifier::new(self.parse(parse_pem)?, protocols.provider());
+        let verifier = Verifier::new(self.parse(parse_pem)?, revocations, protocols.provider());
         verifier.map(Arc::new).map_err(|error| self.error(error))
     }
 
@@ -73,10 +78,11 @@ pub(crate) struct Files {
     cert: File,
     key: File,
     access: Option<File>,
+    revocations: Option<File>,
 }
 
 impl Files {
-    pub(crate) fn read(config: &SecurityConfig) -> Files {
+    pub(crate) fn read(config: &SecurityConfig, revocation_path: Option<&Path>) -> Files {
         let access = Some(&config.access_path).filter(|path| !is_unset(path));
         let ca = Some(&config.ca_path).filter(|path| !is_unset(path));
         Files {
@@ -84,6 +90,7 @@ impl Files {
             cert: File::read("cert_path", &config.cert_path),
             key: File::read("key_path", &config.key_path),
             access: access.map(|path| File::read("access_path", path)),
+            revocations: revocation_path.map(|path| File::read("crl_path", path)),
         }
     }
 
@@ -107,8 +114,10 @@ pub(crate) struct Credentials {
 
 impl Credentials {
     pub(crate) fn new(files: Files, protocols: &Protocols) -> Result<Credentials, SecurityError> {
-        let Files { ca, cert, key, access } = &files;
-        let verifier = ca.as_ref().map(|ca| ca.verifier(protocols)).transpose()?;
+        let Files { ca, cert, key, access, revocations } = &files;
+        let revocations = revocations.as_ref().map(|file| file.parse(Revocations::parse));
+        let revocations = revocations.transpose()?.unwrap_or_default();
+        let verifier = ca.as_ref().map(|ca| ca.verifier(revocations, protocols)).transpose()?;
         let certificates = cert.parse(parse_pem)?;
         let private = key.parse(|pem| {
             PrivateKeyDer::from_pem_slice(pem)
@@ -155,6 +164,7 @@ impl Credentials {
                     "it has expired".to_owned()
                 }
                 CertificateError::NotValidYetContext { .. } => "it is not valid yet".to_owned(),
+                CertificateError::Revoked => "it is revoked".to_owned(),
                 other => other.to_string(),
             })),
             Err(error) => Err(cert.error(error)),
@@ -233,7 +243,8 @@ pub(crate) fn server_name(address: &str) -> std::io::Result<ServerName<'static>>
 pub(crate) fn anonymous_client(ca_path: &Path) -> Result<ClientConfig, SecurityError> {
     let ca = File::read("ca_path", ca_path);
     let protocols = Protocols::default();
-    let client = client_builder(Some(ca.verifier(&protocols)?), &protocols);
+    let verifier = ca.verifier(Revocations::default(), &protocols)?;
+    let client = client_builder(Some(verifier), &protocols);
     Ok(offering_http2(client.map_err(|error| ca.error(error))?.with_no_client_auth()))
 }
 

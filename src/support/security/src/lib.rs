@@ -4,6 +4,7 @@
 //! - [`access`]: maps a certificate to [`Rights`].
 //! - [`credentials`]: the files as rustls needs them. [`Security`] keeps them up to date.
 //! - [`verifier`], [`protocols`] and [`peers`]: the certificates, ciphers and callers it accepts.
+//!   [`revocation`] lists withdraw certificates.
 //! - [`connect`]: outgoing connections. Incoming ones are in `admission`.
 //! - [`address`]: where a server is. [`preamble`]: how a connection passes through another server.
 //!
@@ -21,6 +22,7 @@ mod names;
 mod peers;
 mod preamble;
 mod protocols;
+mod revocation;
 mod state;
 mod verifier;
 

@@ -1,7 +1,7 @@
 //! [`Security`]: the current credentials of a process or client.
 
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -68,6 +68,7 @@ struct Tls {
     config: SecurityConfig,
     holder: Holder,
     protocols: Protocols,
+    revocation_path: Option<PathBuf>,
     peers: RwLock<Peers>,
     current: RwLock<Credentials>,
     /// The files as [`Security::reload_if_stable`] has last read them.
@@ -75,6 +76,10 @@ struct Tls {
 }
 
 impl Tls {
+    fn read_files(&self) -> Files {
+        Files::read(&self.config, self.revocation_path.as_deref())
+    }
+
     fn update(&self, files: &Files) -> Result<bool, SecurityError> {
         let old = self.current.read().files.clone();
         if *files == old {
@@ -140,28 +145,43 @@ impl Security {
     }
 
     fn read(config: SecurityConfig, holder: Holder) -> Result<Security, SecurityError> {
-        Security::read_with(config, holder, Protocols::default())
+        Security::read_with(config, holder, Protocols::default(), None)
     }
 
     fn read_with(
         config: SecurityConfig,
         holder: Holder,
         protocols: Protocols,
+        revocation_path: Option<PathBuf>,
     ) -> Result<Security, SecurityError> {
-        let files = Files::read(&config);
+        let files = Files::read(&config, revocation_path.as_deref());
         let current = RwLock::new(credentials(files.clone(), &config, holder, &protocols)?);
         let peers = RwLock::default();
-        let tls = Tls { config, holder, protocols, peers, current, last_read: files.into() };
+        let last_read = Mutex::new(files);
+        let tls = Tls { config, holder, protocols, revocation_path, peers, current, last_read };
         Ok(Security { tls: Some(Arc::new(tls)), ..Security::default() })
     }
 
     /// The same files with fewer protocols. The result shares no state with `self`.
     #[doc(hidden)]
     pub fn with_protocols(self, protocols: Protocols) -> Result<Security, SecurityError> {
-        match &self.tls {
-            Some(tls) => Security::read_with(tls.config.clone(), tls.holder, protocols),
-            None => Ok(self),
+        let Some(tls) = &self.tls else { return Ok(self) };
+        Security::read_with(tls.config.clone(), tls.holder, protocols, tls.revocation_path.clone())
+    }
+
+    /// The same files, without the callers in a revocation list. An empty path changes nothing.
+    /// Otherwise the result shares no state with `self`.
+    #[doc(hidden)]
+    pub fn with_revocations(self, path: &Path) -> Result<Security, SecurityError> {
+        if is_unset(path) {
+            return Ok(self);
         }
+        let Some(tls) = self.tls.as_ref().filter(|tls| !is_unset(&tls.config.ca_path)) else {
+            let reason = "it needs authorities, without which no caller is checked".to_owned();
+            return Err(SecurityError { setting: "crl_path", reason });
+        };
+        let protocols = tls.protocols.clone();
+        Security::read_with(tls.config.clone(), tls.holder, protocols, Some(path.to_owned()))
     }
 
     /// Narrows who may connect to a server, unless its settings name the callers.
@@ -208,14 +228,14 @@ impl Security {
     /// one of certificate and key is replaced yet, the invalid part stays as it was: the
     /// certificates, the access rules, or both.
     pub fn reload(&self) -> Result<bool, SecurityError> {
-        self.tls.as_ref().map_or(Ok(false), |tls| tls.update(&Files::read(&tls.config)))
+        self.tls.as_ref().map_or(Ok(false), |tls| tls.update(&tls.read_files()))
     }
 
     /// Like [`Security::reload`], but `None` if the files differ from those of the previous call:
     /// the first half of a file that is being written can be valid, and grant more than the whole.
     pub fn reload_if_stable(&self) -> Option<Result<bool, SecurityError>> {
         let tls = self.tls.as_ref()?;
-        let files = Files::read(&tls.config);
+        let files = tls.read_files();
         let previous = std::mem::replace(&mut *tls.last_read.lock(), files.clone());
         (files == previous).then(|| tls.update(&files))
     }

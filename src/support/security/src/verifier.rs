@@ -34,9 +34,13 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ExtendedKeyUsage;
 use x509_parser::x509::X509Version;
 
+use crate::revocation::Revocations;
+
 #[derive(Debug)]
 pub(crate) struct Verifier {
     authorities: Vec<CertificateDer<'static>>,
+    /// As in etcd, they apply only to callers.
+    revocations: Revocations,
     algorithms: WebPkiSupportedAlgorithms,
     of_clients: Arc<dyn ClientCertVerifier>,
     of_servers: Arc<WebPkiServerVerifier>,
@@ -45,6 +49,7 @@ pub(crate) struct Verifier {
 impl Verifier {
     pub(crate) fn new(
         authorities: Vec<CertificateDer<'static>>,
+        revocations: Revocations,
         provider: Arc<CryptoProvider>,
     ) -> Result<Verifier, Error> {
         let mut roots = RootCertStore::empty();
@@ -57,6 +62,7 @@ impl Verifier {
         let servers = WebPkiServerVerifier::builder_with_provider(roots, provider.clone());
         Ok(Verifier {
             authorities,
+            revocations,
             algorithms: provider.signature_verification_algorithms,
             of_clients: clients.build().map_err(|error| failed(&error))?,
             of_servers: servers.build().map_err(|error| failed(&error))?,
@@ -153,6 +159,9 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        if std::iter::once(own).chain(intermediates).any(|der| self.revocations.has(der)) {
+            return Err(CertificateError::Revoked.into());
+        }
         if self.is_pinned(own) {
             check_pinned(own, now, |usage| usage.client_auth)?;
         } else if let Some(certificate) = parse_version_1(own) {

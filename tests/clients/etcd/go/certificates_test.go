@@ -52,6 +52,18 @@ func (k keyring) sign(name, authority, days string, extensions ...string) {
 	k.openssl("x509 -req -in request -days " + days + " -CA " + authority + ".pem -CAkey " + authority + ".key -out " + name + ".pem" + options)
 }
 
+// revoke replaces the list `revoked.crl` of an authority by one with these certificates.
+func (k keyring) revoke(authority string, names ...string) {
+	check(os.WriteFile(k.file("index"), nil, 0o600))
+	settings := "[ca]\ndefault_ca=own\n[own]\ndatabase=index\ndefault_md=sha256\ndefault_crl_days=1\n"
+	check(os.WriteFile(k.file("ca.conf"), []byte(settings), 0o600))
+	asAuthority := "ca -config ca.conf -cert " + authority + ".pem -keyfile " + authority + ".key "
+	for _, name := range names {
+		k.openssl(asAuthority + "-revoke " + name + ".pem")
+	}
+	k.openssl(asAuthority + "-gencrl -out revoked.crl")
+}
+
 // client returns the configuration of a caller who sends that certificate, whatever the server asks for.
 func (k keyring) client(name string, version uint16) *tls.Config {
 	own := must(tls.LoadX509KeyPair(k.file(name+".pem"), k.file(name+".key")))
@@ -125,5 +137,32 @@ func TestOneSelfSignedCertificateServesAllSidesInTLS13(t *testing.T) {
 		expect(t, "the trusted certificate", admits(t, address, k.client("own", tls.VersionTLS13)), true)
 		expect(t, "another certificate", admits(t, address, k.client("other", tls.VersionTLS13)), false)
 		expect(t, "TLS 1.2", admits(t, address, k.client("own", tls.VersionTLS12)), false)
+	}
+}
+
+func TestRevokedCertificatesAreRefusedWithoutARestart(t *testing.T) {
+	begin(t)
+	m := newMember(t)
+	k := keyring{t, t.TempDir()}
+	k.selfSign("ca", "")
+	for _, name := range []string{"member", "first", "second"} {
+		k.sign(name, "ca", "1", m.hostExtension())
+	}
+	k.revoke("ca", "first")
+	k.start(m, "member", "ca", "--client-crl-file", k.file("revoked.crl"), "--peer-crl-file", k.file("revoked.crl"))
+	ports := []string{m.clientURL, m.peerURL}
+	for _, address := range ports {
+		expect(t, "the revoked certificate", admits(t, address, k.client("first", tls.VersionTLS13)), false)
+		expect(t, "the other certificate", admits(t, address, k.client("second", tls.VersionTLS13)), true)
+	}
+
+	k.revoke("ca", "second")
+	k.openssl("crl -in revoked.crl -outform DER -out revoked.der")
+	check(os.Rename(k.file("revoked.der"), k.file("revoked.crl")))
+	for _, address := range ports {
+		eventually(t, address+" has read the new list", func() bool {
+			return admits(t, address, k.client("first", tls.VersionTLS13))
+		})
+		expect(t, "the newly revoked certificate", admits(t, address, k.client("second", tls.VersionTLS13)), false)
 	}
 }

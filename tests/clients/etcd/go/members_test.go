@@ -143,9 +143,14 @@ func (s *server) requireLogin(ctx context.Context) {
 }
 
 func (s *server) saveSnapshot(ctx context.Context, t *testing.T) string {
+	return s.saveSnapshotAs(s.logIn(ctx, "root"), t)
+}
+
+// saveSnapshotAs uses the login of its context, if that has one.
+func (s *server) saveSnapshotAs(ctx context.Context, t *testing.T) string {
 	file := must(os.Create(filepath.Join(t.TempDir(), "snapshot.db")))
 	defer file.Close()
-	for chunks := must(s.Snapshot(s.logIn(ctx, "root"), &pb.SnapshotRequest{})); ; {
+	for chunks := must(s.Snapshot(ctx, &pb.SnapshotRequest{})); ; {
 		chunk, err := chunks.Recv()
 		if err == io.EOF {
 			return file.Name()

@@ -5,6 +5,7 @@ package etcd
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -82,6 +83,33 @@ func TestChangingTheBinaryMovesEtcdsDataIn(t *testing.T) {
 	members[0].process.kill()
 	nodes[1].put(ctx, "last", "changed", 0)
 	expect(t, "after a restart", members[0].spawn(flotillaBin).awaitKey(ctx, t, "last"), "changed")
+}
+
+func TestValuesOfARaisedLimitMoveInAndBack(t *testing.T) {
+	ctx := beginAlone(t)
+	const raised = "--max-request-bytes=12582912"
+	large := func(seed byte) string {
+		value := make([]byte, 10<<20)
+		must(rand.NewChaCha8([32]byte{seed}).Read(value))
+		return string(value)
+	}
+	m := newMember(t)
+	m.start(etcdBin, raised).put(ctx, "adopted", large(1), 0)
+	m.process.signal("TERM")
+	m.awaitLog("closed etcd server")
+	m.process.kill()
+
+	node := m.start(flotillaBin, raised)
+	expect(t, "the adopted value is whole", node.awaitKey(ctx, t, "adopted") == large(1), true)
+	replaced := must(node.Put(ctx, &pb.PutRequest{Key: []byte("adopted"), Value: []byte(large(2)), PrevKv: true}))
+	expect(t, "the previous value is whole", string(replaced.PrevKv.Value) == large(1), true)
+	node.kill()
+	node = m.start(flotillaBin, raised)
+	expect(t, "the written value is whole", node.awaitKey(ctx, t, "adopted") == large(2), true)
+
+	back := newMember(t)
+	back.restore(node.saveSnapshotAs(ctx, t))
+	expect(t, "the value in etcd is whole", back.start(etcdBin).awaitKey(ctx, t, "adopted") == large(2), true)
 }
 
 func TestMembersOfDifferentClustersLeaveTheirDataToEtcd(t *testing.T) {
@@ -172,6 +200,59 @@ func TestFiveMembersThatWereAddedSurviveTheLossOfTwo(t *testing.T) {
 	expect(t, "the data", nodes[4].awaitKey(ctx, t, "kept"), "yes")
 }
 
+// awaitNoLeader outlasts the lease under which a survivor may still read.
+func (s *server) awaitNoLeader(t *testing.T) {
+	eventually(t, s.url+" has no leader", func() bool { return s.sample(t, "etcd_server_has_leader") == 0 })
+}
+
+func TestASurvivorSavesASnapshotOfAllRegions(t *testing.T) {
+	ctx := begin(t)
+	members := newMembers(t, 3)
+	nodes := startAll(members, flotillaBin, cheapHashes)
+	survivor := nodes[0]
+	for _, boundary := range []string{"etcd/k/key/00050", "etcd/l/"} {
+		(&cluster{Endpoints: []string{members[0].peerURL}}).run(t, "region", "split", "--txn", boundary)
+	}
+	// With one member gone, all writes reach the survivor.
+	nodes[2].kill()
+	survivor.awaitWrite(ctx, t)
+	fill(ctx, survivor, 100)
+	fillBulk(ctx, survivor, 2)
+	survivor.awaitApplied(ctx, t)
+	survivor.requireLogin(ctx)
+	asRoot := survivor.logIn(ctx, "root")
+	asApp := survivor.logIn(ctx, "app")
+	survivor.put(asRoot, "key/00001", "the last write", 0)
+	want := must(survivor.list(asRoot, 0))
+	nodes[1].kill()
+	survivor.awaitNoLeader(t)
+
+	_, err := must(survivor.Snapshot(asApp, &pb.SnapshotRequest{})).Recv()
+	expectRefusal(t, "the snapshot of a user", err, codes.PermissionDenied, "permission denied")
+	back := newMember(t)
+	back.restore(survivor.saveSnapshotAs(asRoot, t))
+	restored := back.start(etcdBin)
+	atRestored := restored.logIn(ctx, "root")
+	expectKeys(t, must(restored.list(atRestored, 0)), want)
+	expect(t, "leases", len(restored.leases(atRestored)), 2)
+}
+
+func TestASurvivorWithoutACopySaysSo(t *testing.T) {
+	ctx := begin(t)
+	members := newMembers(t, 1)
+	first := startAll(members, flotillaBin)[0]
+	(&cluster{Endpoints: []string{members[0].peerURL}}).run(t, "config", "set", "max_replicas=1", "region_schedule_limit=0")
+	first.put(ctx, "only at the first member", "", 0)
+	added := newcomer(members)
+	first.add(ctx, added)
+	survivor := added.start(flotillaBin, "--initial-cluster-state=existing")
+	first.kill()
+	survivor.awaitNoLeader(t)
+
+	_, err := must(survivor.Snapshot(ctx, &pb.SnapshotRequest{})).Recv()
+	expectRefusal(t, "a snapshot", err, codes.FailedPrecondition, "lacks a replica")
+}
+
 func TestASurvivorIsForcedToBeANewCluster(t *testing.T) {
 	ctx := begin(t)
 	members := newMembers(t, 3)
@@ -181,10 +262,6 @@ func TestASurvivorIsForcedToBeANewCluster(t *testing.T) {
 	nodes[0].awaitWrite(ctx, t)
 	nodes[0].put(ctx, "kept", "yes", 0)
 	nodes[1].kill()
-	// For a moment, the survivor may still read under its lease.
-	eventually(t, "the survivor has no leader", func() bool { return nodes[0].sample(t, "etcd_server_has_leader") == 0 })
-	_, err := must(nodes[0].Snapshot(ctx, &pb.SnapshotRequest{})).Recv()
-	expectRefusal(t, "a snapshot", err, codes.FailedPrecondition, "--force-new-cluster")
 	nodes[0].kill()
 
 	survivor := members[0].spawn(flotillaBin, "--force-new-cluster")

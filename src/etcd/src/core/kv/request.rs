@@ -15,7 +15,7 @@ use crate::core::keys::{self, PRESENT};
 use crate::core::state::accounts::StoredAccounts;
 use crate::core::state::draft::{Draft, Progress};
 use crate::core::state::lease::Lease;
-use crate::core::state::record::{Head, value_row};
+use crate::core::state::record::Head;
 use crate::core::state::stored::StoredKv;
 use crate::core::state::view::View;
 use crate::core::store::PAGE_PAIRS_FIRST;
@@ -267,9 +267,7 @@ async fn import(draft: &mut Draft, step: &Import) -> Result<Progress> {
         Import::Keys { kvs, .. } => {
             for kv in kvs {
                 check_imported(kv)?;
-                let kv = &StoredKv::from(kv.clone());
-                draft.add_to_totals(kv);
-                draft.set(value_row(&kv.key, Some(kv)));
+                draft.import(kv.clone().into())?;
                 if kv.lease != 0 {
                     draft.set((keys::attachment(kv.lease, &kv.key), Some(PRESENT)));
                 }

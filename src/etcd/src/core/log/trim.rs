@@ -13,6 +13,7 @@ use super::tail::Tail;
 use crate::core::error::Result;
 use crate::core::keys::{BLOB, EVENTS, FREED, LOG_START, Position, ROWS, SUMMARY, TRIMMED};
 use crate::core::state::record::{Head, freed_blobs, position_of};
+use crate::core::state::stored::BlobId;
 use crate::core::state::view::Base;
 use crate::core::store::{Row, Scanner, Transaction, read};
 
@@ -154,7 +155,8 @@ impl Sweep<'_> {
                 return Ok(key);
             }
             if let Some(list) = lists.remove(&key) {
-                rows.extend(freed_blobs(&key, list)?.iter().map(|id| (id.key(), None)));
+                let freed = freed_blobs(&key, list)?.into_iter().flat_map(BlobId::keys);
+                rows.extend(freed.map(|key| (key, None)));
             }
             rows.push((key, None));
         }

@@ -3,7 +3,7 @@
 //! A key whose blob is lost gets the newest of its values that the log still has, as if the later
 //! puts had been lost. If there is none, its row keeps the mark [`BlobId::LOST`], and is set aside.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -79,6 +79,11 @@ async fn restore_values(session: &mut Session) -> Result {
                 }
             }
             versions.extend(part.blobs.0.iter().map(|(id, blob)| blob.with_blob(*id)));
+            for version in part.pieces.versions() {
+                if is_whole(session, version).await? {
+                    versions.push(version.clone());
+                }
+            }
         }
         versions.sort_by_key(|version| version.mod_revision);
         let stored = rows_of(session, &versions).await?;
@@ -94,24 +99,31 @@ async fn restore_values(session: &mut Session) -> Result {
     Ok(())
 }
 
+/// Whether the log has all pieces of the value of a version.
+async fn is_whole(session: &mut Session, version: &StoredKv) -> Result<bool> {
+    let found = read_blobs(&*session.snapshot().await?, Vec::from_iter(version.blob)).await?;
+    Ok(found.value_of(version).is_some())
+}
+
 /// Deletes the blobs that no row names.
 async fn delete_unused(session: &mut Session) -> Result {
     let mut unread = Unread::new((LOG_START, LOG_END));
     while let Some(pairs) = session.next_page(&mut unread).await? {
-        let mut deletions = Vec::new();
+        let mut deletions = BTreeSet::new();
         let mut versions = Vec::new();
         for (key, value) in pairs {
             let Some((_, part)) = read_part(&key, &value)? else { continue };
             versions.extend(part.blobs.0.iter().map(|(id, blob)| blob.with_blob(*id)));
+            versions.extend(part.pieces.versions().cloned());
         }
         let stored = rows_of(session, &versions).await?;
         for version in &versions {
             let is_used = stored.get(&version.key).is_some_and(|row| row.blob == version.blob);
             if !is_used {
-                deletions.extend(version.blob.map(|id| (id.key(), None)));
+                deletions.extend(version.blob.into_iter().flat_map(BlobId::keys));
             }
         }
-        session.write(deletions).await?;
+        session.write(deletions.into_iter().map(|key| (key, None)).collect()).await?;
     }
     Ok(())
 }

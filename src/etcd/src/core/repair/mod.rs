@@ -227,6 +227,9 @@ impl Repairer {
         if totals.has_blobs {
             head.mark_blobs();
         }
+        if totals.has_pieces {
+            head.mark_pieces();
+        }
         let accounts = accounts::salvage(&*txn, &self.accounts.stored, &mut head).await?;
         require(head.is_valid(), Error::Limit("the revision cannot rise further".to_owned()))?;
 

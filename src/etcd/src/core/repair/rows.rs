@@ -25,6 +25,7 @@ pub(super) struct Totals {
     pub(super) bytes: u64,
     pub(super) leases: u64,
     pub(super) has_blobs: bool,
+    pub(super) has_pieces: bool,
 }
 
 pub(super) async fn rebuild(session: &mut Session, floor: &mut Floor) -> Result<Totals> {
@@ -98,6 +99,7 @@ async fn attach_keys(session: &mut Session, floor: &mut Floor, totals: &mut Tota
             totals.keys += 1;
             totals.bytes += kv.data_bytes();
             totals.has_blobs |= kv.blob.is_some();
+            totals.has_pieces |= kv.blob.is_some_and(BlobId::has_pieces);
             if kv.lease != 0 {
                 leases.insert(kv.lease);
                 rows.push((keys::attachment(kv.lease, &kv.key), Some(PRESENT)));

@@ -19,7 +19,7 @@ const REQUESTS_MAX: usize = 4;
 
 /// Reads blobs with one request. Those that are missing or unreadable are left out.
 pub(crate) async fn read_blobs(txn: &dyn Transaction, ids: Vec<BlobId>) -> Result<Blobs> {
-    let keys = ids.iter().map(|id| id.key()).collect();
+    let keys = ids.iter().flat_map(|id| id.keys()).collect();
     let bytes = ids.iter().map(|id| id.value_bytes()).sum();
     let mut parts = Record::default();
     for (key, value) in txn.get_large(keys, bytes).await? {

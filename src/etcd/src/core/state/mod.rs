@@ -14,6 +14,7 @@ pub(super) mod kept;
 pub(super) mod lease;
 pub(super) mod meter;
 mod offline;
+mod pieces;
 pub(super) mod record;
 pub(super) mod stored;
 pub(super) mod view;

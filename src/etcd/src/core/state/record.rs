@@ -10,6 +10,7 @@ use client::core::txn::physical_ms;
 use prost::Message;
 
 use super::deletion::Deletion;
+use super::pieces::{self, Pieces};
 use super::stored::{BlobId, Blobs, StoredEvent, StoredKv};
 use crate::core::error::{Error, Result};
 use crate::core::keys::{
@@ -24,7 +25,9 @@ const FIRST_FORMAT: u32 = 1;
 /// it does not know, so none serves data whose passwords it would not ask for.
 const SECOND_FORMAT: u32 = 2;
 /// They get this one with their first blob.
-pub(crate) const FORMAT: u32 = 3;
+const THIRD_FORMAT: u32 = 3;
+/// They get this one with the first blob that has several pieces.
+const FORMAT: u32 = 4;
 /// What a row weighs beyond its bytes. An event counts once for each row that it may change.
 pub(super) const ITEM_WEIGHT: u64 = 256;
 const RECORD_WEIGHT: u64 = 1024;
@@ -157,11 +160,15 @@ impl Head {
     }
 
     pub(crate) fn mark_blobs(&mut self) {
+        self.format = self.format.max(THIRD_FORMAT);
+    }
+
+    pub(crate) fn mark_pieces(&mut self) {
         self.format = FORMAT;
     }
 
     pub(crate) fn may_have_blobs(&self) -> bool {
-        self.format == FORMAT
+        self.format >= THIRD_FORMAT
     }
 
     pub(crate) fn begin_deletion(&mut self) {
@@ -309,9 +316,9 @@ pub(crate) fn encode<'a>(
     let freed_parts = encode_list(FREED_TAG, &freed, part_bytes.min(FREED_PART_BYTES));
 
     let mut pairs = Vec::new();
-    for (id, blob) in blobs {
-        let part = Part { blob: Some(blob.clone()), ..Part::default() };
-        pairs.push((id.key(), part.encode_to_vec().into()));
+    for (key, piece) in blobs.into_iter().flat_map(|(id, blob)| pieces::cut(*id, blob)) {
+        let part = Part { blob: Some(piece), ..Part::default() };
+        pairs.push((key, part.encode_to_vec().into()));
     }
     for (kind, parts) in [(EVENTS, event_parts), (FREED, freed_parts), (ROWS, row_parts)] {
         pairs.reserve(parts.len());
@@ -345,6 +352,8 @@ pub(crate) struct Record {
     pub(crate) events: Vec<StoredEvent>,
     /// The large values that its events have put.
     pub(crate) blobs: Blobs,
+    /// It is empty once all parts were added.
+    pub(crate) pieces: Pieces,
     /// The changes of rows that do not follow from the events.
     pub(crate) other_rows: Vec<Row>,
     /// The weight of the events.
@@ -387,10 +396,15 @@ impl Record {
     }
 
     fn add_blob(&mut self, key: &[u8], position: Position, blob: StoredKv) -> Result {
+        if let Some(id) = blob.blob {
+            let whole = self.pieces.add(id, key, blob).map_err(|_| not_of_gateway(key))?;
+            self.blobs.0.extend(whole.map(|whole| (id, whole)));
+            return Ok(());
+        }
         let number = keys::part_number(key).ok_or_else(|| not_of_gateway(key))?;
         let id = BlobId::new(position, number, &blob.value);
         let is_valid = blob.fits(position) && blob.is_valid() && !blob.value.is_empty();
-        if !is_valid || id.key() != key {
+        if !is_valid || !id.keys().eq([key]) {
             return Err(not_of_gateway(key));
         }
         self.blobs.0.insert(id, blob);

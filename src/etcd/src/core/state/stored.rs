@@ -1,7 +1,8 @@
 //! Keys and events as rows and records have them: a large value is replaced by the id of its blob.
 //!
 //! A *blob* is a part of the record that has put the value. The event, the key's row, and the next
-//! event of that key all name this one copy.
+//! event of that key all name this one copy. A blob that exceeds one value of a store is cut into
+//! `pieces`.
 //!
 //! # Invariants
 //! 1. A blob never changes, and belongs to one version of one key.
@@ -22,6 +23,8 @@ use crate::core::limits::{KEY_BYTES_MAX, STORED_NUMBER_MAX, VALUE_BYTES_MAX};
 // The tags of the two fields of a `StoredKv` that can stand for its value.
 const VALUE_TAG: u32 = 5;
 const BLOB_TAG: u32 = 100;
+/// An id with more further pieces is damaged.
+const FURTHER_PIECES_MAX: u32 = 255;
 
 /// The place and the size of a large value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Message)]
@@ -35,24 +38,52 @@ pub(crate) struct BlobId {
     number: u32,
     #[prost(uint32, tag = 4)]
     value_bytes: u32,
+    /// The number of pieces after the first; since format 4.
+    #[prost(uint32, tag = 5)]
+    further_pieces: u32,
 }
 
 impl BlobId {
     /// With this id a repair marks a row whose blob is gone. No record has its position.
     pub(crate) const LOST: BlobId =
-        BlobId { first_revision: 0, sequence: 0, number: 0, value_bytes: 0 };
+        BlobId { first_revision: 0, sequence: 0, number: 0, value_bytes: 0, further_pieces: 0 };
 
     pub(crate) fn new(position: Position, number: usize, value: &[u8]) -> BlobId {
         let Position { first_revision, sequence } = position;
-        BlobId { first_revision, sequence, number: number as u32, value_bytes: value.len() as u32 }
+        let number = number as u32;
+        let value_bytes = value.len() as u32;
+        BlobId { first_revision, sequence, number, value_bytes, further_pieces: 0 }
+    }
+
+    /// The id of the same value in pieces of at most this size.
+    pub(crate) fn cut(self, piece_bytes_max: usize) -> BlobId {
+        let pieces = self.value_bytes().div_ceil(piece_bytes_max).max(1);
+        BlobId { further_pieces: pieces as u32 - 1, ..self }
+    }
+
+    pub(crate) fn has_pieces(self) -> bool {
+        self.further_pieces > 0
+    }
+
+    pub(crate) fn piece_count(self) -> usize {
+        1 + self.further_pieces.min(FURTHER_PIECES_MAX) as usize
+    }
+
+    fn is_valid(self) -> bool {
+        self.value_bytes() <= VALUE_BYTES_MAX && self.further_pieces <= FURTHER_PIECES_MAX
     }
 
     pub(crate) fn position(self) -> Position {
         Position { first_revision: self.first_revision, sequence: self.sequence }
     }
 
-    pub(crate) fn key(self) -> Bytes {
-        self.position().part(BLOB, self.number as usize)
+    /// The keys of its pieces, in their order.
+    pub(crate) fn keys(self) -> impl Iterator<Item = Bytes> {
+        let first = self.position().part(BLOB, self.number as usize);
+        (0..self.piece_count()).map(move |piece| match piece {
+            0 => first.clone(),
+            _ => [&first[..], format!("+{piece:02x}").as_bytes()].concat().into(),
+        })
     }
 
     pub(crate) fn value_bytes(self) -> usize {
@@ -103,8 +134,7 @@ impl StoredKv {
     /// Whether a key that exists can have these fields.
     pub(crate) fn is_valid(&self) -> bool {
         let numbers = [self.create_revision, self.mod_revision, self.version];
-        let is_valid_blob =
-            |id: BlobId| self.value.is_empty() && id.value_bytes() <= VALUE_BYTES_MAX;
+        let is_valid_blob = |id: BlobId| self.value.is_empty() && id.is_valid();
         numbers.iter().all(|number| (1..=STORED_NUMBER_MAX).contains(number))
             && self.blob.is_none_or(is_valid_blob)
     }

@@ -115,7 +115,11 @@ impl View {
         position: HistoryPosition,
         limits: &Limits,
     ) -> Result<View> {
-        let txn = &store.begin(position).await?;
+        View::read(&store.begin(position).await?, limits).await
+    }
+
+    /// The state in a snapshot.
+    pub(crate) async fn read(txn: &Arc<dyn Transaction>, limits: &Limits) -> Result<View> {
         let mut view = View::new(Base::read(Arc::clone(txn)).await?, limits);
         let head = view.head;
         // The trim keeps this summary, and a restore writes it after the rows of all keys.

@@ -243,7 +243,9 @@ impl Writer {
         prefetch_values(&view, &batch.valued_keys).await?;
         view.head = view.head.next(place.moment, self.tail.writer, place.turn_bits);
         view.stamped_by = place.moment.stamped_by;
-        Ok(Some(Draft::new(view, &self.tail.limits)))
+        let mut draft = Draft::new(view, &self.tail.limits);
+        draft.has_older_gateways = self.tail.store.admits_previous_release();
+        Ok(Some(draft))
     }
 
     /// Settles a batch that has changed nothing. No commit shows that its view was the newest.

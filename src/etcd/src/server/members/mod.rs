@@ -62,6 +62,10 @@ impl Members {
         self.registration.known()
     }
 
+    pub(super) fn is_learner(&self) -> bool {
+        self.known().roster.get(self.own_id()).is_ok_and(|own| own.member.is_learner)
+    }
+
     /// The id of the member that counts as the leader; 0 without a cluster.
     pub(super) fn leader(&self, known: &Known) -> u64 {
         match self.gateway.is_cut_off() {

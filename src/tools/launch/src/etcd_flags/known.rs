@@ -10,7 +10,7 @@ const TRANSLATED: &[&str] = &[
     "cert-file", "key-file", "trusted-ca-file", "client-cert-auth", "auto-tls",
     "peer-cert-file", "peer-key-file", "peer-trusted-ca-file", "peer-client-cert-auth",
     "peer-cert-allowed-cn", "peer-auto-tls", "self-signed-cert-validity", "cipher-suites",
-    "tls-min-version",
+    "tls-min-version", "client-crl-file", "peer-crl-file",
     "auth-token", "auth-token-ttl", "bcrypt-cost",
     "max-txn-ops", "max-request-bytes", "quota-backend-bytes",
     "auto-compaction-mode", "auto-compaction-retention", "watch-progress-notify-interval",
@@ -59,11 +59,6 @@ pub(super) const ON: &[&str] = &["true", "True", "TRUE", "t", "T", "1"];
 pub(super) const OFF: &[&str] = &["false", "False", "FALSE", "f", "F", "0"];
 
 pub(super) const REFUSALS: &[Refusal] = &[
-    Refusal {
-        flags: &["client-crl-file", "peer-crl-file"],
-        harmless: &[],
-        reason: "Flotilla reads no revocation lists, so it would admit revoked certificates",
-    },
     Refusal {
         flags: &["client-cert-allowed-hostname", "client-cert-allowed-cn"],
         harmless: &[],

@@ -143,7 +143,7 @@ fn what_cannot_work_or_would_protect_less_is_refused_by_name() {
         ("--data-dir --name a", "--data-dir: it needs a value"),
         ("gateway start", "'gateway' is not a flag"),
         ("--name a ETCD_NAME=a", "ETCD_NAME and --name are both given"),
-        ("ETCD_CLIENT_CRL_FILE=a", "ETCD_CLIENT_CRL_FILE: Flotilla reads no revocation lists"),
+        ("ETCD_HOST_WHITELIST=a", "ETCD_HOST_WHITELIST: Flotilla has no list of hosts"),
         ("--listen-client-urls https://a:1 --auto-tls --client-cert-auth", "--trusted-ca-file"),
         ("--listen-peer-urls https://a:1 --peer-auto-tls --peer-client-cert-auth", "https needs"),
         ("--listen-client-urls unix://a:1", "no Unix sockets"),

@@ -84,6 +84,10 @@ fn translate_clients(
     }
     translation.copy("cert_file", "cert-file")?;
     translation.copy("key_file", "key-file")?;
+    // Without an authority, etcd asks for no certificate that a list could revoke.
+    if flags.text("trusted-ca-file")?.is_some() {
+        translation.copy("crl_file", "client-crl-file")?;
+    }
     translation.copy("trusted_ca_file", "trusted-ca-file")
 }
 
@@ -100,6 +104,7 @@ fn translate_peers(
         translation.copy("cert_path", "peer-cert-file")?;
         translation.copy("key_path", "peer-key-file")?;
         translation.copy("ca_path", "peer-trusted-ca-file")?;
+        translation.copy("crl_path", "peer-crl-file")?;
         translation.set("cert_allowed_cn", allowed_names, "peer-cert-allowed-cn");
         return Ok(true);
     }

@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use admin::{Admin, CALL_TIMEOUT};
 use admission::{NodeRole, Port};
+use etcd::server::{OfNode, OpenReplicas, ScanReplicas, serve_in_node};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use proto::flotillapb::HistoryRequest;
+use server::LocalReplicas;
 use slog::{Logger, error};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -81,15 +83,12 @@ pub(super) async fn run(
             }
         }
         let shared = Port::Shared(port.clone());
-        let preparation = prepare(node.clone(), log.clone()).boxed();
+        let of_node = OfNode {
+            preparation: prepare(node.clone(), log.clone()).boxed(),
+            replicas: open_replicas(node.replicas.clone()),
+        };
         let config = options.gateway.clone();
-        let serving = etcd::server::serve_after(
-            preparation,
-            config,
-            shared,
-            log.clone(),
-            stop.clone().boxed(),
-        );
+        let serving = serve_in_node(of_node, config, shared, log.clone(), stop.clone().boxed());
         let on_own_threads = move || crate::gateway::on_own_threads(serving);
         let ended = tokio::task::spawn_blocking(on_own_threads).await.map_err(Error::failed)??;
         if !is_on_demand {
@@ -103,6 +102,14 @@ pub(super) async fn run(
     port.go_without(NodeRole::Gateway);
     stop.await;
     Ok(())
+}
+
+fn open_replicas(replicas: LocalReplicas) -> OpenReplicas {
+    Arc::new(move |range| {
+        let snapshot = replicas.snapshot(&range.start, &range.end)?;
+        let scan: ScanReplicas = Arc::new(move |options| snapshot.scan(options));
+        Ok(scan)
+    })
 }
 
 /// Runs the adoption on a thread of its own, until it ends or this is dropped.

@@ -2,7 +2,8 @@
 //! one memory budget.
 //!
 //! It only composes the roles. Each keeps its threads and the format of its directory, and calls
-//! the others by gRPC, through the [shared port](admission::SharedPort).
+//! the others by gRPC, through the [shared port](admission::SharedPort). Only for a snapshot
+//! without a majority does the gateway read the store's replicas directly.
 //!
 //! - `options` derives the settings of the roles from the node's `own_settings`.
 //! - `identity` finds the node's address and its name, and `state` is what else it remembers.
@@ -146,9 +147,10 @@ async fn run_store(
         () = &mut stop => return Ok(()),
     }
     let config = node.options.store.clone();
+    let replicas = node.replicas.clone();
     let on_ready =
         Box::new(move |ready: &Ready| node.store.send_modify(|store| *store = Some(ready.clone())));
-    match server::run_store_in_node(config, port, on_ready, stop, log).await {
+    match server::run_store_in_node(config, port, replicas, on_ready, stop, log).await {
         // A node that was removed must not be restarted by a supervisor.
         Err(error @ RunError::Scheduler(SchedulerError::Removed(_))) => {
             Err(Error::Invalid(error.to_string()))

@@ -41,6 +41,8 @@ declare! {
         /// Whether TLS checks certificates; false: it only encrypts, with cert_path and key_path,
         /// and admits everybody.
         verify_peers: bool = true;
+        /// Revocation list for the certificates of callers at `addr`, PEM or DER; empty: none.
+        crl_path: PathBuf = PathBuf::new();
         /// Maximum concurrent calls on one connection; further calls wait.
         streams_per_connection_max: u32 = 8192, min = 1;
     }
