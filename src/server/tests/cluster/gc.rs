@@ -319,6 +319,11 @@ async fn a_region_whose_locks_cannot_be_read_is_in_the_status_until_they_can() {
     let lock = Lock::new(LockKind::Lock, key(0), 1.into(), 0);
     damage.put(Cf::Lock, unencoded.clone(), lock.encode());
     cluster.engine(store).write(&damage).unwrap();
+    // The region's summary does not know of the damage. After a real lock it says that the region
+    // may hold locks, and the damaged one keeps it so.
+    let mut txn = client.begin(TxnOptions::optimistic().two_phase()).await.unwrap();
+    txn.put(key(1), "locked").await.unwrap();
+    txn.commit().await.unwrap();
     gc(&cluster, Some(Change::SafePoint(client.timestamp().await.unwrap()))).await;
     let stuck = async || cluster.status(store).await.stuck_work.pop();
     let work =
