@@ -94,8 +94,11 @@ impl Files {
         }
     }
 
-    pub(crate) fn with_access_of(&self, other: &Files) -> Files {
-        Files { access: other.access.clone(), ..self.clone() }
+    /// The rules are the file of access and the list of revoked certificates.
+    pub(crate) fn with_rules_of(&self, other: &Files) -> Files {
+        let access = other.access.clone();
+        let revocations = other.revocations.clone();
+        Files { access, revocations, ..self.clone() }
     }
 }
 

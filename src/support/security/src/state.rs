@@ -87,7 +87,7 @@ impl Tls {
         }
         let Err(error) = self.replace(files.clone()) else { return Ok(true) };
         // A mistake in the rules must not hold back a renewal, nor the reverse.
-        for part in [files.with_access_of(&old), old.with_access_of(files)] {
+        for part in [files.with_rules_of(&old), old.with_rules_of(files)] {
             if part != old && part != *files && self.replace(part).is_ok() {
                 break;
             }
@@ -97,7 +97,12 @@ impl Tls {
 
     fn replace(&self, files: Files) -> Result<(), SecurityError> {
         let new = credentials(files, &self.config, self.holder, &self.protocols)?;
-        if self.holder.calls_its_kind() && self.current.read().verify().is_ok() {
+        let current = self.current.read();
+        // New rules count even if they revoke the own certificate.
+        let is_renewal = new.files.with_rules_of(&current.files) != current.files;
+        let was_valid = current.verify().is_ok();
+        drop(current);
+        if self.holder.calls_its_kind() && is_renewal && was_valid {
             new.verify()?;
         }
         *self.current.write() = new;

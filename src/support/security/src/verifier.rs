@@ -4,7 +4,8 @@
 //! it is told otherwise:
 //!
 //! - A *pinned* certificate is itself one of the trusted authorities. It needs no signature, but
-//!   its validity, its usage and its hosts are checked.
+//!   its validity, its usage and its hosts are checked. Unless it is a real authority, nothing
+//!   that it has signed is trusted.
 //! - A certificate of X.509 *version 1* has no extensions, and so names no host. A client may have
 //!   one, if a trusted authority without name constraints has signed it directly.
 //!
@@ -17,7 +18,8 @@ use tokio_rustls::rustls::client::danger::{
 };
 use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
 use tokio_rustls::rustls::crypto::{
-    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key,
+    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+    verify_tls13_signature_with_raw_key,
 };
 use tokio_rustls::rustls::pki_types::{
     CertificateDer, ServerName, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime,
@@ -42,8 +44,29 @@ pub(crate) struct Verifier {
     /// As in etcd, they apply only to callers.
     revocations: Revocations,
     algorithms: WebPkiSupportedAlgorithms,
+    subjects: Vec<DistinguishedName>,
+    /// It is `None` if all trusted certificates are merely pinned.
+    chains: Option<Chains>,
+}
+
+/// The verifiers of rustls, for the certificates that authorities have issued.
+#[derive(Debug)]
+struct Chains {
     of_clients: Arc<dyn ClientCertVerifier>,
     of_servers: Arc<WebPkiServerVerifier>,
+}
+
+impl Chains {
+    fn new(issuers: RootCertStore, provider: Arc<CryptoProvider>) -> Result<Chains, Error> {
+        let roots = Arc::new(issuers);
+        let failed = |error: &dyn std::error::Error| Error::General(error.to_string());
+        let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
+        let servers = WebPkiServerVerifier::builder_with_provider(roots, provider);
+        Ok(Chains {
+            of_clients: clients.build().map_err(|error| failed(&error))?,
+            of_servers: servers.build().map_err(|error| failed(&error))?,
+        })
+    }
 }
 
 impl Verifier {
@@ -52,21 +75,21 @@ impl Verifier {
         revocations: Revocations,
         provider: Arc<CryptoProvider>,
     ) -> Result<Verifier, Error> {
-        let mut roots = RootCertStore::empty();
+        let mut all = RootCertStore::empty();
+        let mut issuers = RootCertStore::empty();
         for authority in &authorities {
-            roots.add(authority.clone())?;
+            all.add(authority.clone())?;
+            if may_issue(&parse(authority)?) {
+                issuers.add(authority.clone())?;
+            }
         }
-        let roots = Arc::new(roots);
-        let failed = |error: &dyn std::error::Error| Error::General(error.to_string());
-        let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-        let servers = WebPkiServerVerifier::builder_with_provider(roots, provider.clone());
-        Ok(Verifier {
-            authorities,
-            revocations,
-            algorithms: provider.signature_verification_algorithms,
-            of_clients: clients.build().map_err(|error| failed(&error))?,
-            of_servers: servers.build().map_err(|error| failed(&error))?,
-        })
+        let algorithms = provider.signature_verification_algorithms;
+        let chains = (!issuers.is_empty()).then(|| Chains::new(issuers, provider)).transpose()?;
+        Ok(Verifier { authorities, revocations, algorithms, subjects: all.subjects(), chains })
+    }
+
+    fn chains(&self) -> Result<&Chains, Error> {
+        self.chains.as_ref().ok_or(CertificateError::UnknownIssuer.into())
     }
 
     fn is_pinned(&self, certificate: &CertificateDer<'_>) -> bool {
@@ -79,7 +102,8 @@ impl Verifier {
         let mut refusal = CertificateError::UnknownIssuer;
         for authority in self.authorities.iter().flat_map(|der| parse(der)) {
             let is_issuer = authority.subject().as_raw() == certificate.issuer().as_raw();
-            if !is_issuer || !matches!(authority.name_constraints(), Ok(None)) {
+            let is_unconstrained = matches!(authority.name_constraints(), Ok(None));
+            if !is_issuer || !is_unconstrained || !may_issue(&authority) {
                 continue;
             }
             let known = self.algorithms.all.iter().copied();
@@ -97,6 +121,16 @@ fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Error> {
     match X509Certificate::from_der(der) {
         Ok(([], certificate)) => Ok(certificate),
         _ => Err(CertificateError::BadEncoding.into()),
+    }
+}
+
+/// rustls takes every trusted certificate for an authority. One that does not say what it is counts
+/// as one only if it has signed itself.
+fn may_issue(trusted: &X509Certificate<'_>) -> bool {
+    match trusted.basic_constraints() {
+        Ok(Some(constraints)) => constraints.value.ca,
+        Ok(None) => trusted.subject().as_raw() == trusted.issuer().as_raw(),
+        Err(_) => false,
     }
 }
 
@@ -150,7 +184,7 @@ fn check_pinned(
 
 impl ClientCertVerifier for Verifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.of_clients.root_hint_subjects()
+        &self.subjects
     }
 
     fn verify_client_cert(
@@ -173,7 +207,7 @@ impl ClientCertVerifier for Verifier {
                 ))
             })?;
         } else {
-            return self.of_clients.verify_client_cert(own, intermediates, now);
+            return self.chains()?.of_clients.verify_client_cert(own, intermediates, now);
         }
         Ok(ClientCertVerified::assertion())
     }
@@ -185,7 +219,7 @@ impl ClientCertVerifier for Verifier {
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let Some(certificate) = parse_version_1(own) else {
-            return self.of_clients.verify_tls12_signature(message, own, signed);
+            return verify_tls12_signature(message, own, signed, &self.algorithms);
         };
         let of_scheme = self.algorithms.mapping.iter().filter(|(it, _)| *it == signed.scheme);
         let algorithms = of_scheme.flat_map(|(_, algorithms)| algorithms.iter().copied());
@@ -202,7 +236,7 @@ impl ClientCertVerifier for Verifier {
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let Some(certificate) = parse_version_1(own) else {
-            return self.of_clients.verify_tls13_signature(message, own, signed);
+            return verify_tls13_signature(message, own, signed, &self.algorithms);
         };
         let key = SubjectPublicKeyInfoDer::from(certificate.public_key().raw);
         verify_tls13_signature_with_raw_key(message, &key, signed, &self.algorithms)
@@ -223,7 +257,13 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if !self.is_pinned(own) {
-            return self.of_servers.verify_server_cert(own, intermediates, name, ocsp, now);
+            return self.chains()?.of_servers.verify_server_cert(
+                own,
+                intermediates,
+                name,
+                ocsp,
+                now,
+            );
         }
         check_pinned(own, now, |usage| usage.server_auth)?;
         verify_server_name(&ParsedCertificate::try_from(own)?, name)?;
@@ -236,7 +276,7 @@ impl ServerCertVerifier for Verifier {
         own: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.of_servers.verify_tls12_signature(message, own, signed)
+        verify_tls12_signature(message, own, signed, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -245,7 +285,7 @@ impl ServerCertVerifier for Verifier {
         own: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.of_servers.verify_tls13_signature(message, own, signed)
+        verify_tls13_signature(message, own, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -140,6 +140,20 @@ func TestOneSelfSignedCertificateServesAllSidesInTLS13(t *testing.T) {
 	}
 }
 
+func TestAPinnedCertificateIssuesNoOthers(t *testing.T) {
+	begin(t)
+	m := newMember(t)
+	k := keyring{t, t.TempDir()}
+	k.selfSign("ca", "")
+	k.sign("own", "ca", "1", m.hostExtension(), "basicConstraints=CA:FALSE")
+	k.sign("version1", "own", "1")
+	k.sign("version3", "own", "1", m.hostExtension())
+	k.start(m, "own", "own")
+	for name, want := range map[string]bool{"own": true, "version1": false, "version3": false} {
+		expect(t, name, admits(t, m.clientURL, k.client(name, tls.VersionTLS13)), want)
+	}
+}
+
 func TestRevokedCertificatesAreRefusedWithoutARestart(t *testing.T) {
 	begin(t)
 	m := newMember(t)
@@ -156,7 +170,8 @@ func TestRevokedCertificatesAreRefusedWithoutARestart(t *testing.T) {
 		expect(t, "the other certificate", admits(t, address, k.client("second", tls.VersionTLS13)), true)
 	}
 
-	k.revoke("ca", "second")
+	// A list counts even if it names the member's own certificate.
+	k.revoke("ca", "second", "member")
 	k.openssl("crl -in revoked.crl -outform DER -out revoked.der")
 	check(os.Rename(k.file("revoked.der"), k.file("revoked.crl")))
 	for _, address := range ports {
