@@ -1,6 +1,6 @@
 //! Decides which member's data a new cluster adopts, when etcd has left data on its machines.
 //!
-//! Every member decides alone, from the same descriptions ([`EtcdData`]):
+//! Every member decides alone, from its list of members and their descriptions ([`EtcdData`]):
 //!
 //! | field | meaning |
 //! |---|---|
@@ -21,8 +21,12 @@ use crate::core::{Limits, check_imported};
 use crate::snapshot::{EtcdFile, describe_lag};
 
 /// Returns the address of the member that imports, or `None` if no member has data. `members` has
-/// every member's address and data. The error says why no data are safe to take.
-pub fn choose_source(members: &[(String, Option<EtcdData>)]) -> Result<Option<&str>, String> {
+/// every member's address and data, and `learners` the addresses of those that had no vote in etcd.
+/// The error says why no data are safe to take.
+pub fn choose_source<'a>(
+    members: &'a [(String, Option<EtcdData>)],
+    learners: &[String],
+) -> Result<Option<&'a str>, String> {
     let offers: Vec<(&str, &EtcdData)> =
         members.iter().filter_map(|(address, data)| Some((&address[..], data.as_ref()?))).collect();
     let rank = |(address, data): &&(&'_ str, &EtcdData)| {
@@ -43,15 +47,25 @@ pub fn choose_source(members: &[(String, Option<EtcdData>)]) -> Result<Option<&s
         ));
     }
 
-    // etcd acknowledges a write only when it is in the logs of a majority.
-    let mut logged: Vec<u64> = offers.iter().map(|(_, data)| data.logged_index).collect();
-    logged.sort_unstable_by_key(|index| Reverse(*index));
-    let majority = members.len() / 2 + 1;
-    let acknowledged = logged[majority.min(logged.len()) - 1];
-    if acknowledged > newest.applied_index {
+    if may_be_acknowledged_above(newest.applied_index, members, learners) {
         return Err(format!("etcd's newest data are at {source}, but {}", describe_lag(newest)));
     }
     Ok(Some(source))
+}
+
+/// etcd acknowledges a write only when it is in the logs of a majority of the voters. So only
+/// voters that still have their logs can show that it has not.
+fn may_be_acknowledged_above(
+    index: u64,
+    members: &[(String, Option<EtcdData>)],
+    learners: &[String],
+) -> bool {
+    let has_write = |data: &EtcdData| data.logged_index > index;
+    let is_logged = members.iter().any(|(_, data)| data.as_ref().is_some_and(has_write));
+    let may_have_counted = |(address, data): &&(String, Option<EtcdData>)| {
+        learners.contains(address) || data.as_ref().is_none_or(has_write)
+    };
+    is_logged && members.iter().filter(may_have_counted).count() > members.len() / 2
 }
 
 /// Reads all keys of a file, and fails at the first that an import would refuse.
@@ -80,7 +94,7 @@ mod tests {
 
     fn choose(members: &[Option<EtcdData>]) -> Result<Option<String>, String> {
         let members: Vec<_> = ('a'..).map(String::from).zip(members.iter().copied()).collect();
-        choose_source(&members).map(|source| source.map(str::to_owned))
+        choose_source(&members, &[]).map(|source| source.map(str::to_owned))
     }
 
     #[test]
@@ -96,6 +110,14 @@ mod tests {
         for members in [&[data(7, 9), data(7, 8), data(7, 7)][..], &[data(7, 8), None, None]] {
             assert!(choose(members).unwrap_err().contains("start etcd once more"));
         }
+    }
+
+    #[test]
+    fn neither_a_learner_nor_an_empty_member_shows_that_a_write_was_not_acknowledged() {
+        assert!(choose(&[data(7, 8), data(7, 7), None]).is_err());
+        let members = [("a".to_owned(), data(7, 8)), ("b".to_owned(), data(7, 7))];
+        assert_eq!(choose_source(&members, &[]), Ok(Some("a")));
+        assert!(choose_source(&members, &["b".to_owned()]).is_err());
     }
 
     #[test]

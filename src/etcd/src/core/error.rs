@@ -86,8 +86,9 @@ pub enum Error {
     Refused(String),
     /// The member is cut off, and its store's replicas are not of one moment.
     #[error(
-        "without a majority, a snapshot needs a whole copy at this member, but {0}. If the others \
-         are lost for good, restart it with --force-new-cluster, or run `flotilla recover`"
+        "without a majority, this member needs a whole copy, but {0}. Use another survivor, or an \
+         earlier snapshot. `flotilla recover` goes on with what is left, which may lack keys or \
+         mix moments"
     )]
     NoWholeCopy(String),
     #[error("an import has not finished; if it has failed, run `flotilla etcd import` again")]

@@ -74,5 +74,6 @@ pub use self::state::accounts::StoredAccounts;
 pub use self::state::meter::ResultMemory;
 pub use self::state::record::Head;
 pub use self::store::{Append, Page, Row, Space, Store, Transaction};
+pub(crate) use self::survivor::check_whole_copy;
 pub use self::upkeep::{keep_revisions, upkeep};
 pub use self::watch::watch;

@@ -17,6 +17,13 @@ use super::state::view::View;
 use super::store::{PAGE_PAIRS_FIRST, Transaction};
 use crate::api::RangeRequest;
 
+/// Fails unless the replicas have a state that the cluster once had. It needs no gateway.
+pub(crate) async fn check_whole_copy(replicas: &Arc<dyn Transaction>, limits: &Limits) -> Result {
+    let view = View::read(replicas, limits).await.map_err(no_whole_copy)?;
+    check_keys(&view).await.map_err(no_whole_copy)?;
+    check_leases(&view).await.map_err(no_whole_copy)
+}
+
 /// Returns a view that is at least as new as `known`, which is the last one of this gateway.
 pub(super) async fn load(
     replicas: &Arc<dyn Transaction>,
@@ -31,10 +38,14 @@ pub(super) async fn load(
         check_leases(&view).await?;
         Ok(view)
     };
-    loading.await.map_err(|error| match error {
+    loading.await.map_err(no_whole_copy)
+}
+
+fn no_whole_copy(error: Error) -> Error {
+    match error {
         Error::Damaged(reason) => Error::NoWholeCopy(reason),
         error => Error::NoWholeCopy(error.to_string()),
-    })
+    }
 }
 
 /// A replica learns of a commit later than its leader, which may have told the gateway already.

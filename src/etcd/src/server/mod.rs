@@ -53,7 +53,7 @@ use self::link::GrpcNetwork;
 use self::members::Members;
 use self::memory::Budget;
 use self::ports::Ports;
-pub use self::replicas::{OpenReplicas, ScanReplicas};
+pub use self::replicas::{OpenReplicas, ScanReplicas, check_replicas};
 use self::service::{PortKind, Service, Shared};
 use crate::core::{Error, Gateway, Limits, keep_revisions, upkeep};
 

@@ -7,7 +7,9 @@ use client::{Pair, ScanOptions};
 use futures::future::{BoxFuture, ready};
 use tokio::task::spawn_blocking;
 
-use crate::core::{Error, Page, Result, Row, Space, Transaction, successor};
+use crate::core::{
+    Error, Limits, Page, Result, Row, Space, Transaction, check_whole_copy, successor,
+};
 
 /// Takes a snapshot of a range of keys, or says why the store cannot. It may wait for the disk.
 pub type OpenReplicas = Arc<dyn Fn(&ScanOptions) -> Outcome<ScanReplicas> + Send + Sync>;
@@ -15,6 +17,12 @@ pub type OpenReplicas = Arc<dyn Fn(&ScanOptions) -> Outcome<ScanReplicas> + Send
 pub type ScanReplicas = Arc<dyn Fn(&ScanOptions) -> Outcome<Vec<Pair>> + Send + Sync>;
 
 type Outcome<T> = std::result::Result<T, String>;
+
+/// Checks that the replicas have all data under a prefix, and all of one moment.
+pub async fn check_replicas(open: &OpenReplicas, prefix: &str) -> Result {
+    let replicas: Arc<dyn Transaction> = Arc::new(Replicas::open(open, prefix).await?);
+    Box::pin(check_whole_copy(&replicas, &Limits::default())).await
+}
 
 /// A snapshot of the keys under a prefix.
 pub(super) struct Replicas {

@@ -1,45 +1,34 @@
 //! The data directory of a member of etcd that has stopped, or was restored from a snapshot.
 
+use std::fmt::Display;
 use std::io;
 use std::path::Path;
 
-use bytes::Bytes;
 use internal::internalpb::EtcdData;
-use serde::Deserialize;
 
 use super::load::EtcdFile;
+use super::members::{RecordedMember, parse_started, retain_known_to_raft};
 use super::wal::Log;
 
 /// Where the database and the log are within a data directory.
 pub const DATABASE_PATH: &str = "member/snap/db";
 pub const LOG_PATH: &str = "member/wal";
-
-/// A member as etcd records it.
-#[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
-pub struct RecordedMember {
-    pub id: u64,
-    /// It is empty until the member has started.
-    #[serde(default)]
-    pub name: String,
-    #[serde(rename = "peerURLs")]
-    pub peer_urls: Vec<String>,
-}
+/// Raft's snapshots are beside the database.
+const SNAPSHOTS_PATH: &str = "member/snap";
 
 pub struct EtcdDirectory {
     pub database: EtcdFile,
     pub data: EtcdData,
     pub member_id: u64,
-    /// The members that have started, unless the directory does not tell them reliably.
-    pub members: Option<Vec<RecordedMember>>,
+    /// The members that have started; none if the directory does not tell them.
+    pub members: Vec<RecordedMember>,
 }
 
 impl EtcdDirectory {
     /// Reads the whole database, and changes nothing.
     pub fn open(dir: &Path, log_dir: &Path) -> io::Result<EtcdDirectory> {
         let database = EtcdFile::open_unused(&dir.join(DATABASE_PATH))?;
-        let log = Log::read(log_dir).map_err(|error| {
-            io::Error::other(format!("its write-ahead log cannot be read ({error})"))
-        })?;
+        let log = Log::read(log_dir).map_err(unreadable_log)?;
         let data = EtcdData {
             cluster_id: log.metadata.cluster_id,
             revision: database.revision,
@@ -48,23 +37,35 @@ impl EtcdDirectory {
             is_restored: !log.has_run,
             is_of_version_3_4: !database.has_term,
         };
-        // A restore by version 3.4 leaves the members of the earlier cluster in the database.
         let members = if data.is_restored {
-            started_members(&log.added_members)
-        } else if data.is_of_version_3_4 {
-            None
+            // Version 3.4 puts the members of a restored cluster only into the log.
+            let added = Vec::from_iter(log.member_changes.into_iter().map(|added| added.context));
+            parse_started(&added).unwrap_or_default()
         } else {
-            started_members(&database.members)
+            let mut members = parse_started(&database.members).unwrap_or_default();
+            if !database.has_format_version {
+                retain_known_to_raft(&mut members, &dir.join(SNAPSHOTS_PATH), log_dir)
+                    .map_err(unreadable_log)?;
+            }
+            members
         };
         Ok(EtcdDirectory { database, data, member_id: log.metadata.member_id, members })
     }
+
+    /// Whether the member was removed from its cluster. A restore may have given its id to another.
+    pub fn is_removed(&self) -> bool {
+        let id = format!("{:x}", self.member_id);
+        let is_listed = self.members.iter().any(|member| member.id == self.member_id);
+        !is_listed && self.database.removed_members.iter().any(|removed| *removed == id)
+    }
 }
 
-fn started_members(records: &[Bytes]) -> Option<Vec<RecordedMember>> {
-    let parsed = records.iter().map(|json| serde_json::from_slice(json).ok());
-    let mut members: Vec<RecordedMember> = parsed.collect::<Option<_>>()?;
-    members.retain(|member| !member.name.is_empty());
-    Some(members).filter(|members| !members.is_empty())
+/// etcd repairs a log whose last record a power cut has torn.
+fn unreadable_log(cause: impl Display) -> io::Error {
+    io::Error::other(format!(
+        "its write-ahead log cannot be read ({cause}): start etcd once more, and stop it with \
+         SIGTERM"
+    ))
 }
 
 /// Says why the database of a member may lack writes of the log.

@@ -30,8 +30,11 @@ pub struct EtcdFile<F = File> {
     pub(super) applied_index: u64,
     /// Version 3.4 records no term.
     pub(super) has_term: bool,
+    pub(super) has_format_version: bool,
     /// The members in JSON.
     pub(super) members: Vec<Bytes>,
+    /// The ids of the removed members, in hexadecimal digits.
+    pub(super) removed_members: Vec<Bytes>,
     pub revision: i64,
     /// The number of keys at that revision.
     pub keys: u64,
@@ -102,6 +105,7 @@ impl<F: Read + Seek> EtcdFile<F> {
         for name in buckets::COMPACTIONS {
             revision = revision.max(number_in(&meta, name)?.cast_signed());
         }
+        let removed_members = read_bucket(&mut database, buckets::REMOVED_MEMBERS)?;
         let sorted = sorter.finish();
         let mut counted = sorted.merge()?;
         let mut keys = 0;
@@ -112,7 +116,9 @@ impl<F: Read + Seek> EtcdFile<F> {
             versions: sorted.merge()?,
             applied_index: number_in(&meta, buckets::APPLIED_INDEX)?,
             has_term: meta.contains_key(buckets::APPLIED_TERM.as_bytes()),
+            has_format_version: meta.contains_key(buckets::FORMAT_VERSION.as_bytes()),
             members: read_bucket(&mut database, buckets::MEMBERS)?.into_values().collect(),
+            removed_members: removed_members.into_keys().collect(),
             revision,
             keys,
             leases: read_leases(&mut database)?,
@@ -274,6 +280,14 @@ mod tests {
             assert_eq!(file.leases[&LEASE.id], LEASE);
             assert!(std::iter::from_fn(|| file.next_key().unwrap()).eq(kvs));
         }
+    }
+
+    #[test]
+    fn the_last_version_in_a_snapshot_has_its_revision() {
+        let mut file = Cursor::new(saved(&keys(3)));
+        let mut database = BoltReader::open(&mut file).unwrap();
+        let mut sorter = Sorter::new(std::env::temp_dir());
+        assert_eq!(read_versions(&mut database, &mut sorter).unwrap(), 99);
     }
 
     #[test]

@@ -3,7 +3,8 @@
 //! The file is a database of bbolt (`bolt`, `bolt_reader`, `bolt_writer`) with etcd's `buckets`. A
 //! snapshot is such a file, followed by its SHA-256. It has the keys in the order of their
 //! revisions, and a gateway in that of their names, so both `save` and `load` pass a `sorter`.
-//! In a member's `directory`, the `wal` tells whether the file has all its writes.
+//! In a member's `directory`, the `wal` tells whether the file has all its writes, and `members`
+//! who else belongs to its cluster.
 //!
 //! All of this blocks its thread. Tests: in the modules, the fuzz target `etcd_file`, and with etcd
 //! itself in `tests/clients/etcd`.
@@ -14,11 +15,13 @@ mod bolt_writer;
 mod buckets;
 mod directory;
 mod load;
+mod members;
 mod save;
 mod sorter;
 mod wal;
 
 pub(crate) use self::directory::describe_lag;
-pub use self::directory::{DATABASE_PATH, EtcdDirectory, LOG_PATH, RecordedMember};
+pub use self::directory::{DATABASE_PATH, EtcdDirectory, LOG_PATH};
 pub use self::load::EtcdFile;
+pub use self::members::RecordedMember;
 pub use self::save::{Snapshot, SnapshotBuilder};

@@ -1,7 +1,7 @@
 //! Writes the state of one revision as a snapshot, from which etcd can start.
 //!
 //! The snapshot has no history, so its revision counts as compacted. It names no version of its
-//! format either, which each etcd then takes for that of 3.5.
+//! format either, because etcd refuses a newer one than its own. Each takes it for that of 3.5.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -19,6 +19,9 @@ use crate::core::{ImportedLease, StoredAccounts};
 
 /// Collects the keys of a snapshot, in any order.
 pub struct SnapshotBuilder {
+    revision: i64,
+    /// The revision of the newest key so far, or that of an empty store.
+    newest_change: i64,
     keys: Sorter,
     other_buckets: Vec<(&'static str, Vec<Pair>)>,
 }
@@ -45,19 +48,31 @@ impl SnapshotBuilder {
         ];
         other_buckets.extend(buckets::OF_CLUSTER.map(|name| (name, Vec::new())));
         other_buckets.iter_mut().for_each(|(_, pairs)| pairs.sort());
-        SnapshotBuilder { keys: Sorter::new(dir), other_buckets }
+        SnapshotBuilder { revision, newest_change: 1, keys: Sorter::new(dir), other_buckets }
     }
 
     pub fn add(&mut self, kvs: &[KeyValue]) -> io::Result<()> {
         kvs.iter().try_for_each(|kv| {
+            self.newest_change = self.newest_change.max(kv.mod_revision);
             self.keys.push(kv.mod_revision.to_be_bytes().into(), kv.encode_to_vec())
         })
     }
 
     pub fn finish(self) -> io::Result<Snapshot> {
-        let content = Content { keys: self.keys.finish(), other_buckets: self.other_buckets };
+        let content = Content {
+            keys: self.keys.finish(),
+            last_version: (self.newest_change < self.revision).then(|| deletion_at(self.revision)),
+            other_buckets: self.other_buckets,
+        };
         Ok(Snapshot { meta: content.write(&mut io::sink(), None)?, content })
     }
+}
+
+/// `etcdutl` takes the revision of a snapshot from its last version, also for `--bump-revision`. So
+/// one without a key of that revision ends with a deletion of the empty key, which nobody can have.
+fn deletion_at(revision: i64) -> Pair {
+    let key = [&revision_key(revision, 0), buckets::DELETION_MARK].concat();
+    (key, KeyValue::default().encode_to_vec())
 }
 
 fn named_pair((name, message): (&String, &impl Message)) -> Pair {
@@ -73,6 +88,7 @@ fn lease_pair(&ImportedLease { id, granted_seconds, .. }: &ImportedLease) -> Pai
 
 struct Content {
     keys: Sorted,
+    last_version: Option<Pair>,
     other_buckets: Vec<(&'static str, Vec<Pair>)>,
 }
 
@@ -81,13 +97,14 @@ impl Content {
         let mut writer = BoltWriter::start(out, meta)?;
         let mut last_revision = 0;
         let mut index = 0;
-        let mut versions = self.keys.merge()?.map(|pair| {
+        let of_keys = self.keys.merge()?.map(|pair| {
             let (revision, kv) = pair?;
             let revision = (&revision[..]).get_i64();
             index = if revision == last_revision { index + 1 } else { 0 };
             last_revision = revision;
             Ok((revision_key(revision, index), kv))
         });
+        let mut versions = of_keys.chain(self.last_version.clone().map(Ok));
         writer.add_bucket(buckets::KEYS, &mut versions)?;
         for (name, pairs) in &self.other_buckets {
             writer.add_bucket(name, &mut pairs.iter().cloned().map(Ok))?;

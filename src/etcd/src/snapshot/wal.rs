@@ -5,7 +5,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use prost::Message;
@@ -52,10 +52,12 @@ struct Entry {
 }
 
 #[derive(Message)]
-struct MemberChange {
+pub(super) struct MemberChange {
+    #[prost(uint64, tag = 3)]
+    pub(super) member_id: u64,
     /// The member in JSON, if one is added.
     #[prost(bytes = "bytes", tag = 4)]
-    context: Bytes,
+    pub(super) context: Bytes,
 }
 
 /// What the newest files of a log contain, back to the last write.
@@ -66,26 +68,33 @@ pub(super) struct Log {
     pub(super) last_write: u64,
     /// Whether etcd has ever led this log. It has not after `etcdutl snapshot restore`.
     pub(super) has_run: bool,
-    /// The members that entries add, in JSON.
-    pub(super) added_members: Vec<Bytes>,
+    pub(super) member_changes: Vec<MemberChange>,
 }
 
 impl Log {
     pub(super) fn read(dir: &Path) -> io::Result<Log> {
-        let paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path()));
-        let mut paths = paths.collect::<io::Result<Vec<_>>>()?;
-        paths.retain(|path| path.extension().is_some_and(|extension| extension == "wal"));
-        paths.sort();
+        let mut paths = newest_files(dir, "wal")?;
         let mut log = Log::default();
         while log.last_write == 0
-            && let Some(path) = paths.pop()
+            && let Some(path) = paths.next()
         {
-            let mut file = BufReader::new(File::open(path)?);
-            while let Some(record) = read_record(&mut file)? {
-                log.add(record)?;
-            }
+            log.add_file(&path)?;
         }
         Ok(log)
+    }
+
+    pub(super) fn read_file(path: &Path) -> io::Result<Log> {
+        let mut log = Log::default();
+        log.add_file(path)?;
+        Ok(log)
+    }
+
+    fn add_file(&mut self, path: &Path) -> io::Result<()> {
+        let mut file = BufReader::new(File::open(path)?);
+        while let Some(record) = read_record(&mut file)? {
+            self.add(record)?;
+        }
+        Ok(())
     }
 
     fn add(&mut self, record: Record) -> io::Result<()> {
@@ -94,7 +103,7 @@ impl Log {
         } else if record.kind == ENTRY_RECORD {
             let entry = Entry::decode(record.data)?;
             if entry.kind == MEMBER_ENTRY {
-                self.added_members.push(MemberChange::decode(entry.data)?.context);
+                self.member_changes.push(MemberChange::decode(entry.data)?);
             } else if entry.kind == NORMAL_ENTRY {
                 self.has_run = true;
                 if may_write(entry.data)? {
@@ -104,6 +113,18 @@ impl Log {
         }
         Ok(())
     }
+}
+
+/// The files with an extension, the newest first. etcd's names sort by age.
+pub(super) fn newest_files(
+    dir: &Path,
+    extension: &str,
+) -> io::Result<impl Iterator<Item = PathBuf> + use<>> {
+    let paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path()));
+    let mut paths = paths.collect::<io::Result<Vec<_>>>()?;
+    paths.retain(|path| path.extension().is_some_and(|own| own == extension));
+    paths.sort();
+    Ok(paths.into_iter().rev())
 }
 
 fn may_write(mut request: Bytes) -> io::Result<bool> {

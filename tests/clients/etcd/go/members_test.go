@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -39,6 +40,8 @@ type member struct {
 	name                    string
 	// initialCluster has the entries of that flag.
 	initialCluster []string
+	// variables are further settings of a node, as NAME=VALUE.
+	variables []string
 	// process is the one that was started last.
 	process *process
 }
@@ -63,7 +66,7 @@ func (m *member) identity() []string {
 func (m *member) spawn(program string, flags ...string) *server {
 	line := []string{program}
 	if program == flotillaBin {
-		line = []string{"env", "FLOTILLA_RESERVE_DISK_BYTES=0", program, "as-etcd"}
+		line = slices.Concat([]string{"env", "FLOTILLA_RESERVE_DISK_BYTES=0"}, m.variables, []string{program, "as-etcd"})
 	}
 	line = append(line, "--listen-client-urls", m.clientURL, "--advertise-client-urls", m.clientURL, "--listen-peer-urls", m.peerURL)
 	s := dial(m.t, m.clientURL, nil)

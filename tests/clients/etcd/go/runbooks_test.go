@@ -53,6 +53,15 @@ func (s *server) add(ctx context.Context, m *member) {
 	})
 }
 
+// stopEtcd lets members commit their databases before they end.
+func stopEtcd(members ...*member) {
+	for _, m := range members {
+		m.process.signal("TERM")
+		m.awaitLog("closed etcd server")
+		m.process.kill()
+	}
+}
+
 func TestChangingTheBinaryMovesEtcdsDataIn(t *testing.T) {
 	ctx := begin(t)
 	members := newMembers(t, 3)
@@ -62,11 +71,7 @@ func TestChangingTheBinaryMovesEtcdsDataIn(t *testing.T) {
 	members[0].initialCluster = []string{members[0].entry()}
 	old[1].awaitWrite(ctx, t)
 	old[1].put(ctx, "last", "write", 0)
-	for _, m := range members[1:] {
-		m.process.signal("TERM")
-		m.awaitLog("closed etcd server")
-		m.process.kill()
-	}
+	stopEtcd(members[1:]...)
 
 	var nodes []*server
 	for _, m := range members {
@@ -95,9 +100,7 @@ func TestValuesOfARaisedLimitMoveInAndBack(t *testing.T) {
 	}
 	m := newMember(t)
 	m.start(etcdBin, raised).put(ctx, "adopted", large(1), 0)
-	m.process.signal("TERM")
-	m.awaitLog("closed etcd server")
-	m.process.kill()
+	stopEtcd(m)
 
 	node := m.start(flotillaBin, raised)
 	expect(t, "the adopted value is whole", node.awaitKey(ctx, t, "adopted") == large(1), true)
@@ -122,9 +125,7 @@ func TestMembersOfDifferentClustersLeaveTheirDataToEtcd(t *testing.T) {
 	check(os.RemoveAll(foreign.dir))
 	foreign.initialCluster = []string{foreign.entry()}
 	foreign.start(etcdBin).put(ctx, "foreign", "", 0)
-	foreign.process.signal("TERM")
-	foreign.awaitLog("closed etcd server")
-	foreign.process.kill()
+	stopEtcd(foreign)
 
 	foreign.start(flotillaBin)
 	members[0].spawn(flotillaBin)
@@ -136,6 +137,60 @@ func TestMembersOfDifferentClustersLeaveTheirDataToEtcd(t *testing.T) {
 		m.process.kill()
 	}
 	startAll(members[:2], etcdBin)
+}
+
+func TestALearnerDoesNotHideAWriteThatOnlyALogHas(t *testing.T) {
+	ctx := begin(t)
+	members := newMembers(t, 1)
+	voter := members[0]
+	learner := newcomer(members)
+	must(voter.start(etcdBin).MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{learner.peerURL}, IsLearner: true}))
+	learner.spawn(etcdBin, "--initial-cluster-state=existing")
+	learner.awaitLog("published local member")
+	stopEtcd(learner, voter)
+	voter.start(etcdBin, "--backend-batch-interval=1h").put(ctx, "acknowledged", "", 0)
+	voter.process.kill()
+
+	learner.spawn(flotillaBin)
+	voter.spawn(flotillaBin)
+	eventually(t, "a member refuses", func() bool {
+		return voter.hasPrinted("start etcd once more") || learner.hasPrinted("start etcd once more")
+	})
+}
+
+func TestARemovedMemberOfEtcdFoundsNoCluster(t *testing.T) {
+	ctx := begin(t)
+	members := newMembers(t, 1)
+	// With this limit, its database has each change at once.
+	first := members[0].start(etcdBin, "--backend-batch-limit=1")
+	id := first.members(ctx)[0].ID
+	added := newcomer(members)
+	first.add(ctx, added)
+	second := added.start(etcdBin, "--initial-cluster-state=existing")
+	eventually(t, "the first member is removed", func() bool {
+		_, err := second.MemberRemove(ctx, &pb.MemberRemoveRequest{ID: id})
+		return err == nil || len(second.members(ctx)) == 1
+	})
+	members[0].awaitLog(`"removed member"`)
+	members[0].process.kill()
+
+	members[0].spawn(flotillaBin)
+	members[0].awaitLog("the member was removed")
+}
+
+func TestAnEmptyMemberThatTheMoveNeedsSaysSo(t *testing.T) {
+	begin(t)
+	members := newMembers(t, 2)
+	startAll(members, etcdBin)
+	stopEtcd(members...)
+	check(os.RemoveAll(members[0].dir))
+
+	members[1].spawn(flotillaBin)
+	members[0].spawn(flotillaBin, "--initial-cluster-state=existing")
+	members[1].awaitLog("the member has data of etcd")
+	members[0].awaitLog("--initial-cluster-state new")
+	members[0].process.kill()
+	members[0].start(flotillaBin, "--initial-cluster-state=new")
 }
 
 func TestARestoreByEtcdsManualOutlastsAKill(t *testing.T) {
@@ -271,6 +326,34 @@ func TestASurvivorIsForcedToBeANewCluster(t *testing.T) {
 	added := newcomer(members[:1])
 	survivor.add(ctx, added)
 	added.start(flotillaBin, "--initial-cluster-state=existing").awaitWrite(ctx, t)
+}
+
+func TestASurvivorWhoseRegionsDoNotFitIsNotForced(t *testing.T) {
+	ctx := begin(t)
+	members := newMembers(t, 3)
+	nodes := startAll(members, flotillaBin)
+	nodes[2].kill()
+	nodes[0].awaitWrite(ctx, t)
+	fill(ctx, nodes[0], 100)
+	nodes[0].awaitApplied(ctx, t)
+	// Keys vanish while no gateway runs that would repair that.
+	for _, m := range members[:2] {
+		m.process.kill()
+		m.variables = []string{"FLOTILLA_SERVE_ETCD=false"}
+		m.spawn(flotillaBin)
+	}
+	c := &cluster{Endpoints: []string{members[0].peerURL}}
+	eventually(t, "the keys are deleted", func() bool {
+		return errorOf(c.try("--txn", "del-range", "--prefix", "etcd/k/", "--yes")) == nil
+	})
+	// With this write, the survivor learns that the deletion is committed.
+	c.run(t, "--txn", "put", "later", "")
+	members[1].process.kill()
+	members[0].process.kill()
+
+	members[0].variables = nil
+	members[0].spawn(flotillaBin, "--force-new-cluster")
+	members[0].awaitLog("its regions do not fit together")
 }
 
 func TestAMemberMovesWithoutARestartOfTheOthers(t *testing.T) {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use etcd::snapshot::{EtcdDirectory, LOG_PATH, RecordedMember};
 use internal::internalpb::EtcdData;
+use security::Address;
 
 use super::sources::Flags;
 use crate::error::Error;
@@ -14,7 +15,7 @@ use crate::node::member_dir;
 pub(super) struct Inheritance {
     pub(super) data: EtcdData,
     member_id: u64,
-    members: Option<Vec<RecordedMember>>,
+    members: Vec<RecordedMember>,
 }
 
 impl Inheritance {
@@ -28,8 +29,12 @@ impl Inheritance {
             let reason = format!("etcd's data in {} cannot be adopted: {error}", dir.display());
             flags.error("data-dir", reason)
         };
-        let EtcdDirectory { database, data, member_id, members } =
-            EtcdDirectory::open(dir, &log_dir).map_err(refused)?;
+        let directory = EtcdDirectory::open(dir, &log_dir).map_err(refused)?;
+        if directory.is_removed() && !flags.is_on("force-new-cluster")? {
+            let reason = "the member was removed: empty the directory before you add it again";
+            return Err(refused(std::io::Error::other(reason)));
+        }
+        let EtcdDirectory { database, data, member_id, members } = directory;
         etcd::admin::check_adoptable(database).map_err(refused)?;
         Ok(Some(Inheritance { data, member_id, members }))
     }
@@ -37,7 +42,7 @@ impl Inheritance {
     /// The members as entries of `--initial-cluster`, which etcd ignores once it has data. A lone
     /// member has none, because it may have moved. Returns `None` if only the flags can tell.
     pub(super) fn initial_cluster(&self, own_name: &str) -> Option<Vec<String>> {
-        let members = self.members.as_ref()?;
+        let members = &self.members;
         members.iter().find(|member| member.id == self.member_id)?;
         let mut entries = Vec::new();
         for member in members.iter().filter(|_| members.len() > 1) {
@@ -45,6 +50,15 @@ impl Inheritance {
             entries.extend(member.peer_urls.iter().map(|url| format!("{name}={url}")));
         }
         Some(entries)
+    }
+
+    /// The addresses of the members that had no vote.
+    pub(super) fn learners(&self) -> Vec<String> {
+        let learners = self.members.iter().filter(|member| member.is_learner);
+        let urls = learners.flat_map(|member| &member.peer_urls);
+        urls.flat_map(|url| Address::parse_url(url))
+            .map(|it| it.connectable().to_string())
+            .collect()
     }
 }
 

@@ -72,6 +72,11 @@ impl FirstMembers {
         write().map_err(Error::file(&path))
     }
 
+    /// Whether the node founds its cluster without any other.
+    pub(super) fn is_alone(&self) -> bool {
+        self.peers.len() == 1 && self.join.is_empty()
+    }
+
     /// The first address of this node, unless it cannot lead to where the node listens now.
     pub(super) fn address_for(&self, listening: &Address) -> Option<Address> {
         let first = Address::parse(self.peers.get(&self.name)?).ok()?;

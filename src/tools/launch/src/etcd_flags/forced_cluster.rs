@@ -4,17 +4,18 @@ use std::time::Duration;
 
 use admin::SystemClock;
 use admin::recover::nodes::Loss;
-use security::Security;
 use slog::{Logger, info, warn};
 use tokio::time::sleep;
 
 use crate::error::Error;
+use crate::node::{Options, open_replicas};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Ends when the cluster of the node at `address` has its majorities. Fails if it would lack data.
-pub(super) async fn recover(address: &str, security: &Security, log: &Logger) -> Result<(), Error> {
-    let endpoints = [address.to_owned()];
+/// Ends when the node's cluster has its majorities. Fails if it would lack data, or mix moments.
+pub(super) async fn recover(options: &Options, log: &Logger) -> Result<(), Error> {
+    let security = &options.store.security;
+    let endpoints = [options.node.advertise_addr.clone()];
     loop {
         let failure = match Box::pin(Loss::survey(&endpoints, security, &SystemClock)).await {
             Ok(loss) if !loss.is_disaster() => {
@@ -22,7 +23,7 @@ pub(super) async fn recover(address: &str, security: &Security, log: &Logger) ->
                 return Ok(());
             }
             Ok(loss) => {
-                check_complete(&loss, address)?;
+                check_complete(&loss, options).await?;
                 match Box::pin(replace_lost_members(&loss, log)).await {
                     Ok(()) => return Ok(()),
                     Err(failure) => failure,
@@ -35,15 +36,24 @@ pub(super) async fn recover(address: &str, security: &Security, log: &Logger) ->
     }
 }
 
-fn check_complete(loss: &Loss, address: &str) -> Result<(), Error> {
-    match loss.plan.ranges.iter().filter(|range| range.survivor.is_none()).count() {
-        0 => Ok(()),
-        lacking => Err(Error::Invalid(format!(
-            "--force-new-cluster: this member has no copy of {lacking} ranges of keys, and nothing \
-             was changed. Use another member or a snapshot. To go on without those keys, start it \
-             without the flag, and run `flotilla recover -e {address}`"
-        ))),
+async fn check_complete(loss: &Loss, options: &Options) -> Result<(), Error> {
+    let refusal = |reason: String| {
+        Error::Invalid(format!(
+            "--force-new-cluster has changed nothing: {reason}. For that, start the member without \
+             the flag, and run `flotilla recover -e {}`",
+            options.node.advertise_addr
+        ))
+    };
+    let lacking = loss.plan.ranges.iter().filter(|range| range.survivor.is_none()).count();
+    if lacking > 0 {
+        return Err(refusal(format!(
+            "this member has no copy of {lacking} ranges of keys. Use another survivor, or a \
+             snapshot. A recovery goes on without those keys"
+        )));
     }
+    let replicas = open_replicas(options.replicas.clone());
+    let checked = etcd::server::check_replicas(&replicas, &options.gateway.prefix).await;
+    checked.map_err(|error| refusal(error.to_string()))
 }
 
 async fn replace_lost_members(loss: &Loss, log: &Logger) -> Result<(), String> {

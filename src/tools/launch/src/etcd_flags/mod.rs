@@ -23,7 +23,6 @@ use std::path::PathBuf;
 use etcd::core::InitialCluster;
 use futures::future::{BoxFuture, pending};
 use input::settings::Given;
-use internal::internalpb::EtcdData;
 use security::Peers;
 use slog::{Logger, info, warn};
 
@@ -42,7 +41,7 @@ pub struct StandIn {
     data_dir: PathBuf,
     first_members: FirstMembers,
     initial_cluster: InitialCluster,
-    etcd_data: Option<EtcdData>,
+    inheritance: Option<Inheritance>,
     /// Whether the node is to go on without the members that do not answer.
     is_forced: bool,
     certificate: AutomaticCertificate,
@@ -71,13 +70,13 @@ impl StandIn {
             (None, None) => Origin::Flags,
         };
         let is_forced = is_forced && matches!(origin, Origin::Saved(_));
-        let Placement { peer_url, first_members, first_addresses } =
-            addresses::translate_peers(&mut translation, name, origin)?;
+        let placement = addresses::translate_peers(&mut translation, name, origin)?;
+        let certificate = tls::translate(&mut translation, &client_urls, &placement, &data_dir)?;
+        let Placement { first_members, first_addresses, .. } = placement;
         let initial_cluster = InitialCluster {
             token: flags.text("initial-cluster-token")?.unwrap_or_default().to_owned(),
             addresses: if is_forced { Vec::new() } else { first_addresses },
         };
-        let certificate = tls::translate(&mut translation, &client_urls, &peer_url, &data_dir)?;
         behaviour::translate(&mut translation)?;
         if flags.text("wal-dir")?.is_some() {
             translation.warn("wal-dir", "Flotilla keeps its log in the data directory");
@@ -89,12 +88,11 @@ impl StandIn {
         warnings.extend(replaced.map(|origin| format!("{origin}: --config-file replaces it")));
         let ignored = flags.given.keys().filter(|flag| known::has_no_effect(flag));
         let ignored = ignored.map(|flag| flags.origin(flag)).collect();
-        let etcd_data = inheritance.map(|inheritance| inheritance.data);
         Ok(StandIn {
             data_dir,
             first_members,
             initial_cluster,
-            etcd_data,
+            inheritance,
             is_forced,
             certificate,
             ignored,
@@ -121,25 +119,25 @@ impl StandIn {
         for warning in &self.warnings {
             warn!(log, "{warning}");
         }
-        match &self.etcd_data {
-            Some(data) => {
-                if let Some(place) = member_dir::begin_adoption(&self.data_dir, data)? {
+        match &self.inheritance {
+            Some(inherited) => {
+                if let Some(place) = member_dir::begin_adoption(&self.data_dir, &inherited.data)? {
                     warn!(log, "the data of etcd replace those of an earlier cluster";
                         "earlier_data" => %place.display());
                 }
+                options.etcd_data = Some(inherited.data);
+                options.etcd_learners = inherited.learners();
             }
             None => member_dir::keep_etcd_out(&self.data_dir)?,
         }
         self.first_members.save(&self.data_dir)?;
         options.gateway.initial_cluster = Some(self.initial_cluster);
-        options.etcd_data = self.etcd_data;
-        let security = options.store.security.clone();
-        security.admit_only(Peers::Servers);
+        options.store.security.admit_only(Peers::Servers);
 
-        let address = options.node.advertise_addr.clone();
+        let of_survivor = options.clone();
         let forcing = async {
             if self.is_forced {
-                forced_cluster::recover(&address, &security, &log).await?;
+                forced_cluster::recover(&of_survivor, &log).await?;
             }
             pending().await
         };

@@ -165,3 +165,13 @@ fn a_peer_port_that_admits_other_machines_unchecked_gets_a_warning() {
         assert!(stand_in.warnings[0].contains("without a password"), "{line}");
     }
 }
+
+#[test]
+fn only_a_lone_member_may_have_a_peer_certificate_without_an_authority() {
+    let lone = "--name a --listen-peer-urls https://a:1 --peer-cert-file a.pem --peer-key-file k";
+    let stand_in = assert_settings(lone, "ca_path = 'a.pem'");
+    assert!(stand_in.warnings[0].contains("trusts only its own certificate"));
+    let first_of_two = format!("{lone} --initial-cluster a=https://a:1,b=https://b:1");
+    let error = translated(&first_of_two).err().unwrap();
+    assert!(error.contains("--peer-trusted-ca-file"), "{error}");
+}

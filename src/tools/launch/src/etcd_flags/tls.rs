@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::addresses::Url;
+use super::addresses::{Placement, Url};
 use super::translation::Translation;
 use crate::certificates::{self, DEFAULT_DAYS};
 use crate::error::Error;
@@ -43,7 +43,7 @@ impl AutomaticCertificate {
 pub(super) fn translate(
     translation: &mut Translation<'_>,
     client_urls: &[Url],
-    peer_url: &Url,
+    placement: &Placement,
     data_dir: &Path,
 ) -> Result<AutomaticCertificate, String> {
     let flags = translation.flags;
@@ -62,7 +62,10 @@ pub(super) fn translate(
     } else if flags.text("cert-file")?.is_some() || flags.is_on("client-cert-auth")? {
         translation.warn("listen-client-urls", "no URL has https, so clients use no TLS");
     }
-    let verifies_peers = peer_url.has_tls && translate_peers(translation, &mut automatic)?;
+    let peer_url = &placement.peer_url;
+    let is_alone = placement.first_members.is_alone() && placement.first_addresses.len() <= 1;
+    let verifies_peers =
+        peer_url.has_tls && translate_peers(translation, &mut automatic, is_alone)?;
     if !verifies_peers && !peer_url.address.is_loopback() {
         let warning = "whoever reaches this port can read and change all data, without a password \
                        or certificate: use https and --peer-trusted-ca-file, or a firewall";
@@ -95,23 +98,31 @@ fn translate_clients(
 fn translate_peers(
     translation: &mut Translation<'_>,
     automatic: &mut AutomaticCertificate,
+    is_alone: bool,
 ) -> Result<bool, String> {
     let flags = translation.flags;
     let has_certificate = flags.text("peer-cert-file")?.is_some();
     let has_authority = flags.text("peer-trusted-ca-file")?.is_some();
     let allowed_names = flags.list("peer-cert-allowed-cn")?;
-    if has_certificate && has_authority {
+    if has_certificate && (has_authority || is_alone) {
+        let trusted = if has_authority { "peer-trusted-ca-file" } else { "peer-cert-file" };
+        if !has_authority {
+            let warning = "the member trusts only its own certificate: give it \
+                           --peer-trusted-ca-file before you add members";
+            translation.warn("peer-cert-file", warning);
+        }
         translation.copy("cert_path", "peer-cert-file")?;
         translation.copy("key_path", "peer-key-file")?;
-        translation.copy("ca_path", "peer-trusted-ca-file")?;
+        translation.copy("ca_path", trusted)?;
         translation.copy("crl_path", "peer-crl-file")?;
         translation.set("cert_allowed_cn", allowed_names, "peer-cert-allowed-cn");
         return Ok(true);
     }
     let asks_for_checks = flags.is_on("peer-client-cert-auth")? || !allowed_names.is_empty();
     if has_certificate || has_authority || asks_for_checks || !flags.is_on("peer-auto-tls")? {
-        let reason = "https needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, or \
-                      else --peer-auto-tls alone, which verifies nobody";
+        let reason = "https needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, \
+                      which may be the system's file of authorities, or else --peer-auto-tls \
+                      alone, which verifies nobody";
         return Err(flags.error("listen-peer-urls", reason));
     }
     automatic.assign(translation, ["cert_path", "key_path"], "peer-auto-tls");

@@ -19,8 +19,8 @@ use proto::flotillapb::HistoryRequest;
 use slog::{Logger, info, warn};
 use tokio::time::{Instant, sleep};
 
-use super::member_dir;
 use super::shared::Node;
+use super::{member_dir, stuck_move};
 use crate::error::Error;
 
 /// The pause between two attempts grows with the wait, within these limits.
@@ -33,6 +33,8 @@ const REQUEST_BUDGET: Duration = Duration::from_secs(60);
 /// Why an attempt has not ended the preparation.
 enum Obstacle {
     Passing(String),
+    /// The cluster serves, and the member at this address imports.
+    Import(String),
     Final(Error),
 }
 
@@ -48,11 +50,18 @@ pub(super) async fn prepare(node: &Node, log: &Logger) -> Result<(), Error> {
         match Box::pin(attempt(node, log)).await {
             Ok(()) => return Ok(()),
             Err(Obstacle::Final(error)) => return Err(error),
-            Err(Obstacle::Passing(reason)) if Instant::now() >= next_log => {
-                warn!(log, "the member serves no client yet"; "reason" => reason);
+            Err(_) if Instant::now() < next_log => {}
+            Err(Obstacle::Import(address)) => {
+                info!(log, "another member imports the data of etcd"; "address" => address);
                 next_log = Instant::now() + LOG_INTERVAL;
             }
-            Err(Obstacle::Passing(_)) => {}
+            Err(Obstacle::Passing(reason)) => {
+                warn!(log, "the member serves no client yet"; "reason" => reason);
+                for advice in Box::pin(stuck_move::advice(node)).await {
+                    warn!(log, "{advice}");
+                }
+                next_log = Instant::now() + LOG_INTERVAL;
+            }
         }
         sleep((started.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }
@@ -102,7 +111,7 @@ async fn connect(node: &Node) -> Result<Client, Obstacle> {
 
 async fn await_adoption(node: &Node, log: &Logger) -> Result<(), Obstacle> {
     let members = ask_members(node).await;
-    let choice = members.as_deref().map(choose_source);
+    let choice = members.as_deref().map(|all| choose_source(all, &node.options.etcd_learners));
     if choice == Ok(Ok(None)) {
         return Ok(());
     }
@@ -118,7 +127,7 @@ async fn await_adoption(node: &Node, log: &Logger) -> Result<(), Obstacle> {
     }
     let source = choice.map_err(passing)?.map_err(refusal)?;
     if let Some(other) = source.filter(|source| *source != node.options.address()) {
-        return Err(passing(format!("the member at {other} imports the data of etcd")));
+        return Err(Obstacle::Import(other.to_owned()));
     }
 
     let database = node.options.node.data_dir.join(DATABASE_PATH);

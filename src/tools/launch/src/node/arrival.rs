@@ -47,9 +47,12 @@ pub(super) enum Arrival {
 }
 
 fn awaited_by_joiner(node: &Node) -> &'static str {
-    match node.options.stands_in_for_etcd() {
-        true => "the member is empty, and no cluster has admitted it yet",
-        false => AWAITS_INIT,
+    if node.options.etcd_data.is_some() {
+        "the member has data of etcd, and waits for the cluster of the other first members"
+    } else if node.options.stands_in_for_etcd() {
+        "the member is empty, and no cluster has admitted it yet"
+    } else {
+        AWAITS_INIT
     }
 }
 

@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use proto::flotillapb::HistoryRequest;
 use server::LocalReplicas;
 use slog::{Logger, error};
-use tokio::runtime::Handle;
+use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -85,7 +85,7 @@ pub(super) async fn run(
         let shared = Port::Shared(port.clone());
         let of_node = OfNode {
             preparation: prepare(node.clone(), log.clone()).boxed(),
-            replicas: open_replicas(node.replicas.clone()),
+            replicas: open_replicas(options.replicas.clone()),
         };
         let config = options.gateway.clone();
         let serving = serve_in_node(of_node, config, shared, log.clone(), stop.clone().boxed());
@@ -104,7 +104,7 @@ pub(super) async fn run(
     Ok(())
 }
 
-fn open_replicas(replicas: LocalReplicas) -> OpenReplicas {
+pub(crate) fn open_replicas(replicas: LocalReplicas) -> OpenReplicas {
     Arc::new(move |range| {
         let snapshot = replicas.snapshot(&range.start, &range.end)?;
         let scan: ScanReplicas = Arc::new(move |options| snapshot.scan(options));
@@ -118,8 +118,10 @@ async fn prepare(node: Arc<Node>, log: Logger) -> Result<(), String> {
         return Ok(());
     }
     let (_keep_running, dropped) = oneshot::channel::<()>();
-    let runtime = Handle::current();
     let preparing = move || {
+        // The gateway's runtime may end while this thread reads files, and timers would then panic.
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
+        let runtime = runtime.map_err(Error::io("cannot start threads"))?;
         runtime.block_on(async {
             tokio::select! {
                 prepared = Box::pin(adoption::prepare(&node, &log)) => prepared,

@@ -47,6 +47,15 @@ pub(crate) fn is_used_by_node(dir: &Path) -> bool {
     dir.join(MEMBER).is_file() || is_decoy(dir) || dir.join(KEPT_MEMBER).exists()
 }
 
+/// Whether etcd's data have ever replaced those of a cluster in this directory.
+pub(super) fn has_replaced_cluster(dir: &Path) -> bool {
+    replaced_dir(dir, 1).exists()
+}
+
+fn replaced_dir(dir: &Path, number: u64) -> PathBuf {
+    dir.join(format!("replaced.{number}"))
+}
+
 /// Prepares a directory that has etcd's data. If the node's own are of an earlier cluster, as after
 /// a restore beside them, they move into a new directory, which is returned.
 pub(crate) fn begin_adoption(dir: &Path, data: &EtcdData) -> Result<Option<PathBuf>, Error> {
@@ -58,7 +67,7 @@ pub(crate) fn begin_adoption(dir: &Path, data: &EtcdData) -> Result<Option<PathB
         return Ok(None);
     }
     let earlier: Vec<_> = OF_CLUSTER.into_iter().filter(|name| dir.join(name).exists()).collect();
-    let mut places = (1..u64::MAX).map(|number| dir.join(format!("replaced.{number}")));
+    let mut places = (1..u64::MAX).map(|number| replaced_dir(dir, number));
     let place = places.find(|place| !place.exists()).filter(|_| !earlier.is_empty());
     if let Some(place) = &place {
         fs::create_dir(place).map_err(Error::file(place))?;

@@ -2,8 +2,8 @@
 //! one memory budget.
 //!
 //! It only composes the roles. Each keeps its threads and the format of its directory, and calls
-//! the others by gRPC, through the [shared port](admission::SharedPort). Only for a snapshot
-//! without a majority does the gateway read the store's replicas directly.
+//! the others by gRPC, through the [shared port](admission::SharedPort). Only without a
+//! majority does the gateway read the store's replicas directly.
 //!
 //! - `options` derives the settings of the roles from the node's `own_settings`.
 //! - `identity` finds the node's address and its name, and `state` is what else it remembers.
@@ -12,6 +12,7 @@
 //! - `control` answers `flotilla init`, `flotilla recover`, and the questions of empty nodes.
 //! - `gateway` decides when the gateway runs.
 //! - `adoption` takes over the data that etcd has left in `member_dir`, before the gateway serves.
+//!   `stuck_move` gives advice if that cannot begin.
 //! - `readiness` tells systemd when the node is ready.
 //!
 //! Tests: `tests/processes/nodes.rs` and `tests/processes/machines.rs`.
@@ -30,6 +31,7 @@ mod part;
 mod readiness;
 mod shared;
 mod state;
+mod stuck_move;
 
 use std::sync::{Arc, LazyLock};
 
@@ -41,6 +43,7 @@ use slog::{Logger, info, o, warn};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
+pub(crate) use self::gateway::open_replicas;
 use self::membership::Membership;
 pub use self::options::Options;
 pub(crate) use self::options::has_cluster;
@@ -147,7 +150,7 @@ async fn run_store(
         () = &mut stop => return Ok(()),
     }
     let config = node.options.store.clone();
-    let replicas = node.replicas.clone();
+    let replicas = node.options.replicas.clone();
     let on_ready =
         Box::new(move |ready: &Ready| node.store.send_modify(|store| *store = Some(ready.clone())));
     match server::run_store_in_node(config, port, replicas, on_ready, stop, log).await {

@@ -5,6 +5,7 @@ use std::path::Path;
 use admin::nodes::founding::Contacts;
 use internal::internalpb::EtcdData;
 use security::{Address, Security, SecurityConfig, host_port};
+use server::LocalReplicas;
 use settings::{Declared, Setting, Table};
 
 use super::identity;
@@ -36,6 +37,10 @@ pub struct Options {
     pub(super) first_members: Vec<Peer>,
     /// What etcd has left in the directory of a node that stands in for it.
     pub(crate) etcd_data: Option<EtcdData>,
+    /// The addresses of the learners that those data name.
+    pub(crate) etcd_learners: Vec<String>,
+    /// The store puts its replicas here while it runs, also for whoever has started the node.
+    pub(crate) replicas: LocalReplicas,
 }
 
 impl Options {
@@ -107,6 +112,8 @@ impl Options {
             name: String::new(),
             first_members: Vec::new(),
             etcd_data: None,
+            etcd_learners: Vec::new(),
+            replicas: LocalReplicas::default(),
         })
     }
 

@@ -3,7 +3,7 @@
 use admission::{Gate, SharedPort};
 use internal::internalpb::Opening;
 use security::Security;
-use server::{LocalReplicas, Ready};
+use server::Ready;
 use tokio::sync::{Notify, watch};
 
 use super::options::Options;
@@ -31,7 +31,6 @@ pub(super) struct Node {
     pub(super) phase: watch::Sender<Phase>,
     /// The ids of the store, once that has registered.
     pub(super) store: watch::Sender<Option<Ready>>,
-    pub(super) replicas: LocalReplicas,
     /// What the node's membership still lacks. Once it is complete, it stays so.
     pub(super) membership: watch::Sender<Result<(), String>>,
     /// Asks the node to stop its roles, and to start again.
@@ -49,7 +48,6 @@ impl Node {
             process_id: getrandom::u64().expect("the operating system provides randomness"),
             phase: watch::Sender::new(Phase::Waiting),
             store: watch::Sender::new(None),
-            replicas: LocalReplicas::default(),
             membership: watch::Sender::new(Err(unreported)),
             restart: Notify::new(),
         }
