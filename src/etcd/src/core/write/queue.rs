@@ -4,7 +4,8 @@
 //! burst of large writes, a lease would expire although its owner renews it in time.
 //!
 //! # Invariants
-//! 1. Only a renewal overtakes. So no expiry is executed before a renewal that was queued earlier.
+//! 1. Only a renewal overtakes those that have arrived before it. So no expiry is executed before
+//!    a renewal that was queued earlier.
 //! 2. Renewals have their own room in a batch, so no number of them starves the other requests.
 //!    Where the two kinds cannot share a batch, they alternate.
 //! 3. Either all requests of a batch are rehearsed or none is, because they share their reads.
@@ -101,8 +102,14 @@ impl WriteQueue {
         self.waiting.iter()
     }
 
+    /// A rehearsed request has been through the queue once, and may have stalled only because it
+    /// shared a batch. So it returns to the front, unless it is an expiry (invariant 1).
     pub(crate) fn push(&mut self, pending: Pending) {
-        self.waiting.push_back(pending);
+        if !pending.is_rehearsed || matches!(*pending.request, Request::Expire { .. }) {
+            return self.waiting.push_back(pending);
+        }
+        let place = self.waiting.iter().take_while(|other| other.is_rehearsed).count();
+        self.waiting.insert(place, pending);
     }
 
     /// Removes the first request of the batch.
@@ -222,6 +229,19 @@ mod tests {
         assert_eq!(serve(&mut queue, Room::RenewalsOnly), "rr");
         assert_eq!(serve(&mut queue, Room::RenewalsOnly), "");
         assert_eq!(serve(&mut queue, Room::Shared(2)), "e");
+    }
+
+    #[test]
+    fn a_rehearsed_request_does_not_wait_for_the_whole_queue_again() {
+        let mut queue = WriteQueue::default();
+        add(&mut queue, RENEW, false);
+        add(&mut queue, EXPIRE, true);
+        add(&mut queue, Request::Tick, true);
+        let order = Vec::from_iter(queue.iter().map(|pending| &*pending.request));
+        assert!(matches!(
+            order[..],
+            [Request::Tick, Request::Renew { .. }, Request::Expire { .. }]
+        ));
     }
 
     #[test]
