@@ -7,7 +7,8 @@
 //! log has stood still for the time that it has asked for.
 //!
 //! A turn serves one batch. A gateway that has just needed one asks for the next without losing
-//! again, or a queued request would wait for those losses once for each batch ahead of it.
+//! again, or a queued request would wait for those losses once for each batch ahead of it. It goes
+//! on asking while others write more records between its turns than it may lose.
 //!
 //! Requests are written to several keys, the *slots*, because a race for one key would be as
 //! unfair. The head has a bit for each slot. A request waits while its own bit differs from that.
@@ -32,7 +33,7 @@ const TIME_MIN: Duration = Duration::from_millis(50);
 const TIME_MAX: Duration = Duration::from_secs(10);
 /// For this long after another gateway's request, the slots are read before each record.
 const CONTEST_TIME: Duration = Duration::from_secs(1);
-/// For this long after a turn that followed a loss, a gateway does not race against a rival.
+/// For this long after a turn that it has needed, a gateway does not race against a rival.
 const OUTPACED_TIME: Duration = Duration::from_secs(1);
 
 /// The value of a slot.
@@ -134,6 +135,8 @@ pub(super) struct Turns {
     has_asked: bool,
     contested_until: Duration,
     outpaced_until: Duration,
+    /// The sequence number of the record of its last turn.
+    last_turn: u64,
     /// The time that the next attempt is expected to take.
     attempt_time: Duration,
     /// The part of the last attempt that was not the execution of its requests.
@@ -190,9 +193,7 @@ impl Turns {
             // The next record ends this gateway's turn, and all lapsed turns before it.
             bits ^= mask_of(slot);
             if turn.writer == writer {
-                if self.losses > 0 {
-                    self.outpaced_until = now + OUTPACED_TIME;
-                }
+                self.note_turn(slots.sequence, now);
                 return Decision::Write { bits, has_turn: true };
             }
             self.contested_until = now + CONTEST_TIME;
@@ -212,6 +213,16 @@ impl Turns {
             return request;
         }
         Decision::Write { bits, has_turn: false }
+    }
+
+    /// The gateway takes its turn after the record `previous`.
+    fn note_turn(&mut self, previous: u64, now: Duration) {
+        let foreign_records = previous.saturating_sub(self.last_turn);
+        let is_still_outpaced = now < self.outpaced_until && foreign_records > LOSSES_MAX.into();
+        if self.losses > 0 || is_still_outpaced {
+            self.outpaced_until = now + OUTPACED_TIME;
+        }
+        self.last_turn = previous.saturating_add(1);
     }
 
     /// Whether a request has been the first in line for all of its time. A new record starts that
@@ -275,6 +286,21 @@ mod tests {
             let mut turns = Turns::default();
             turns.decide(&served, writer, age_ms << LOGICAL_BITS, true, Duration::ZERO);
             assert_eq!(turns.is_contested(CONTEST_TIME / 2), watches, "{writer} at {age_ms} ms");
+        }
+    }
+
+    #[test]
+    fn a_gateway_goes_on_asking_only_while_a_rival_writes_much_faster() {
+        for (second_turn, asks) in [(9, true), (3, false)] {
+            let mut turns = Turns::default();
+            turns.note_loss();
+            turns.decide(&with_request(1), SLOW, 2, true, Duration::ZERO);
+            turns.end_race();
+            turns.decide(&with_request(second_turn), SLOW, 3, true, OUTPACED_TIME / 2);
+            turns.end_race();
+            let after_turn = Slots { bits: mask_of(0), ..with_request(20) };
+            let decision = turns.decide(&after_turn, SLOW, 4, true, OUTPACED_TIME);
+            assert_eq!(matches!(decision, Decision::Ask(_)), asks);
         }
     }
 
