@@ -4,11 +4,13 @@ package etcd
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -328,6 +330,27 @@ func TestASurvivorIsForcedToBeANewCluster(t *testing.T) {
 	added.start(flotillaBin, "--initial-cluster-state=existing").awaitWrite(ctx, t)
 }
 
+// awaitAppliedLogs waits until that many peers of a key's region have applied their whole logs.
+func (c *cluster) awaitAppliedLogs(t *testing.T, key string, peers int) {
+	t.Helper()
+	eventually(t, "the peers have applied their logs", func() bool {
+		var region struct {
+			Peers []struct {
+				Last    string `json:"last_index"`
+				Applied string `json:"applied_index"`
+			} `json:"on_stores"`
+		}
+		check(json.Unmarshal([]byte(c.run(t, "region", "of-key", "--txn", key, "--output=json")), &region))
+		applied := 0
+		for _, peer := range region.Peers {
+			if peer.Last != "" && peer.Applied == peer.Last {
+				applied++
+			}
+		}
+		return applied == peers
+	})
+}
+
 func TestASurvivorWhoseRegionsDoNotFitIsNotForced(t *testing.T) {
 	ctx := begin(t)
 	members := newMembers(t, 3)
@@ -335,19 +358,25 @@ func TestASurvivorWhoseRegionsDoNotFitIsNotForced(t *testing.T) {
 	nodes[2].kill()
 	nodes[0].awaitWrite(ctx, t)
 	fill(ctx, nodes[0], 100)
-	nodes[0].awaitApplied(ctx, t)
+	c := &cluster{Endpoints: []string{members[0].peerURL}}
+	rows := func() int {
+		return strings.Count(c.run(t, "--txn", "scan", "--prefix", "etcd/k/", "--output=jsonl"), "\n")
+	}
+	// A key that is only in the log would outlast the deletion of the rows.
+	keys := len(must(nodes[0].list(ctx, 0)).Kvs)
+	eventually(t, "each key has its row", func() bool { return rows() == keys })
 	// Keys vanish while no gateway runs that would repair that.
 	for _, m := range members[:2] {
 		m.process.kill()
 		m.variables = []string{"FLOTILLA_SERVE_ETCD=false"}
 		m.spawn(flotillaBin)
 	}
-	c := &cluster{Endpoints: []string{members[0].peerURL}}
 	eventually(t, "the keys are deleted", func() bool {
 		return errorOf(c.try("--txn", "del-range", "--prefix", "etcd/k/", "--yes")) == nil
 	})
-	// With this write, the survivor learns that the deletion is committed.
-	c.run(t, "--txn", "put", "later", "")
+	// The scan resolves the locks that the deletion may have left.
+	expect(t, "the rows that are left", rows(), 0)
+	c.awaitAppliedLogs(t, "etcd/k/", 2)
 	members[1].process.kill()
 	members[0].process.kill()
 
