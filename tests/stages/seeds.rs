@@ -48,6 +48,13 @@ fn a_busy_writer_soon_sees_the_second_request_for_a_turn() {
     assert_eq!(report.failure, None, "{report}");
 }
 
+/// Damage turns a blob into a part without one.
+#[test]
+fn a_repair_removes_a_blob_that_has_lost_its_value() {
+    let report = run_gateways(1841);
+    assert_eq!(report.failure, None, "{report}");
+}
+
 /// An import begins early in a file that covers more time than `--keep`.
 #[test]
 fn retention_keeps_the_last_restorable_moment() {

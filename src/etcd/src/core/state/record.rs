@@ -14,7 +14,7 @@ use super::pieces::{self, Pieces};
 use super::stored::{BlobId, Blobs, StoredEvent, StoredKv};
 use crate::core::error::{Error, Result};
 use crate::core::keys::{
-    self, EVENTS, FREED, KeyRange, LOG_START, PRESENT, Position, ROWS, SUMMARY,
+    self, BLOB, EVENTS, FREED, KeyRange, LOG_START, PRESENT, Position, ROWS, SUMMARY,
 };
 use crate::core::limits::STORED_NUMBER_MAX;
 use crate::core::store::{Row, Scanner, Transaction, decode};
@@ -376,8 +376,11 @@ impl Record {
         }
         let bytes = value.len() as u64;
         let Part { events, rows, is_continued, blob, .. } = decode(key, value)?;
-        if let Some(blob) = blob {
-            return self.add_blob(key, position, blob);
+        match blob {
+            Some(blob) => return self.add_blob(key, position, blob),
+            // No repair and no trim would ever delete such a part.
+            None if kind == BLOB => return Err(not_of_gateway(key)),
+            None => {}
         }
         self.is_continued |= is_continued;
         let has_valid_events = events.iter().all(|event| event.is_valid(position));
