@@ -2,17 +2,22 @@
 //!
 //! tonic would copy each response whole, and keep a buffer of that size until the stream ends.
 //! Here a large event stays in the log's memory, however many streams send it.
+//!
+//! Such an event counts against the memory of its caller. If that is used up, a stream whose client
+//! has stopped reading is ended, with a status after which etcd's clients resume their watches.
 
 use std::iter::once;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use admission::{Reservation, replace_body};
 use axum::http::HeaderMap;
 use bytes::{BufMut, Bytes};
 use futures::stream::{self, BoxStream, Stream, StreamExt};
 use http_body::Frame;
+use parking_lot::Mutex;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::body::Body;
@@ -24,6 +29,8 @@ use crate::api::{Event, WatchResponse};
 const FRAME_BYTES_MAX: usize = 16 << 10;
 /// A message of gRPC begins with the flag for compression, and its length.
 const PREFIX_BYTES: usize = 5;
+/// A client that has taken no frame for this long has stopped reading.
+const UNREAD_TIME: Duration = Duration::from_secs(5);
 
 // The numbers of fields in `etcd.proto`.
 const EVENTS_FIELD: u32 = 11;
@@ -38,19 +45,14 @@ pub(super) struct Frames {
     /// The later pieces are encoded when they are needed.
     later: Box<dyn Iterator<Item = Bytes> + Send>,
     bytes_left: usize,
-    _memory: Option<Arc<Reservation>>,
+    memory: Option<Arc<Reservation>>,
 }
 
 impl Frames {
     /// Encodes a message at once.
     pub(super) fn of_message(message: &impl Message) -> Frames {
         let piece = message_start(message.encoded_len(), message);
-        Frames {
-            bytes_left: piece.len(),
-            piece,
-            later: Box::new(std::iter::empty()),
-            _memory: None,
-        }
+        Frames { bytes_left: piece.len(), piece, later: Box::new(std::iter::empty()), memory: None }
     }
 
     /// Keeps `memory` until the last frame is made.
@@ -67,7 +69,7 @@ impl Frames {
             piece: message_start(length, &response),
             later: Box::new(events.into_iter().flat_map(event_pieces)),
             bytes_left: PREFIX_BYTES + length,
-            _memory: memory,
+            memory,
         }
     }
 }
@@ -136,27 +138,34 @@ pub(super) fn respond<T: Send + 'static>(
     messages: impl Stream<Item = Result<Frames, Status>> + Send + 'static,
 ) -> Response<BoxStream<'static, T>> {
     let mut response = Response::new(stream::empty().boxed());
-    let body = StreamBody { messages: Some(messages.boxed()), current: None };
-    replace_body(&mut response, Body::new(body));
+    let messages = Some(messages.boxed());
+    let unsent = Unsent { messages, current: None, frames_taken: 0, is_watched: false };
+    replace_body(&mut response, Body::new(StreamBody(Arc::new(Mutex::new(unsent)))));
     response
 }
 
-struct StreamBody {
+/// What a stream has yet to send.
+struct Unsent {
     /// It is `None` once the status is sent.
     messages: Option<BoxStream<'static, Result<Frames, Status>>>,
     current: Option<Frames>,
+    frames_taken: u64,
+    /// Whether [`end_if_unread`] runs for this stream.
+    is_watched: bool,
 }
 
-impl http_body::Body for StreamBody {
-    type Data = Bytes;
-    type Error = Status;
+impl Unsent {
+    fn memory(&self) -> Option<&Reservation> {
+        self.current.as_ref()?.memory.as_deref()
+    }
 
     fn poll_frame(
-        mut self: Pin<&mut Self>,
+        &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let status = loop {
             if let Some(data) = self.current.as_mut().and_then(Frames::next) {
+                self.frames_taken += 1;
                 return Poll::Ready(Some(Ok(Frame::data(data))));
             }
             self.current = None;
@@ -171,6 +180,48 @@ impl http_body::Body for StreamBody {
         let mut trailers = HeaderMap::new();
         status.add_header(&mut trailers)?;
         Poll::Ready(Some(Ok(Frame::trailers(trailers))))
+    }
+}
+
+/// Drops all that a stream holds, if it is not read while its caller has no memory left. Returns
+/// when the stream holds no large message.
+async fn end_if_unread(stream: Weak<Mutex<Unsent>>, mut frames_taken: u64) {
+    loop {
+        tokio::time::sleep(UNREAD_TIME).await;
+        let Some(stream) = stream.upgrade() else { return };
+        let mut unsent = stream.lock();
+        let Some(memory) = unsent.memory() else {
+            unsent.is_watched = false;
+            return;
+        };
+        if unsent.frames_taken == frames_taken && memory.is_used_up() {
+            let status = Status::unavailable("the watch was not read, and its memory is needed");
+            unsent.messages = Some(stream::iter([Err(status)]).boxed());
+            unsent.current = None;
+            return;
+        }
+        frames_taken = unsent.frames_taken;
+    }
+}
+
+/// Nobody polls the body of a stream that is not read, so another task must be able to empty it.
+struct StreamBody(Arc<Mutex<Unsent>>);
+
+impl http_body::Body for StreamBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let mut unsent = self.0.lock();
+        let frame = unsent.poll_frame(context);
+        if unsent.memory().is_some() && !unsent.is_watched {
+            unsent.is_watched = true;
+            tokio::spawn(end_if_unread(Arc::downgrade(&self.0), unsent.frames_taken));
+        }
+        frame
     }
 }
 

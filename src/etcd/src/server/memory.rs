@@ -96,6 +96,7 @@ struct EventsId {
 ///
 /// Their values are those of the log, which they keep in memory, so equal responses count once.
 /// They never wait for memory: a client may read the streams that hold it only after this one.
+/// Instead, streams that are not read are ended (`encoding`).
 #[derive(Default)]
 pub(super) struct UnsentEvents(Mutex<BTreeMap<EventsId, Weak<Reservation>>>);
 

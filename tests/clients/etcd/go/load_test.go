@@ -8,7 +8,9 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
 )
 
 // dialNarrow opens a connection on which each stream takes only 64 KiB until the test reads it.
@@ -60,6 +62,41 @@ func TestLargeEventCountsOnceAndOnlyUntilItIsSent(t *testing.T) {
 		expect(t, "both values are whole", string(event.Kv.Value) == value && string(event.PrevKv.Value) == value, true)
 	}
 	eventually(t, "the event is released", func() bool { return gateway.metric(t, "call_memory_bytes") < valueBytes/2 })
+}
+
+func TestUnreadWatchesGiveTheirMemoryBack(t *testing.T) {
+	// A caller may use three quarters of the pool, which has two thirds of the budget.
+	const watchers, valueBytes, budget = 80, 1_400_000, 192 << 20
+	const share = budget / 2
+	ctx := beginAlone(t)
+	gateway := sharedCluster().startGateway(t, newPrefix(t), fmt.Sprint("--memory-budget-bytes=", budget))
+	var requests []*pb.WatchCreateRequest
+	for number := range watchers {
+		key := []byte(fmt.Sprint("key", number))
+		put := must(gateway.Put(ctx, &pb.PutRequest{Key: key, Value: make([]byte, valueBytes)}))
+		requests = append(requests, &pb.WatchCreateRequest{Key: key, StartRevision: put.Header.Revision})
+	}
+	narrow := &server{WatchClient: pb.NewWatchClient(dialNarrow(t, gateway))}
+	var streams []pb.Watch_WatchClient
+	for _, request := range requests {
+		stream, _ := narrow.watch(ctx, request)
+		streams = append(streams, stream)
+	}
+	eventually(t, "all streams have their event", func() bool { return gateway.metric(t, "watch_events") == watchers })
+	eventually(t, "memory is free again", func() bool { return gateway.metric(t, "call_memory_bytes") < share })
+
+	ended := 0
+	for number, stream := range streams {
+		if _, err := stream.Recv(); err != nil {
+			ended++
+			// After these two codes, etcd's client watches again from where it was.
+			code := status.Code(err)
+			expect(t, "the client resumes", code == codes.Unavailable || code == codes.Internal, true)
+			again, _ := gateway.watch(ctx, requests[number])
+			expect(t, "the resumed event", len(must(again.Recv()).Events[0].Kv.Value), valueBytes)
+		}
+	}
+	expect(t, "only some streams were ended", 0 < ended && ended < watchers/2, true)
 }
 
 func TestResultsWaitForTheMemoryBudget(t *testing.T) {
