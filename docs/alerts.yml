@@ -1,6 +1,127 @@
 # Alerting rules for Prometheus. Name this file under `rule_files`.
-# Only the leading scheduler has these metrics, so the rules leave out its instance.
+# Only the leading scheduler has the metrics of the whole cluster, so their rules leave out its instance.
 groups:
+  - name: flotilla-service
+    rules:
+      - alert: FlotillaSchedulerHasNoLeader
+        expr: 1 - flotilla_scheduler_has_leader > 0
+        for: 10s
+        labels:
+          severity: critical
+        annotations:
+          summary: The scheduler at {{ $labels.instance }} knows no leader.
+          description: >-
+            Without a leader there are no timestamps and no repairs. Start the nodes that are down. If
+            most are lost for good, run `flotilla recover`.
+      - alert: FlotillaSchedulerIsUnreachable
+        expr: 1 - flotilla_scheduler_reachable > 0
+        for: 10s
+        labels:
+          severity: critical
+        annotations:
+          summary: The store at {{ $labels.instance }} reaches no scheduler.
+          description: >-
+            `flotilla doctor` says whether the schedulers or the network are the cause.
+      - alert: FlotillaRegionHasNoLeader
+        expr: max by (job) (flotilla_scheduler_regions_without_leader) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: Some keys can be neither read nor written.
+          description: >-
+            `flotilla doctor` names the regions, and the stores that they need.
+      - alert: FlotillaStoreIsSilent
+        expr: max by (job) (flotilla_scheduler_stores_silent) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A store has stopped reporting.
+          description: >-
+            `flotilla status` names it. Start it again, or replace it.
+      - alert: FlotillaSchedulerIsSilent
+        expr: max by (job) (flotilla_scheduler_leads * (flotilla_scheduler_members - flotilla_scheduler_members_active)) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A scheduler has no contact to its leader.
+          description: >-
+            `flotilla status` names it. Start it again, or replace it.
+      - alert: FlotillaRegionsLackCopies
+        expr: max by (job) (flotilla_scheduler_regions_lacking_copies) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Some regions have fewer copies than they should have.
+          description: >-
+            A node is down, or still receives its copies. `flotilla doctor` says what a repair waits
+            for.
+      - alert: FlotillaNodeFindsNoCluster
+        expr: flotilla_scheduler_awaits_cluster > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The node at {{ $labels.instance }} is empty, and finds no cluster.
+          description: >-
+            Start the other nodes, or run `flotilla init` if this is a new cluster.
+      - alert: FlotillaStoreCannotServe
+        expr: flotilla_impairment > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The store at {{ $labels.instance }} runs, but cannot serve.
+          description: >-
+            `flotilla doctor` says whether its disk, a thread or the network is the cause.
+  - name: flotilla-data
+    rules:
+      - alert: FlotillaReplicasDiffer
+        expr: increase(flotilla_alarms_total[1h]) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: The store at {{ $labels.instance }} has found replicas that differ.
+          description: >-
+            Its log names them.
+      - alert: FlotillaReplicaIsDamaged
+        expr: flotilla_regions_damaged > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: The store at {{ $labels.instance }} has replicas whose data are known to be wrong.
+          description: >-
+            `flotilla doctor` names them.
+      - alert: FlotillaDataAreCorrupt
+        expr: increase(flotilla_corrupt_keys_total[1h]) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: The store at {{ $labels.instance }} has read corrupt data.
+          description: >-
+            Its log names the key.
+      - alert: FlotillaDiskIsFilling
+        expr: max by (job) (flotilla_scheduler_disk_used_percent_max) > 80
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: The disk of a store has less than 20 % of free space.
+          description: >-
+            `flotilla store ls` shows the free space. At 5 %, a store gets no more peers. Add a node,
+            enlarge the disk, or delete data.
+      - alert: FlotillaOldVersionsPileUp
+        expr: max by (job) (flotilla_scheduler_gc_lag_seconds) > 86400
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Garbage collection has been held back for more than a day.
+          description: >-
+            `flotilla gc status` names the barrier or the transaction that holds it.
   - name: flotilla-machines
     # With fewer than three machines or zones, one of them is always needed.
     rules:

@@ -29,6 +29,7 @@ pub mod codec;
 pub mod escape;
 pub mod history;
 pub mod ids;
+pub mod keys;
 pub mod limits;
 mod store;
 pub mod version;

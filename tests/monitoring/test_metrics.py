@@ -70,6 +70,8 @@ class Metrics(unittest.TestCase):
         subprocess.run(["promtool", "check", "rules", ALERTS], capture_output=True, check=True)
         queries = re.findall(r"expr: (.*) > \d+", ALERTS.read_text())
         self.assertTrue(queries)
+        # Only a node that waits for its cluster has this metric.
+        queries.remove("flotilla_scheduler_awaits_cluster")
         for query in queries:
             self.expect(query)
 

@@ -172,8 +172,8 @@ async fn counters_expiry_and_conditional_deletion() {
     cluster.run("incr n -9223372036854775807").is(1, "").says("exceeds 64 bits");
     cluster.run("expire missing 1h").is(3, "");
 
-    // An increment that has read the value before its expiry was set or shortened is not applied.
-    for ttl in ["2h", "1h"] {
+    // An increment that has read the value before a change of its expiry is not applied.
+    for ttl in ["2h", "1h", "never", "30m", "1h"] {
         let before = entry().await;
         cluster.run(&format!("expire n {ttl}")).is(0, "");
         assert!(!client.replace_entry(before, "0").await.unwrap());
@@ -274,4 +274,17 @@ fn the_shell_takes_capitals_comments_and_pasted_commands() {
     cluster.feed("shell", lines).is(3, "#fff");
     let lines = "flotilla BEGIN --typo\nput astray 1\nROLLBACK\ncount";
     cluster.feed("shell", lines).is(0, "0\n");
+}
+
+#[test]
+fn stores_follow_the_size_of_regions_that_is_set_for_the_cluster() {
+    let cluster = Playground::new(&["--stores=1"]);
+    cluster.run("config set region_max_bytes=64KiB merge_schedule_limit=0").ends(0);
+    let value = "v".repeat(16 << 10);
+    let mut keys = 0..;
+    // The scheduler alone would split one region once a minute.
+    wait_for("many regions", || {
+        cluster.run(&format!("put {} {value}", keys.next()?)).ends(0);
+        (cluster.json(&["region", "ls"]).as_array()?.len() >= 4).then_some(())
+    });
 }

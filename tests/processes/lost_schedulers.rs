@@ -212,7 +212,7 @@ async fn three_empty_schedulers_are_recovered_from_the_stores() {
     let refusal = run(&cluster, &format!("{recover} --yes"), 1);
     assert!(refusal.contains(&format!("at {}: ", cluster.stores[2].address())), "{refusal}");
     let plan = run(&cluster, &format!("{recover} --allow-missing"), 0);
-    assert!(plan.contains("dry run") && plan.contains("GC barriers"), "{plan}");
+    assert!(plan.contains("dry run") && plan.contains("running operators"), "{plan}");
     assert!(run(&cluster, &format!("{recover} --allow-missing --yes"), 0).contains("recovered;"));
     for endpoint in cluster.endpoints.chunks(1) {
         wait_for_async("the cluster id at every member", async || {

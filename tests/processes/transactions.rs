@@ -431,7 +431,10 @@ fn serializable_transactions_have_no_write_skew(playground: &Playground) {
     assert_contains(&a.run("commit"), &["committed 1 key"]);
     assert_contains(&b.run("commit"), &["write conflict on the key 'drained/"]);
 
-    let refused = b.run("txn --serializable 'put drained/west yes' 'scan --prefix drained/'");
-    assert_contains(&refused, &["a serializable transaction cannot scan"]);
+    // A key that appears in a scanned range is a conflict too.
+    b.run("begin --serializable\nscan --prefix drained/\nput drained/west yes");
+    a.run("txn 'put drained/north yes'");
+    assert_contains(&b.run("commit"), &["write conflict on the key 'drained/north'"]);
+    a.run("txn 'del drained/north'");
     assert_eq!(a.run("scan --prefix drained/ --at now"), "drained/east\tyes\n");
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use client::{Settings, WatchRange};
+use client::{Settings, TxnOptions, WatchRange};
 use nix::sys::signal::Signal;
 use proto::flotillapb::HistoryRequest;
 use proto::flotillapb::history_break::Cause;
@@ -160,14 +160,22 @@ async fn the_cursor_of_a_terminated_watch_resumes_at_the_change_whose_command_wa
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_break_in_history_ends_the_watches_and_snapshots_of_its_keys() {
+async fn a_break_in_history_ends_the_watches_snapshots_and_transactions_of_its_keys() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client(patient()).await;
     cluster.run("mput k/a 1 other 2 --txn").ends(0);
     let before = client.timestamp().await.unwrap();
     let mut running = client.watch(WatchRange::prefix("k/"), before);
     running.next().await.unwrap();
+    let mut transactions = Vec::new();
+    for read in ["k/a", "other"] {
+        let mut txn = client.begin(TxnOptions::optimistic()).await.unwrap();
+        txn.put(format!("copy of {read}"), txn.get(read).await.unwrap().unwrap()).await.unwrap();
+        transactions.push(txn);
+    }
     client.destroy_range("k/", "k0").await.unwrap();
+    transactions.pop().unwrap().commit().await.unwrap();
+    assert!(transactions.pop().unwrap().commit().await.unwrap_err().is_history_break());
 
     let mut snapshot = client.snapshot(before);
     assert!(snapshot.get("k/a").await.unwrap_err().is_history_break());

@@ -31,13 +31,19 @@ pub enum Feature {
     /// The scheduler refuses old servers. So its records have a format that a scheduler without
     /// this check does not load.
     VersionChecks,
+    /// A compare-and-swap in a region's log may compare the expiry too.
+    ExpiryComparisons,
+    /// A merge closes the sessions that one of its regions may have evicted.
+    ClosedSessions,
 }
 
 impl Feature {
     /// The first version that has the feature.
     pub const fn since(self) -> Version {
         match self {
-            Feature::VersionChecks => Version::new([0, 1, 5]),
+            Feature::VersionChecks | Feature::ExpiryComparisons | Feature::ClosedSessions => {
+                Version::new([0, 1, 5])
+            }
         }
     }
 }

@@ -29,6 +29,18 @@ macro_rules! alias {
     };
 }
 
+impl crate::core::txn::buffer::Buffer {
+    /// Locks the keys that a transaction has read, unless it has nothing to commit.
+    #[doc(hidden)]
+    #[deprecated = "use `Commit::serializable`, which needs no locks for reads"]
+    pub fn lock_reads(&mut self, keys: impl IntoIterator<Item = Bytes>) -> Result<()> {
+        if self.is_empty() {
+            return Ok(());
+        }
+        keys.into_iter().try_for_each(|key| self.lock(key))
+    }
+}
+
 pub(crate) mod root {
     alias!(LocksWanted = crate::ResolveLocksOptions);
     alias!(Swept = crate::ResolveLocksReport);

@@ -124,11 +124,10 @@ impl Client {
         Ok(scanner.next_page().await?.and_then(|mut page| page.pop()))
     }
 
-    /// Sets a value with the expiry of `entry`, if the key still has the value of `entry` and does
-    /// not expire sooner. Returns whether it was set. Applied exactly once in any write mode.
+    /// Sets a value with the expiry of `entry`, if the key still has the value and the expiry of
+    /// `entry`. Returns whether it was set. Applied exactly once in any write mode.
     ///
-    /// A store cannot tell that the same value has been given a later expiry since `entry` was
-    /// read: that change is undone.
+    /// A cluster before version 0.1.5 also sets it if the same value has got a later expiry.
     pub async fn replace_entry(&self, entry: Entry, value: impl Into<Bytes>) -> Result<bool> {
         let expires_at_ms = (entry.expires_at_ms > 0).then_some(entry.expires_at_ms);
         let compared_at_ms = expires_at_ms.map_or(u64::MAX, |at_ms| at_ms - 1);

@@ -119,6 +119,14 @@ impl Client {
         Ok(Arc::clone(&cached))
     }
 
+    /// The record of breaks after a read, if it has changed since `timestamp`.
+    pub(crate) async fn breaks_since(&self, timestamp: u64) -> Result<Option<Arc<HistoryBreaks>>> {
+        if self.revision_after_read().await? <= timestamp {
+            return Ok(None);
+        }
+        Box::pin(self.breaks()).await.map(Some)
+    }
+
     /// The revision of the breaks against which a read that has just ended must be checked.
     pub(crate) async fn revision_after_read(&self) -> Result<u64> {
         if !self.driver.tso.known_revision().is_current(self.driver.now()) {

@@ -105,7 +105,9 @@ struct Cluster {
 impl Store for Cluster {
     fn begin(&self) -> BoxFuture<'_, Result<Arc<dyn Transaction>>> {
         Box::pin(async {
-            let txn = self.client.begin(options()).await?;
+            let mut txn = self.client.begin(options()).await?;
+            // The core compares its data with the record of breaks.
+            txn.ignore_breaks();
             let timestamp = txn.start_ts();
             let keys = Arc::clone(&self.keys);
             Ok(Arc::new(Running { txn: RwLock::new(Some(txn)), timestamp, keys }) as _)

@@ -23,7 +23,7 @@ pub(crate) struct TxnArgs {
     /// are detected at commit
     #[arg(long, conflicts_with_all = ["read_only", "at"])]
     pub(crate) pessimistic: bool,
-    /// Also fail at commit if a key that was only read has changed; scans are refused
+    /// Also fail at commit if a key or range that was only read has changed
     #[arg(long, conflicts_with_all = ["pessimistic", "read_only", "at"])]
     pub(crate) serializable: bool,
     /// Refuse writes

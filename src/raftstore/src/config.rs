@@ -58,6 +58,9 @@ const ELECTION_TICKS_MAX: u32 = 1_000_000_000;
 /// Small multiples of the election timeout must fit into 64 bits as nanoseconds.
 const ELECTION_MS_MAX: u64 = 1_000_000_000_000;
 
+/// The scheduler gives up the operator of a region whose leader has not reported for this long.
+pub const REPORT_TIMEOUT_MS: u64 = 150_000;
+
 /// How a leader proves for a linearizable read that it still leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -92,7 +95,8 @@ settings::declare! {
         snapshot_sends_max: usize = 4, min = 1;
         /// Maximum snapshots installed concurrently.
         snapshot_installs_max: usize = 2, min = 1;
-        /// Size of keys and values above which a region is split.
+        /// Size of keys and values above which a region is split; with this default, the cluster's
+        /// setting of the same name counts, if it is set.
         region_max_bytes: u64 = 64 << 20, min = 1;
         /// Target size of the regions after a split; 0: three quarters of region_max_bytes.
         region_part_bytes: u64 = 0;

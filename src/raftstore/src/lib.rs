@@ -34,6 +34,7 @@
 
 pub mod apply;
 mod apply_state;
+mod cluster_rules;
 pub mod command;
 pub mod config;
 pub mod error;
@@ -67,6 +68,7 @@ pub mod worker;
 
 pub use apply::split::SPLIT_KEYS_MAX;
 pub use apply::{Applier, ApplyTask};
+pub use cluster_rules::ClusterRules;
 pub use config::{Config, ReadMode};
 pub use error::RegionError;
 pub use local_reader::{Grant, KeptGrant, LocalReader, ReadMiss, ReadPermit};

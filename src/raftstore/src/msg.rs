@@ -17,6 +17,7 @@ pub use crate::command::NewRegion;
 pub use crate::request_header::RequestHeader;
 
 use crate::apply::{ApplyResult, ApplyTask, SnapshotReady};
+use crate::cluster_rules::ClusterRules;
 use crate::command::{Request, WriteResult};
 use crate::local_reader::ReadPermit;
 use crate::log_read::{LogRead, LogReadResult};
@@ -66,6 +67,8 @@ pub enum StoreMsg {
     },
     /// The free space of this store's disk has crossed a limit.
     DiskUsage(DiskUsage),
+    /// What the settings of the cluster mean for this store now.
+    ClusterRules(ClusterRules),
     /// Whether the last call to the scheduler was answered.
     SchedulerReachable(bool),
     /// Whether a thread that serves clients makes no progress.

@@ -31,6 +31,9 @@ pub const OVERHEAD_BYTES_MAX: usize = 8 + 1 + MARK.len();
 pub struct UnixMs(pub u64);
 
 impl UnixMs {
+    /// The end of time, at which only values without an expiry are alive.
+    pub const MAX: UnixMs = UnixMs(u64::MAX);
+
     /// The expiry of a value written now that lives for `ttl_seconds`; `None` for 0, which means
     /// forever.
     pub fn after_seconds(self, ttl_seconds: u64) -> Option<UnixMs> {

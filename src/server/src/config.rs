@@ -9,6 +9,7 @@ use std::time::Duration;
 use proto::ids::StoreId;
 use proto::limits::STORE_LABELS_MAX;
 use proto::metapb;
+use raftstore::config::REPORT_TIMEOUT_MS;
 use security::{Address, AddressError, Security};
 use settings::{Declared, check_max};
 
@@ -110,6 +111,15 @@ impl Config {
                 let reason = format!("must be printable and at most {LABEL_BYTES_MAX} bytes each");
                 return refuse("labels", &reason);
             }
+        }
+        // The default stays valid with slow ticks, which etcd's flags may ask for.
+        let ticks_max = (REPORT_TIMEOUT_MS - 1) / self.raftstore.tick_ms.max(1);
+        let ticks_max = ticks_max.max(raftstore::Config::default().region_heartbeat_ticks.into());
+        if u64::from(self.raftstore.region_heartbeat_ticks) > ticks_max {
+            let reason = format!(
+                "must be at most {ticks_max}, or the scheduler takes the regions for silent"
+            );
+            return refuse("region_heartbeat_ticks", &reason);
         }
         let raft = self.raftstore_config(1, StoreId::new(1)).validate();
         raft.map_err(|error| match error.field {
@@ -283,6 +293,7 @@ mod tests {
             (Config { memory_budget_bytes: 1, ..Config::default() }, "memory_budget_bytes"),
             (with(|raft| raft.log_gc_count_limit = 0), "log_gc_count"),
             (with(|raft| raft.region_max_bytes = 0), "region_max_bytes"),
+            (with(|raft| raft.region_heartbeat_ticks = 3_000), "region_heartbeat_ticks"),
             (with(|raft| raft.region_part_keys = 1 << 40), "region_part_keys"),
             (Config { labels: vec!["zone".to_owned()], ..Config::default() }, "labels"),
             (Config { labels: vec!["=a".to_owned()], ..Config::default() }, "labels"),

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use proto::flotillapb::HistoryBreak;
+use proto::keys::prefix_end;
 
 /// Longer bounds are rounded outwards, because every checkpoint carries the record.
 const BOUND_BYTES_MAX: usize = 256;
@@ -13,12 +14,6 @@ pub(super) fn shortened(start: &[u8], end: &[u8]) -> (Bytes, Bytes) {
         true => (start, prefix_end(&end[..BOUND_BYTES_MAX])),
         false => (start, Bytes::copy_from_slice(end)),
     }
-}
-
-/// The first key after all keys with this prefix.
-pub(crate) fn prefix_end(prefix: &[u8]) -> Bytes {
-    let Some(last) = prefix.iter().rposition(|byte| *byte != u8::MAX) else { return Bytes::new() };
-    [&prefix[..last], &[prefix[last] + 1]].concat().into()
 }
 
 /// Whether some key has both prefixes.

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use proto::flotillapb::HistoryResponse;
+use proto::keys::prefix_end;
 
-use super::ranges::{ends_before, prefix_end, prefixes_overlap};
+use super::ranges::{ends_before, prefixes_overlap};
 
 /// Removes all that does not concern the keys with this prefix, and the locations of backups.
 pub fn restrict_history(response: &mut HistoryResponse, prefix: &[u8]) {

@@ -1,11 +1,13 @@
 //! Tests of the records of breaks and registrations.
 
-use proto::barriers::MARK_TIMESTAMP;
+use proto::barriers::{MARK_TIMESTAMP, READER_PREFIX};
+use proto::flotillapb::balance_request::Action;
 use proto::flotillapb::change_store_request::{Change as StoreChange, Restore};
 use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::history_request::{BackupReport, GatewayReport, OpenBreak};
 use proto::flotillapb::{
-    BackupRegistration, CheckpointReport, HistoryBreak, HistoryRequest, InventoryResponse,
+    BackupRegistration, BalanceRequest, CheckpointReport, HistoryBreak, HistoryRequest,
+    InventoryResponse,
 };
 use proto::kvrpcpb::KeyRange;
 
@@ -352,6 +354,32 @@ fn the_records_survive_a_copy_of_the_schedulers_and_their_loss() {
             assert_eq!(leader.core.registrations.backups, old.core.registrations.backups);
         }
     }
+}
+
+#[test]
+fn the_newest_barriers_and_pauses_survive_the_loss_of_the_schedulers() {
+    let mut old = Leader::with_stores();
+    let early = old.report(1);
+    old.pass(4000);
+    let held = old.timestamp().unwrap();
+    for name in ["export".to_owned(), format!("{READER_PREFIX}1")] {
+        old.decide(|core, now_ms| core.set_barrier(name.as_bytes(), held, 600, now_ms));
+    }
+    let pause = BalanceRequest { action: Action::Pause.into(), ..BalanceRequest::default() };
+    old.decide(|core, now_ms| core.balance(&pause, now_ms));
+    let late = old.report(2);
+    let regions: Vec<_> =
+        old.core.regions.entries_from(&[], usize::MAX).map(|info| info.meta.clone()).collect();
+    let inventories = [late, early]
+        .map(|report| InventoryResponse { report: Some(report), regions: regions.clone() });
+    let request = plan_recovery(&inventories).unwrap().request;
+
+    let mut recovered = Leader::start(&Records::new(), 2, old.now_ms);
+    recovered.decide(|core, now_ms| core.recover(request, now_ms));
+    assert_eq!(recovered.barrier_names(), ["export"]);
+    assert!(!recovered.core.pauses.is_empty());
+    assert_eq!(recovered.core.pauses, old.core.pauses);
+    assert_eq!(recovered.core.settings_record.items, old.core.settings_record.items);
 }
 
 #[test]

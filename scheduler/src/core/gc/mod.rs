@@ -170,6 +170,12 @@ impl Scheduler {
         self.limit(&self.barriers, self.safe_point, now_ms)
     }
 
+    /// How far the safe point is behind the one that `gc_life_ms` allows; 0 before the first one.
+    pub(crate) fn gc_lag_ms(&self, now_ms: u64) -> u64 {
+        let due = self.aged(now_ms).min(self.timestamps.newest());
+        if self.safe_point == 0 { 0 } else { due.saturating_sub(self.safe_point) >> LOGICAL_BITS }
+    }
+
     fn limit(&self, barriers: &Barriers, safe_point: u64, now_ms: u64) -> u64 {
         if self.is_gc_paused(now_ms) {
             return safe_point;

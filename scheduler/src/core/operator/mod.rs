@@ -10,6 +10,7 @@ use std::ops::{AddAssign, Neg};
 use proto::flotillapb::{self, OperatorState};
 use proto::ids::{RegionId, StoreId};
 use proto::pdpb;
+use raftstore::config::REPORT_TIMEOUT_MS;
 
 use self::step::Step;
 use super::cluster::region_info::RegionInfo;
@@ -19,9 +20,6 @@ use super::cluster::regions::RegionTree;
 const REPEAT_MS: u64 = 2000;
 /// Longest wait for a region heartbeat after an instruction; an active leader sends one every 10 s.
 const ANSWER_TIMEOUT_MS: u64 = 15_000;
-/// Longest wait for a region heartbeat without an instruction; an idle leader sends one every
-/// minute.
-const REPORT_TIMEOUT_MS: u64 = 150_000;
 
 /// Determines an operator's limit and its priority: a later kind replaces an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

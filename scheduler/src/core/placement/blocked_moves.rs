@@ -66,7 +66,7 @@ impl BlockedMoves {
         let before = std::mem::take(&mut self.found);
         let lacks_room = |store: &StoreId| {
             let room_bytes = view.room_bytes(*store, KeepFree::ReserveAndHeadroom);
-            room_bytes < view.settings.region_max_bytes.into()
+            room_bytes < view.settings.region_bytes_limit().into()
         };
         if !view.balanced_stores().iter().any(lacks_room) {
             return;

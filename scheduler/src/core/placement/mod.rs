@@ -30,7 +30,6 @@ use proto::metapb::{self, PeerRole};
 use proto::{codec, pdpb};
 
 use self::capacity::{Capacities, KeepFree};
-use super::breaks::ranges::prefix_end;
 use super::cluster::hosts::{HOST_LABEL, share_host};
 use super::cluster::region_info::{RegionInfo, can_lead, is_down, region_stores};
 use super::cluster::regions::RegionTree;
@@ -397,7 +396,7 @@ pub(super) fn is_among_keys_of_gateway(boundary: &[u8], prefixes: &[Bytes]) -> b
 /// The boundary at which the keys of a gateway begin and, if other keys can follow, at which they
 /// end.
 fn edges_of_gateway(prefix: &[u8]) -> impl Iterator<Item = Bytes> + use<> {
-    let end = Some(prefix_end(prefix)).filter(|end| !end.is_empty());
+    let end = Some(proto::keys::prefix_end(prefix)).filter(|end| !end.is_empty());
     std::iter::once(codec::encode(prefix)).chain(end.map(|end| codec::encode(&end)))
 }
 

@@ -67,7 +67,7 @@ impl ClusterView<'_> {
     /// What an empty region is expected to get after a scatter: half of what a store splits.
     pub(crate) fn expected_data(&self) -> ExpectedData {
         let stores_limit = self.lowest_split_limit(|limits| limits.bytes);
-        let bytes = stores_limit.min(self.settings.region_max_bytes) / 2;
+        let bytes = stores_limit.min(self.settings.region_bytes_limit()) / 2;
         ExpectedData { bytes, until_ms: self.now_ms + FILL_MS }
     }
 

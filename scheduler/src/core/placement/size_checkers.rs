@@ -32,7 +32,7 @@ const MERGE_PAUSE_MS: u64 = 10_000;
 impl ClusterView<'_> {
     /// Splits a region that exceeds the maximum size although its store should have split it.
     pub(super) fn check_split(&self, info: &RegionInfo) -> Option<OperatorPlan> {
-        let large = info.is_measured() && info.stable_size() > self.settings.region_max_bytes;
+        let large = info.is_measured() && info.stable_size() > self.settings.region_bytes_limit();
         // Size estimates lag behind a split, and a region that cannot be split must not be asked
         // all the time.
         let settled = self.now_ms.saturating_sub(info.range_since_ms) >= SPLIT_PAUSE_MS;
@@ -96,7 +96,7 @@ impl ClusterView<'_> {
         let keys = self.lowest_split_limit(|limits| limits.keys);
         let requests_per_second = self.lowest_split_limit(|limits| limits.requests_per_second);
         SplitLimits {
-            bytes: (bytes / 2).min(self.settings.region_max_bytes / 4),
+            bytes: (bytes / 2).min(self.settings.region_bytes_limit() / 4),
             keys: (keys / 2).min(self.settings.merge_max_keys * 4),
             requests_per_second: requests_per_second / 4,
         }

@@ -9,6 +9,7 @@
 //! space, and no store is erased or removed on the strength of an incomplete list.
 
 pub(super) mod checkpoints;
+mod holds;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +24,7 @@ use proto::limits::{ADDRESS_BYTES_MAX, BATCH_OPS_MAX};
 use proto::metapb::{self, StoreState};
 
 use self::checkpoints::{ID_MARGIN, TIMESTAMP_MARGIN_MS, is_later, validate, validate_report};
+use self::holds::Holds;
 use super::cluster::region_info::before_end;
 use super::cluster::regions;
 use super::cluster::store::{StateChange, with_state};
@@ -97,6 +99,9 @@ fn check_reports<'a>(reports: &[&'a CheckpointReport]) -> Result<&'a CheckpointR
 /// the latest revision of each record.
 fn combine_checkpoints(reports: &[&CheckpointReport]) -> SchedulerCheckpoint {
     let mut checkpoint = SchedulerCheckpoint { is_bootstrapped: true, ..Default::default() };
+    // Of settings with one revision the last are taken, which have the newest barriers and pauses.
+    let mut reports = reports.to_vec();
+    reports.sort_by_key(|report| report.checkpoint.as_ref().map(|one| one.timestamp_end_ms));
     for report in reports {
         let theirs = report.checkpoint.clone().unwrap_or_default();
         let id_end = theirs.id_end.max(report.id_max) + ID_MARGIN;
@@ -225,7 +230,7 @@ impl Scheduler {
                 self.cluster_id
             )));
         }
-        let checkpoint = match checkpoint {
+        let mut checkpoint = match checkpoint {
             Some(checkpoint) if cluster_id != 0 => checkpoint,
             _ => return Err(Error::invalid("cluster_id, checkpoint", "must be set")),
         };
@@ -239,6 +244,8 @@ impl Scheduler {
         self.ids.skip_used(checkpoint.id_end);
         self.ids.maintain(&mut change);
         self.adopt_history(&checkpoint, checkpoint.timestamp_end_ms, now_ms, &mut change)?;
+        let holds = checkpoint.settings.as_mut().map(Holds::take_from).unwrap_or_default();
+        holds.put_into(&mut change);
         self.reports.note_recovery(&checkpoint);
         self.schedule.restart_preparation(self.time.observe(now_ms));
         change.put(Record::ClusterId(cluster_id));

@@ -9,6 +9,7 @@ pub(super) mod config;
 
 use proto::flotillapb::{self, ConfigItem};
 use proto::limits::STORE_LABELS_MAX;
+use settings::units;
 
 use self::config::Config;
 use super::error::Error;
@@ -16,12 +17,27 @@ use super::error::Error;
 /// Longest name of a label, in bytes.
 const LABEL_BYTES_MAX: usize = 64;
 const DAY_MS: u64 = 86_400_000;
+/// Without the setting `region_max_bytes`, the scheduler splits regions of twice the usual size.
+const REGION_BYTES_LIMIT: u64 = 128 << 20;
 
 /// Accepted values of a setting, and its field.
 #[derive(Clone, Copy, Debug)]
 enum SettingKind {
-    Number { min: u64, max: u64, field: fn(&mut Settings) -> &mut u64 },
-    Names { max: usize, field: fn(&mut Settings) -> &mut Vec<String> },
+    Number {
+        min: u64,
+        max: u64,
+        field: fn(&mut Settings) -> &mut u64,
+    },
+    /// A number, or 0 for a setting that is not set.
+    Optional {
+        min: u64,
+        max: u64,
+        field: fn(&mut Settings) -> &mut u64,
+    },
+    Names {
+        max: usize,
+        field: fn(&mut Settings) -> &mut Vec<String>,
+    },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -85,20 +101,20 @@ cluster_settings! { |config|
         "regions merged at once";
     store_operator_limit: u64 = 8, Number { min: 1, max: 256 },
         "peers that come to or leave one store at once";
-    region_max_bytes: u64 = 128 << 20, Number { min: 1 << 10, max: 1 << 40 },
-        "a larger region is split";
+    region_max_bytes: u64 = 0, Optional { min: 1 << 10, max: 1 << 40 },
+        "a larger region is split; 0: the stores' own setting counts, up to 128 MiB";
     merge_max_bytes: u64 = 8 << 20, Number { min: 0, max: 1 << 40 },
         "a smaller region is merged if its keys are few, too";
     merge_max_keys: u64 = 80_000, Number { min: 0, max: 1 << 40 },
         "a region of fewer keys is merged if it is small, too";
     split_merge_interval_ms: u64 = 600_000, Number { min: 0, max: 30 * DAY_MS },
-        "after a split nothing is merged for so long";
+        "how long a region is not merged after its split";
     hot_region_bytes_per_s: u64 = 1 << 20, Number { min: 1, max: 1 << 40 },
         "work, in written bytes, below which a store is nearly idle and nothing moves for load";
     prepare_ms: u64 = 30_000, Number { min: 0, max: DAY_MS },
-        "a new scheduler waits so long for the regions to report";
+        "how long a new leading scheduler waits for the regions to report";
     gc_life_ms: u64 = 600_000, Number { min: 1000, max: 3650 * DAY_MS },
-        "versions that were overwritten stay readable so long";
+        "how long overwritten versions stay readable";
     upgrade_finish_after_ms: u64 = 7 * DAY_MS, Number { min: 0, max: 3650 * DAY_MS },
         "an upgrade finishes this long after the last old server has gone; 0: only by command";
 }
@@ -119,18 +135,16 @@ impl Settings {
         let item = find(name)?;
         let refuse = |reason: String| Err(Error::invalid(item.name, reason));
         match item.kind {
-            SettingKind::Number { min, max, field } => match value.trim().parse::<u64>() {
-                Ok(number) if (min..=max).contains(&number) => *field(self) = number,
-                Ok(number) => return refuse(format!("{number} is not between {min} and {max}")),
-                Err(_) => {
-                    let unit = match name {
-                        _ if name.ends_with("_ms") => " of milliseconds",
-                        _ if name.contains("_bytes") => " of bytes",
-                        _ => "",
-                    };
-                    return refuse(format!("{value:?} is not a whole number{unit}"));
+            SettingKind::Optional { field, .. } if value.trim() == "0" => *field(self) = 0,
+            SettingKind::Number { min, max, field } | SettingKind::Optional { min, max, field } => {
+                match parse_number(name, value.trim()) {
+                    Ok(number) if (min..=max).contains(&number) => *field(self) = number,
+                    Ok(number) => {
+                        return refuse(format!("{number} is not between {min} and {max}"));
+                    }
+                    Err(expected) => return refuse(format!("{value:?} is not {expected}")),
                 }
-            },
+            }
             SettingKind::Names { max, field } => {
                 let names = value.split(',').map(str::trim).filter(|name| !name.is_empty());
                 let names: Vec<String> = names.map(str::to_owned).collect();
@@ -146,6 +160,11 @@ impl Settings {
         Ok(())
     }
 
+    /// The size above which the scheduler splits a region that its store has not split.
+    pub(super) fn region_bytes_limit(&self) -> u64 {
+        if self.region_max_bytes == 0 { REGION_BYTES_LIMIT } else { self.region_max_bytes }
+    }
+
     pub(super) fn value_of(&self, name: &str) -> Option<String> {
         find(name).ok().map(|item| self.value(item))
     }
@@ -153,7 +172,9 @@ impl Settings {
     fn value(&self, item: &Setting) -> String {
         let mut copy = self.clone();
         match item.kind {
-            SettingKind::Number { field, .. } => field(&mut copy).to_string(),
+            SettingKind::Number { field, .. } | SettingKind::Optional { field, .. } => {
+                field(&mut copy).to_string()
+            }
             SettingKind::Names { field, .. } => field(&mut copy).join(","),
         }
     }
@@ -178,6 +199,21 @@ impl Settings {
             item.meaning.clear();
         }
         flotillapb::Settings { items, revision: 0 }
+    }
+}
+
+/// Reads a number, with a unit if the setting is a time or a size. The error says what is expected.
+fn parse_number(name: &str, typed: &str) -> Result<u64, &'static str> {
+    if let Ok(number) = typed.parse() {
+        Ok(number)
+    } else if name.ends_with("_ms") {
+        let ms = units::duration(typed).ok().and_then(|time| time.as_millis().try_into().ok());
+        ms.ok_or("a whole number of milliseconds, or a duration such as 10s, 2m or 1h")
+    } else if units::is_size(name) {
+        let bytes = units::size(typed).and_then(|bytes| bytes.try_into().ok());
+        bytes.ok_or("a whole number of bytes, or a size such as 64KiB or 256MiB")
+    } else {
+        Err("a whole number")
     }
 }
 
@@ -226,6 +262,17 @@ mod tests {
         assert_eq!(record.items.len(), 2);
         assert_eq!(Settings::restore(&config, &record), changed);
         assert_eq!(changed.location_labels, ["rack", "host"]);
+    }
+
+    #[test]
+    fn sizes_and_times_may_have_units() {
+        let mut changed = settings();
+        changed.set("region_max_bytes", "256MiB").unwrap();
+        changed.set("gc_life_ms", "1h30m").unwrap();
+        assert_eq!(changed.value_of("region_max_bytes").unwrap(), "268435456");
+        assert_eq!(changed.gc_life_ms, 5_400_000);
+        assert!(changed.set("max_replicas", "1KiB").is_err());
+        assert!(changed.set("region_max_bytes", "1").is_err());
     }
 
     #[test]

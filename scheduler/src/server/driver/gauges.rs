@@ -5,7 +5,7 @@ use metrics::Metric;
 
 use super::Driver;
 use crate::core::Scheduler;
-use crate::overview::{Overview, Selection};
+use crate::overview::{Overview, RegionTotals, Selection, Store};
 
 impl Driver {
     /// The gauges of the cluster, if this member serves. Does not wait for a quorum.
@@ -15,9 +15,10 @@ impl Driver {
         let Overview { regions, stores, gateways, operator_count, .. } =
             self.unconfirmed_walk(begin).await.ok()?.1.ok()?;
         let read = |core: &mut Scheduler, now_ms| {
-            (core.stores().count(), core.backup_ages_ms(now_ms), core.breaks().breaks.clone())
+            let breaks = core.breaks().breaks.clone();
+            (core.stores().count(), core.backup_ages_ms(now_ms), breaks, core.gc_lag_ms(now_ms))
         };
-        let (_, (registered, backup_ages_ms, breaks)) = self.unconfirmed(read).ok()?;
+        let (_, (registered, backup_ages_ms, breaks, gc_lag_ms)) = self.unconfirmed(read).ok()?;
         let group = self.group().await.ok()?;
         let survey = |core: &Scheduler, now_ms| Ok(core.begin_survey(&group, &[], now_ms));
         let Machines { machines, domains, .. } =
@@ -26,25 +27,20 @@ impl Driver {
         let needed_domains = domains.iter().filter(|one| !one.needed_for.is_empty()).count();
         let silent = stores.iter().filter(|store| store.is_silent).count();
         let silent_gateways = gateways.iter().filter(|gateway| gateway.is_silent).count();
-        let gauge = |name, help, value: usize| Metric::gauge(name, help, value as u64);
-        Some(vec![
-            gauge(
-                "regions",
-                "Regions with a peer on this store; at a scheduler, all regions.",
-                regions.count,
-            ),
-            gauge(
-                "regions_without_leader",
-                "Regions without a known leader or a live majority.",
-                regions.without_leader,
-            ),
-            gauge(
-                "regions_lacking_copies",
-                "Regions with fewer working voters than they should have.",
-                regions.lacking_copies,
-            ),
+        let mut gauges = region_gauges(&regions);
+        gauges.extend([
             gauge("stores", "Stores ever registered.", registered),
             gauge("stores_silent", "Stores whose heartbeat is overdue.", silent),
+            Metric::gauge(
+                "disk_used_percent_max",
+                "The used part of the fullest disk of a store that reports.",
+                stores.iter().filter_map(disk_used_percent).max().unwrap_or(0),
+            ),
+            Metric::gauge(
+                "gc_lag_seconds",
+                "How long garbage collection is held back beyond the life time of versions.",
+                gc_lag_ms / 1000,
+            ),
             gauge("machines", "Nodes, separate stores and separate schedulers.", machines.len()),
             gauge("machines_needed", "Machines that may not fail now.", needed_machines),
             gauge("domains", "Zones, and other values of the location labels.", domains.len()),
@@ -72,6 +68,36 @@ impl Driver {
                 "Stores with an open stream of region heartbeats.",
                 self.instructions.len(),
             ),
-        ])
+        ]);
+        Some(gauges)
     }
+}
+
+fn gauge(name: &'static str, help: &'static str, value: usize) -> Metric {
+    Metric::gauge(name, help, value as u64)
+}
+
+fn region_gauges(regions: &RegionTotals) -> Vec<Metric> {
+    vec![
+        gauge(
+            "regions",
+            "Regions with a peer on this store; at a scheduler, all regions.",
+            regions.count,
+        ),
+        gauge(
+            "regions_without_leader",
+            "Regions without a known leader or a live majority.",
+            regions.without_leader,
+        ),
+        gauge(
+            "regions_lacking_copies",
+            "Regions with fewer working voters than they should have.",
+            regions.lacking_copies,
+        ),
+    ]
+}
+
+fn disk_used_percent(store: &Store) -> Option<u64> {
+    let used_bytes = store.disk_capacity_bytes.saturating_sub(store.disk_available_bytes);
+    used_bytes.checked_div(store.disk_capacity_bytes / 100).filter(|_| !store.is_silent)
 }

@@ -1,6 +1,7 @@
 //! Names a region by a key it holds, before its id is known.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
+pub use proto::keys::successor;
 
 use super::cache::{RegionCache, Route};
 
@@ -32,12 +33,4 @@ pub struct LookupRange {
     pub from: Bytes,
     /// End of the range, exclusive; empty is +inf.
     pub to: Bytes,
-}
-
-/// The smallest key above `key`.
-pub fn successor(key: &[u8]) -> Bytes {
-    let mut next = BytesMut::with_capacity(key.len() + 1);
-    next.put_slice(key);
-    next.put_u8(0);
-    next.freeze()
 }

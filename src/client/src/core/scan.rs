@@ -173,14 +173,7 @@ pub(super) fn next_page_limit(limit: u32, pairs: &[Pair]) -> u32 {
 
 /// The range [prefix, end) of all keys with this prefix; an empty end is +inf.
 pub fn prefix_range(prefix: Bytes) -> (Bytes, Bytes) {
-    let end = match prefix.iter().rposition(|byte| *byte != 0xff) {
-        Some(last) => {
-            let mut end = prefix[..=last].to_vec();
-            end[last] += 1;
-            Bytes::from(end)
-        }
-        None => Bytes::new(),
-    };
+    let end = proto::keys::prefix_end(&prefix);
     (prefix, end)
 }
 

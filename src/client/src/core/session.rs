@@ -18,11 +18,8 @@
 //! 3. The list of open regions may be wrong. Then the first attempt is refused without being
 //!    applied, which costs a round trip.
 //!
-//! Known gap: a region forgets a session after some thousands of others were used there. If that
-//! happens between a write and its retry, and in between the region merges into one that remembers
-//! an older sequence number of the session, the write is applied twice. Only regions that never
-//! forget a session would prevent that. Sessions also expire with time, but no write is retried for
-//! so long.
+//! A region forgets a session after some thousands of others were used there, or with time. A retry
+//! then ends as undetermined, even if the region has merged with one that knows an earlier write.
 //!
 //! Memory is bounded by [`SESSIONS_MAX`] idle sessions with at most 2 × [`REGIONS_MAX`] regions
 //! each.

@@ -22,7 +22,7 @@ pub struct Error {
 pub enum ErrorKind {
     /// An argument is not allowed, or a key, value or transaction is too large.
     InvalidInput,
-    /// The call is not offered in this mode: a serializable transaction cannot scan.
+    /// The call is not offered. No call of this version fails so.
     Unsupported,
     /// A server has refused the request, for example because of an access rule.
     Refused,

@@ -145,9 +145,13 @@ impl Database {
     /// Runs `body` in an [optimistic](Mode::Optimistic) transaction, commits it, and returns the
     /// result of `body`. If `body` returns an error, nothing is written.
     ///
-    /// After a conflict, a fresh clone of `body` runs in a new transaction, until the timeout has
-    /// passed. So `body` should have no effect outside of the transaction: let it return what it
-    /// has found. A commit with an [unknown outcome](ErrorKind::Undetermined) is never repeated.
+    /// After a conflict, a fresh clone of `body` runs in a new transaction. So `body` should have
+    /// no effect outside of the transaction: let it return what it has found. A commit with an
+    /// [unknown outcome](ErrorKind::Undetermined) is never repeated.
+    ///
+    /// The [timeout](Database::with_timeout) bounds the whole call, with all attempts and all that
+    /// `body` waits for. If the caller drops the future instead, the outcome is unknown: a commit
+    /// that has begun goes on in the background, and may succeed.
     ///
     /// ```
     /// # #[tokio::main]
@@ -206,11 +210,12 @@ impl Database {
     ) -> Result<T> {
         // With the bound `AsyncFnMut`, the compiler could not prove that this future is `Send` for
         // a closure that borrows.
-        let mut attempts = Attempts::new(&self.client);
+        let mut attempts = Attempts::bounded(&self.client);
         loop {
-            let mut txn = self.begin(mode).await?;
-            let attempt = body.clone();
-            let outcome = note_waiting(Box::pin(attempt(&mut txn))).await;
+            let mut txn = attempts.bound("the start of the transaction", self.begin(mode)).await?;
+            attempts.bound_calls(txn.inner_mut());
+            let attempt = attempts.bound("the body of the transaction", body.clone()(&mut txn));
+            let outcome = note_waiting(Box::pin(attempt)).await;
             if let Some(result) = attempts.end(txn.into_inner(), outcome).await {
                 return result;
             }

@@ -173,10 +173,8 @@ impl Raw {
         self.swap(owned(key), Some(owned(expected)), owned(value)).await
     }
 
-    /// A compare-and-swap that keeps the expiry. It sets the value if the key still has that of
-    /// `entry` and does not expire sooner, and returns whether it has done so.
-    ///
-    /// If the same value has got a later expiry since `entry` was read, that change is undone.
+    /// A compare-and-swap that keeps the expiry. It sets the value if the key still has the value
+    /// and the expiry of `entry`, and returns whether it has done so.
     pub async fn replace(&self, entry: RawEntry, value: impl AsRef<[u8]>) -> Result<bool> {
         Ok(self.client.replace_entry(entry.0, owned(value)).await?)
     }

@@ -3,16 +3,12 @@
 use futures::future::BoxFuture;
 use futures::stream::{self, TryStreamExt};
 
-use super::error::{Error, ErrorKind};
+use super::error::Error;
 use super::keys::{KeyRange, KeyValue, named};
 use super::results::Results;
 use crate::client::Client;
 use crate::scanner::{ScanOptions, Scanner};
 use crate::transaction::{Snapshot, Transaction, TransactionScanner};
-
-const NO_SERIALIZABLE_SCAN: &str = "a serializable transaction cannot scan, because a range cannot \
-    be locked against new keys; read the keys by name, or use another mode and lock a key that \
-    stands for the range";
 
 /// A scan that has not begun. Await it to get all pairs at once, or turn it into a stream, which
 /// keeps one page in memory. The timeout applies to each page.
@@ -82,10 +78,6 @@ impl<'a> Scan<'a> {
         match self.source {
             Source::Raw(client) => raw_pages(client.scan(self.options)),
             Source::Snapshot(snapshot) => transactional_pages(snapshot.scan(self.options)),
-            Source::Transaction(txn) if txn.is_serializable() => {
-                let refusal = Error::new(ErrorKind::Unsupported, NO_SERIALIZABLE_SCAN);
-                Results::new(stream::iter([Err(refusal)]))
-            }
             Source::Transaction(txn) => transactional_pages(txn.scan(self.options)),
         }
     }

@@ -22,13 +22,12 @@ pub enum Mode {
     /// many clients change. Read such a key with [`Transaction::get_for_update`], because
     /// [`Transaction::get`] may return a value that was replaced before the lock was granted.
     Pessimistic,
-    /// Like `Optimistic`, but the commit also fails if another transaction has written a key that
-    /// this one has read, or has found absent. So there is no write skew.
+    /// Like `Optimistic`, but the commit also fails if another transaction has changed what this
+    /// one has read: a key, the absence of a key, or anything in a scanned range. So there is no
+    /// write skew.
     ///
-    /// The commit locks the keys that were read. Two transactions that read one key and write
-    /// others therefore conflict too. One that writes nothing locks nothing, and never conflicts.
-    /// On a key that many read, a slow transaction may never win: make that one pessimistic.
-    /// Scans are [refused](super::ErrorKind::Unsupported), because a range cannot be locked.
+    /// Reads take no locks, so transactions that only read the same key never conflict. The commit
+    /// takes four round trips if something was read that is not written too.
     Serializable,
 }
 
@@ -55,6 +54,10 @@ impl Transaction {
         self.inner
     }
 
+    pub(super) fn inner_mut(&mut self) -> &mut crate::Transaction {
+        &mut self.inner
+    }
+
     /// The mode in which the transaction was begun.
     pub fn mode(&self) -> Mode {
         self.mode
@@ -70,7 +73,8 @@ impl Transaction {
         self.inner.len()
     }
 
-    /// Sets the timeout of the following calls.
+    /// Sets the timeout of the following calls. Within
+    /// [`transact`](super::Database::transact), they also end with the timeout of that call.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.inner.set_budget(timeout);
     }
@@ -89,7 +93,7 @@ impl Transaction {
         async { Ok(named(self.inner.batch_get(keys).await?)) }
     }
 
-    /// Scans a range. In the mode [`Mode::Serializable`], the scan fails.
+    /// Scans a range.
     pub fn scan(&self, range: impl Into<KeyRange>) -> Scan<'_> {
         Scan::new(Source::Transaction(&self.inner), range.into())
     }
@@ -127,7 +131,11 @@ impl Transaction {
     }
 
     /// Commits all writes at once. Returns the commit timestamp, or the start timestamp if there
-    /// was nothing to commit.
+    /// was nothing to commit. It fails with [`TooOld`](super::ErrorKind::TooOld) if a recovery or a
+    /// destroyed range may have changed what the transaction has read.
+    ///
+    /// If the future is dropped, the outcome is unknown: a commit that has begun goes on in the
+    /// background, and may succeed.
     pub async fn commit(self) -> Result<u64> {
         Ok(self.inner.commit().await?)
     }

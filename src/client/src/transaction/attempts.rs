@@ -1,6 +1,7 @@
 //! Repeats a transaction after conflicts, for [`Client::run`] and [`crate::Database::transact`].
 
 use std::pin::Pin;
+use std::time::Duration;
 
 use futures::FutureExt;
 
@@ -9,6 +10,10 @@ use crate::client::Client;
 use crate::core::Instant;
 use crate::core::backoff::Backoff;
 use crate::error::Error;
+
+/// A call of a transaction ends by itself at the deadline, with an error that names the cause. It
+/// has this long to return that.
+const REPORTING_TIME: Duration = Duration::from_millis(50);
 
 /// The future that the closure of [`Client::run`] returns: `Box::pin(async move { … })`.
 pub type TxnFuture<'t, T, E> = Pin<Box<dyn Future<Output = Result<T, E>> + Send + 't>>;
@@ -75,6 +80,8 @@ pub(crate) async fn note_waiting<F: Future + Unpin>(mut body: F) -> BodyOutcome<
 pub(crate) struct Attempts<'a> {
     client: &'a Client,
     deadline: Instant,
+    /// No further attempt begins after this time.
+    last_start: Instant,
     backoff: Backoff,
 }
 
@@ -82,7 +89,32 @@ impl Attempts<'_> {
     pub(crate) fn new(client: &Client) -> Attempts<'_> {
         let deadline = client.driver.deadline(&client.settings);
         let backoff = Backoff::new(client.settings.backoff_min, client.settings.backoff_max);
-        Attempts { client, deadline, backoff }
+        Attempts { client, deadline, last_start: deadline, backoff }
+    }
+
+    /// For attempts that all end at the deadline. None begins shortly before it, because a commit
+    /// that is cut off has an unknown outcome.
+    pub(crate) fn bounded(client: &Client) -> Attempts<'_> {
+        let last_start = client.driver.now() + client.settings.budget / 10 * 9;
+        Attempts { last_start, ..Attempts::new(client) }
+    }
+
+    /// Makes all calls of a transaction end at the deadline.
+    pub(crate) fn bound_calls(&self, txn: &mut Transaction) {
+        txn.snapshot.last_deadline = Some(self.deadline);
+    }
+
+    /// Ends any other wait at the deadline. `what` names it in the error.
+    pub(crate) async fn bound<T, E: From<Error>>(
+        &self,
+        what: &str,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        let left = self.deadline.since(self.client.driver.now());
+        tokio::time::timeout(left.saturating_add(REPORTING_TIME), work).await.unwrap_or_else(|_| {
+            let budget = self.client.settings.budget;
+            Err(Error::Timeout { budget, last: format!("{what} has not ended") }.into())
+        })
     }
 
     /// Commits an attempt, or rolls it back. Returns the final result, or else `None` after the
@@ -108,15 +140,19 @@ impl Attempts<'_> {
             },
             Err(error) => {
                 // The error of the body is returned. If the rollback fails, the locks expire.
-                let _ = txn.roll_back().await;
+                let left = txn.snapshot.deadline().since(self.client.driver.now());
+                let _ = tokio::time::timeout(left, txn.roll_back()).await;
                 (error, txn.conflicted)
             }
         };
         let driver = &self.client.driver;
-        if !is_conflict || driver.now() >= self.deadline {
+        if !is_conflict {
             return Some(Err(error));
         }
         let delay = driver.with_core(|core| core.delay(&mut self.backoff));
+        if driver.now() + delay >= self.last_start {
+            return Some(Err(error));
+        }
         tokio::time::sleep(delay).await;
         None
     }

@@ -12,6 +12,7 @@ use futures::StreamExt;
 use tokio::task::AbortHandle;
 
 use crate::client::Client;
+use crate::core::Instant;
 use crate::core::txn::acquire::{Acquire, AcquireOutcome, Acquired, LOCK_TTL, LockRequest};
 use crate::core::txn::heart_beat::HeartBeat;
 use crate::core::txn::{Command, Machine};
@@ -33,9 +34,9 @@ impl LockAttempt {
         client: &Client,
         request: LockRequest,
         held: &BTreeSet<Bytes>,
+        deadline: Instant,
     ) -> LockAttempt {
         let Client { driver, settings } = client;
-        let deadline = driver.deadline(settings);
         let held = request.keys.iter().filter(|key| held.contains(*key)).cloned().collect();
         let acquire = Acquire::new(request, settings, deadline);
         let run = MachineRun::new(driver, acquire, settings, deadline);

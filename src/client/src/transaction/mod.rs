@@ -5,13 +5,14 @@
 //! transactions detect conflicts at the commit; pessimistic ones lock each key when they write it.
 //! Reads take no locks in either mode. A transaction that depends on a value which others may
 //! change has to lock it: see [`Transaction::get_for_update`] and [`Transaction::lock_keys`]. A
-//! serializable transaction is an optimistic one whose commit locks all keys that it has read.
+//! serializable transaction is an optimistic one whose commit validates all that it has read.
 //!
 //! A commit with an unknown outcome ends as [`Error::Undetermined`]. A transaction that is dropped
 //! before its end is rolled back in the background and reported; see [`Client::on_notice`].
 //!
 //! All futures may be dropped before their end. An interrupted request for locks releases them in
-//! the background; an interrupted commit or rollback is completed there.
+//! the background; an interrupted rollback, or a commit that has begun to write, is completed
+//! there.
 
 mod attempts;
 mod chained;
@@ -33,7 +34,7 @@ use crate::client::{Client, check_key, check_value};
 use crate::core::txn::acquire::{LOCK_TTL, LockRequest};
 use crate::core::txn::buffer::Buffer;
 use crate::core::txn::commit::{Commit, Plan};
-use crate::core::txn::{Command, Execution};
+use crate::core::txn::{Command, Execution, ReadSet};
 use crate::core::{Instant, Pair};
 use crate::error::{Error, Result};
 use crate::readers::ReaderKind;
@@ -100,8 +101,9 @@ pub struct Transaction {
     disk_full_opt: DiskFullOpt,
     began: Instant,
     buffer: Buffer,
-    /// The keys that were read, if the transaction is serializable.
-    reads: Option<Mutex<BTreeSet<Bytes>>>,
+    /// What was read; `None` if the commit checks nothing of it.
+    reads: Option<Mutex<ReadSet>>,
+    is_serializable: bool,
     /// Keys with a pessimistic lock.
     locked: BTreeSet<Bytes>,
     /// Latest timestamp at which a key of `locked` was locked.
@@ -122,11 +124,10 @@ impl Client {
         Ok(self.begin_at(self.timestamp().await?, options))
     }
 
-    /// Begins a transaction whose commit fails if a key that it has read has changed. The caller
-    /// must not let it scan.
+    /// Begins a transaction whose commit fails if anything that it has read has changed.
     pub(crate) async fn begin_serializable(&self) -> Result<Transaction> {
         let mut txn = self.begin(TxnOptions::optimistic()).await?;
-        txn.reads = Some(Mutex::default());
+        txn.is_serializable = true;
         Ok(txn)
     }
 
@@ -137,7 +138,8 @@ impl Client {
             disk_full_opt: DiskFullOpt::NotAllowedOnFull,
             began: self.driver.now(),
             buffer: Buffer::default(),
-            reads: None,
+            reads: Some(Mutex::default()),
+            is_serializable: false,
             locked: BTreeSet::new(),
             for_update_ts: 0,
             primary: None,
@@ -195,13 +197,23 @@ impl Transaction {
         self.buffer.is_empty()
     }
 
-    pub(crate) fn is_serializable(&self) -> bool {
-        self.reads.is_some()
+    /// Lets the commit succeed although the transaction has read across a break in history. The
+    /// caller must check [`Client::breaks`].
+    pub fn ignore_breaks(&mut self) {
+        self.reads = None;
     }
 
     fn note_reads(&self, keys: &[Bytes]) {
         if let Some(reads) = &self.reads {
-            reads.lock().extend(keys.iter().cloned());
+            let mut reads = reads.lock();
+            keys.iter().for_each(|key| reads.add_key(key));
+        }
+    }
+
+    fn note_range(&self, start: &[u8], end: &[u8]) {
+        if let Some(reads) = &self.reads {
+            // The copies do not keep a whole response in memory.
+            reads.lock().add_range(Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
         }
     }
 
@@ -225,9 +237,8 @@ impl Transaction {
     pub async fn batch_get(&self, keys: Vec<Bytes>) -> Result<Vec<Pair>> {
         let (own, others): (Vec<Bytes>, Vec<Bytes>) =
             keys.iter().cloned().partition(|key| self.buffer.get(key).is_some());
-        let mut found: BTreeMap<Bytes, Bytes> =
-            self.snapshot.batch_get(others).await?.into_iter().collect();
-        self.note_reads(&keys);
+        let mut found = BTreeMap::from_iter(self.snapshot.batch_get(others.clone()).await?);
+        self.note_reads(&others);
         for key in own {
             if let Some(Some(value)) = self.buffer.get(&key) {
                 found.insert(key, value);
@@ -238,7 +249,7 @@ impl Transaction {
 
     /// Scans a range. The transaction's own writes are included.
     pub fn scan(&self, options: ScanOptions) -> TransactionScanner<'_> {
-        TransactionScanner::new(&self.snapshot, Some(&self.buffer), options)
+        TransactionScanner::new(&self.snapshot, Some(self), options)
     }
 
     /// Reads a key and locks it. In a pessimistic transaction no other transaction can write the
@@ -254,7 +265,11 @@ impl Transaction {
     pub async fn batch_get_for_update(&mut self, keys: Vec<Bytes>) -> Result<Vec<Pair>> {
         keys.iter().try_for_each(|key| check_key(key))?;
         let mut values = match self.options.mode {
-            Mode::Optimistic => self.snapshot.batch_get(keys.clone()).await?.into_iter().collect(),
+            Mode::Optimistic => {
+                self.note_reads(&keys);
+                self.snapshot.batch_get(keys.clone()).await?.into_iter().collect()
+            }
+            // These are the newest values, so an earlier break does not concern them.
             Mode::Pessimistic => self.acquire(&keys, false, true).await?,
         };
         for key in &keys {
@@ -293,8 +308,10 @@ impl Transaction {
         let value = value.into();
         check_key(&key).and_then(|()| check_value(&value))?;
         if self.options.mode == Mode::Optimistic {
-            // The commit depends on the absence of the key, also if it is deleted again.
-            self.note_reads(std::slice::from_ref(&key));
+            if self.is_serializable {
+                // The commit depends on the absence of the key, even if it is deleted again.
+                self.note_reads(std::slice::from_ref(&key));
+            }
             return self.buffer.insert(key, value);
         }
         match self.buffer.get(&key) {
@@ -352,7 +369,10 @@ impl Transaction {
         let primary = request.primary.clone();
         let start_heartbeat = || LockHeartbeat::start(client, &primary, self.start_ts(), LOCK_TTL);
         let heartbeat = self.primary.is_none().then(start_heartbeat);
-        match LockAttempt::new(client, request, &self.locked).acquire().await {
+        match LockAttempt::new(client, request, &self.locked, self.snapshot.deadline())
+            .acquire()
+            .await
+        {
             Ok(acquired) => {
                 self.for_update_ts = self.for_update_ts.max(acquired.for_update_ts);
                 self.conflicted = false;
@@ -381,22 +401,25 @@ impl Transaction {
     }
 
     /// Commits all writes atomically. Returns the commit timestamp, or the start timestamp if there
-    /// are no writes.
+    /// are no writes. It fails if the transaction has read keys whose history has been
+    /// [broken](Error::is_history_break) since its start, even if it has only read.
+    ///
+    /// If the future is dropped, the outcome is unknown: the commit may go on in the background.
     pub async fn commit(mut self) -> Result<u64> {
         self.finish().await
     }
 
     async fn finish(&mut self) -> Result<u64> {
+        let reads = self.reads.take().map(Mutex::into_inner).unwrap_or_default();
+        let history = self.check_history(&reads).await;
         self.ended = true;
-        if let Some(reads) = self.reads.take() {
-            self.buffer.lock_reads(reads.into_inner())?;
-        }
         let pessimistic = self.options.mode == Mode::Pessimistic;
-        if self.buffer.is_empty() || (pessimistic && self.buffer.only_locks()) {
+        if history.is_err() || self.buffer.is_empty() || (pessimistic && self.buffer.only_locks()) {
             self.heartbeat = None;
             self.release_in_background();
-            return Ok(self.start_ts());
+            return history.map(|()| self.start_ts());
         }
+        let validated = if self.is_serializable { reads } else { ReadSet::default() };
         let primary = match self.primary.clone() {
             Some(primary) => primary,
             None => self.buffer.primary().expect("there are writes"),
@@ -416,10 +439,27 @@ impl Transaction {
             one_pc: self.options.one_pc,
         };
         let client = self.snapshot.client();
-        let heartbeat = self.heartbeat.take();
-        let commit =
-            commit(client.clone(), plan, self.disk_full_opt, self.commit_bound, ttl, heartbeat);
+        let deadline = self.snapshot.deadline();
+        let lock = PrimaryLock { key: plan.primary.clone(), start_ts: plan.start_ts, ttl };
+        let mut machine =
+            Commit::with_options(plan, validated, self.disk_full_opt, &client.settings, deadline);
+        if let Some(bound) = self.commit_bound {
+            machine.set_bound(bound);
+        }
+        let commit = commit(client.clone(), machine, deadline, lock, self.heartbeat.take());
         client.driver.background.run_to_end(commit).await
+    }
+
+    /// Reads do not look for breaks, so that they need no scheduler. The commit does that for them.
+    async fn check_history(&self, reads: &ReadSet) -> Result<()> {
+        if reads.is_empty() {
+            return Ok(());
+        }
+        let client = self.snapshot.client_until_deadline();
+        match client.breaks_since(self.start_ts()).await? {
+            Some(breaks) => reads.check_history(&breaks, self.start_ts()),
+            None => Ok(()),
+        }
     }
 
     /// The buffered writes, and a lock mutation for each locked key that is not in the buffer
@@ -462,28 +502,29 @@ impl Transaction {
     }
 }
 
-/// Commits a transaction, and starts the commands for which the caller need not wait. `heartbeat`
-/// keeps its pessimistic locks alive; without it, the locks live for `ttl` at first.
+/// The lock that the heartbeats of a commit extend.
+struct PrimaryLock {
+    key: Bytes,
+    start_ts: u64,
+    /// How long it lives without a heartbeat.
+    ttl: Duration,
+}
+
+/// Commits a transaction, and starts the commands for which the caller need not wait. A pessimistic
+/// transaction has its `heartbeat` already.
 async fn commit(
     client: Client,
-    plan: Plan,
-    disk_full_opt: DiskFullOpt,
-    bound: Option<u64>,
-    ttl: Duration,
+    machine: Commit,
+    deadline: Instant,
+    lock: PrimaryLock,
     heartbeat: Option<LockHeartbeat>,
 ) -> Result<u64> {
-    let Client { driver, settings } = &client;
-    let primary = plan.primary.clone();
-    let start_ts = plan.start_ts;
-    let deadline = driver.deadline(settings);
-    let mut machine = Commit::with_disk_full_opt(plan, disk_full_opt, settings, deadline);
-    if let Some(bound) = bound {
-        machine.set_bound(bound);
-    }
-    let committing = driver.drive(machine, settings, deadline);
+    let committing = client.driver.drive(machine, &client.settings, deadline);
     let ended = match heartbeat {
         Some(_heartbeat) => committing.await,
-        None => LockHeartbeat::during(committing, &client, &primary, start_ts, ttl).await,
+        None => {
+            LockHeartbeat::during(committing, &client, &lock.key, lock.start_ts, lock.ttl).await
+        }
     };
     client.execute_in_background(ended.background);
     ended.result

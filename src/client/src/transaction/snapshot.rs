@@ -8,10 +8,10 @@ use bytes::Bytes;
 use proto::flotillapb::HistoryBreaks;
 use proto::kvrpcpb::ScanRequest;
 
+use super::Transaction;
 use crate::client::{Client, check_bound, check_key};
 use crate::core::breaks::check_snapshot;
 use crate::core::route_key::successor;
-use crate::core::txn::buffer::Buffer;
 use crate::core::txn::cursor::Cursor;
 use crate::core::txn::{Answer, Command, Execution};
 use crate::core::{Instant, Pair, Reply, Request};
@@ -28,6 +28,8 @@ pub struct Snapshot {
     timestamp: u64,
     checks_breaks: bool,
     ignores_locks: bool,
+    /// No call lasts beyond this time, whatever its budget is.
+    pub(super) last_deadline: Option<Instant>,
     pub(super) reader: Arc<Reader>,
 }
 
@@ -42,7 +44,14 @@ impl Client {
         let reader = Arc::new(self.driver.readers.add(kind, timestamp));
         // The reads of a transaction must not depend on the scheduler.
         let checks_breaks = kind == ReaderKind::Snapshot;
-        Snapshot { client: self.clone(), timestamp, checks_breaks, ignores_locks: false, reader }
+        Snapshot {
+            client: self.clone(),
+            timestamp,
+            checks_breaks,
+            ignores_locks: false,
+            last_deadline: None,
+            reader,
+        }
     }
 
     /// Reads the newest committed version of each key, without a timestamp and past all locks.
@@ -91,12 +100,26 @@ impl Snapshot {
         &self.client
     }
 
+    /// The deadline of a call that begins now.
+    pub(super) fn deadline(&self) -> Instant {
+        let Client { driver, settings } = &self.client;
+        let deadline = driver.deadline(settings);
+        self.last_deadline.map_or(deadline, |last| last.min(deadline))
+    }
+
+    /// A client whose budget ends at that deadline.
+    pub(super) fn client_until_deadline(&self) -> Client {
+        let mut client = self.client.clone();
+        client.settings.budget = self.deadline().since(client.driver.now());
+        client
+    }
+
     /// Reads the value of a key.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>> {
         let key = key.into();
         check_key(&key)?;
         let Client { driver, settings } = &self.client;
-        let deadline = driver.deadline(settings);
+        let deadline = self.deadline();
         // Most reads meet no lock and need no `Execution`.
         let request =
             Request::Txn(Box::new(self.isolated(Command::get(key.clone(), self.timestamp))));
@@ -155,8 +178,7 @@ impl Snapshot {
     }
 
     async fn read(&self, command: Command) -> Result<Vec<(Command, Answer)>> {
-        let Client { driver, settings } = &self.client;
-        self.read_until(command, driver.deadline(settings)).await
+        self.read_until(command, self.deadline()).await
     }
 
     async fn read_until(
@@ -176,10 +198,10 @@ impl Snapshot {
 
     /// The record of breaks after a read, if it has changed since the snapshot's timestamp.
     async fn later_breaks(&self) -> Result<Option<Arc<HistoryBreaks>>> {
-        if !self.checks_breaks || self.client.revision_after_read().await? <= self.timestamp {
+        if !self.checks_breaks {
             return Ok(None);
         }
-        Box::pin(self.client.breaks()).await.map(Some)
+        self.client.breaks_since(self.timestamp).await
     }
 
     fn check_history(&self, breaks: &HistoryBreaks, read: &Command) -> Result<()> {
@@ -208,7 +230,8 @@ impl Snapshot {
 #[derive(Debug)]
 pub struct TransactionScanner<'a> {
     snapshot: &'a Snapshot,
-    own: Option<&'a Buffer>,
+    /// The transaction whose writes are merged in, and which notes the range as read.
+    transaction: Option<&'a Transaction>,
     options: ScanOptions,
     cursor: Cursor,
     remaining: u64,
@@ -217,14 +240,14 @@ pub struct TransactionScanner<'a> {
 impl<'a> TransactionScanner<'a> {
     pub(super) fn new(
         snapshot: &'a Snapshot,
-        own: Option<&'a Buffer>,
+        transaction: Option<&'a Transaction>,
         options: ScanOptions,
     ) -> TransactionScanner<'a> {
         let ScanOptions { start, end, limit, reverse, keys_only } = options.clone();
         let cursor = Cursor::new(start, end, snapshot.timestamp());
         let cursor = cursor.reverse(reverse).keys_only(keys_only);
         let remaining = limit.unwrap_or(u64::MAX);
-        TransactionScanner { snapshot, own, options, cursor, remaining }
+        TransactionScanner { snapshot, transaction, options, cursor, remaining }
     }
 
     /// Asks for this many pairs at once, where the first page would have 256. That saves round
@@ -252,8 +275,11 @@ impl<'a> TransactionScanner<'a> {
                 Err(error) => return Err(error),
             };
             let (lower, upper) = self.cursor.advance(&request, &pairs, is_complete);
-            let mut pairs = match self.own {
-                Some(own) => own.merge(pairs, (&lower, &upper), self.options.reverse),
+            let mut pairs = match self.transaction {
+                Some(txn) => {
+                    txn.note_range(&lower, &upper);
+                    txn.buffer.merge(pairs, (&lower, &upper), self.options.reverse)
+                }
                 None => pairs,
             };
             if self.options.keys_only {

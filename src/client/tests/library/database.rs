@@ -1,6 +1,7 @@
 //! The transactions of `Database`: when they are repeated, and what the serializable mode checks.
 
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use client::database::{Error, ErrorKind, Mode};
 use client::{Database, Settings};
@@ -38,14 +39,80 @@ async fn only_a_serializable_commit_checks_the_keys_that_were_read() {
 }
 
 #[tokio::test]
-async fn a_serializable_reader_has_no_conflict_and_cannot_scan() {
+async fn a_serializable_reader_has_no_conflict() {
     let (_cluster, db) = start().await;
     let txn = db.begin(Mode::Serializable).await.unwrap();
     assert_eq!(txn.get("a").await.unwrap(), None);
-    assert_eq!(txn.scan(..).await.unwrap_err().kind(), ErrorKind::Unsupported);
+    assert_eq!(txn.scan(..).await.unwrap(), []);
     put(&db, "a", "new").await;
     let start_ts = txn.start_ts();
     assert_eq!(txn.commit().await.unwrap(), start_ts);
+}
+
+#[tokio::test]
+async fn serializable_transactions_that_read_the_same_key_all_commit() {
+    let (_cluster, db) = start().await;
+    put(&db, "config", "1").await;
+    let mut all = Vec::new();
+    for own in ["a", "y", "z"] {
+        let mut txn = db.begin(Mode::Serializable).await.unwrap();
+        txn.get("config").await.unwrap();
+        txn.put(own, "value").await.unwrap();
+        all.push(txn);
+    }
+    for txn in all {
+        txn.commit().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_serializable_commit_fails_only_for_a_new_key_within_what_it_has_scanned() {
+    let conflict = Some(ErrorKind::Conflict);
+    // The range spans both regions, and a scan with a limit ends at its last key.
+    for (limit, new_key, expected) in
+        [(9, "c", conflict), (9, "x", conflict), (9, "z", None), (1, "c", conflict), (1, "e", None)]
+    {
+        let (cluster, db) = start().await;
+        put(&db, "d", "old").await;
+        let mut txn = db.begin(Mode::Serializable).await.unwrap();
+        assert_eq!(txn.scan("b".."y").limit(limit).await.unwrap().len(), 1);
+        txn.put("count", "1").await.unwrap();
+        put(&db, new_key, "new").await;
+        let kind = txn.commit().await.err().map(|error| error.kind());
+        assert_eq!(kind, expected, "{limit}, {new_key}");
+        db.close().await.unwrap();
+        assert!(cluster.locked_keys().is_empty());
+    }
+}
+
+#[tokio::test]
+async fn serializable_transactions_that_insert_into_what_they_scan_take_turns() {
+    let (_cluster, db) = start().await;
+    let db = db.with_timeout(Duration::from_secs(60));
+    let count_and_insert = async |number: u32| {
+        let inserted = db.transact_with(Mode::Serializable, async |txn| {
+            let count = txn.scan(..).await?.len();
+            txn.put(format!("key/{number}"), "").await?;
+            Ok::<_, Error>(count)
+        });
+        inserted.await.unwrap()
+    };
+    let mut counts = futures::future::join_all((0..16).map(count_and_insert)).await;
+    counts.sort_unstable();
+    assert_eq!(counts, Vec::from_iter(0..16));
+}
+
+#[tokio::test]
+async fn the_timeout_ends_a_body_that_waits_for_ever() {
+    let (cluster, db) = start().await;
+    let impatient = db.with_timeout(Duration::from_millis(200));
+    let endless = impatient.transact_with(Mode::Pessimistic, async |txn| {
+        txn.put("a", "value").await?;
+        std::future::pending::<Result<(), Error>>().await
+    });
+    assert_eq!(endless.await.unwrap_err().kind(), ErrorKind::Unavailable);
+    db.close().await.unwrap();
+    assert!(cluster.locked_keys().is_empty());
 }
 
 #[tokio::test]

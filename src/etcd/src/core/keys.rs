@@ -22,6 +22,7 @@
 //! | `x/KEY` | the value of one of these keys that a repair could not read |
 
 use bytes::Bytes;
+pub(crate) use proto::keys::successor;
 
 use super::error::{Error, Result};
 use super::limits::{KEY_BYTES_MAX, STORED_NUMBER_MAX};
@@ -51,10 +52,6 @@ const NUMBER_DIGITS: usize = 16;
 const NUMBER_BYTES: usize = NUMBER_DIGITS + 1;
 const FIRST_NUMBER_END: usize = KIND_BYTES + NUMBER_BYTES;
 const SECOND_NUMBER_END: usize = FIRST_NUMBER_END + NUMBER_BYTES;
-
-pub(crate) fn successor(key: &[u8]) -> Bytes {
-    [key, b"\0"].concat().into()
-}
 
 /// The range of all keys of a kind.
 pub(crate) fn all(kind: char) -> (Bytes, Bytes) {

@@ -1,20 +1,14 @@
 //! Counters, and `incr` and `expire` for raw data: each reads the value, and repeats a
 //! compare-and-swap until no other client has come in between.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use client::Database;
-use client::database::{Raw, RawEntry};
+use client::database::RawEntry;
 use tokio::time::Instant;
 
 use super::expiring;
 use crate::escape::show;
 use crate::failure::Failure;
-
-/// How long `expire` watches a counter for an increment that undoes its change, and how often.
-const WATCH_TIME: Duration = Duration::from_millis(250);
-const WATCH_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Bytes of a value that an error shows.
 const SHOWN_BYTES_MAX: usize = 40;
@@ -65,35 +59,12 @@ pub(super) async fn expire(db: &Database, key: Bytes, ttl_seconds: u64) -> Resul
     let raw = expiring(db, ttl_seconds);
     let started = Instant::now();
     while started.elapsed() < db.timeout() {
-        let Some(old) = raw.entry(&key).await? else { return Ok(false) };
-        let swap = raw.compare_and_swap(&key, old.value(), old.value()).await?;
-        if swap.swapped && !is_undone(&raw, &key, &old).await {
+        let Some(value) = raw.get(&key).await? else { return Ok(false) };
+        if raw.compare_and_swap(&key, &value, &value).await?.swapped {
             return Ok(true);
         }
     }
     Err(contended())
-}
-
-/// Whether an increment that had read `old` has restored its expiry: see [`Raw::replace`].
-/// That is possible only while the key has the same value and a later expiry.
-async fn is_undone(raw: &Raw, key: &[u8], old: &RawEntry) -> bool {
-    let Some(old_expiry) = old.expires_at() else { return false };
-    if parse(old.value()).is_none() {
-        return false;
-    }
-    let started = Instant::now();
-    // The expiry has been set, so an error of these reads is not one of the command.
-    while let Ok(Some(current)) = raw.entry(key).await {
-        if current.expires_at() == Some(old_expiry) {
-            return true;
-        }
-        let is_sooner = current.expires_at().is_some_and(|expiry| expiry < old_expiry);
-        if is_sooner || current.value() != old.value() || started.elapsed() >= WATCH_TIME {
-            break;
-        }
-        tokio::time::sleep(WATCH_INTERVAL).await;
-    }
-    false
 }
 
 fn contended() -> Failure {

@@ -105,6 +105,7 @@ impl RegionApply {
     pub(super) fn commit_merge(
         &mut self,
         index: LogIndex,
+        closes_sessions: bool,
         context: &mut Context<'_>,
     ) -> Result<(), ApplyError> {
         let Some(source) = context.source.take() else { return Ok(()) };
@@ -117,7 +118,8 @@ impl RegionApply {
         self.siblings.clear();
         self.damage = self.damage.or(source.damage);
         self.set_region(region.clone(), context);
-        self.sessions.absorb(&source.sessions, index, context.engine, context.batch)?;
+        let Context { engine, batch, .. } = context;
+        self.sessions.absorb(&source.sessions, index, closes_sessions, *engine, batch)?;
         self.state.gc_safe_point = self.state.gc_safe_point.max(source.state.gc_safe_point);
         self.summarizer.absorb(&source.summarizer, index);
         source.end(context);

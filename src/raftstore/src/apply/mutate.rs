@@ -130,7 +130,13 @@ impl<'a> Staging<'a> {
                     }
                 }
                 Mutation::CompareAndSwap { cf, key, expected, value, expires_at, now } => {
-                    let previous = self.read_alive(cf, &key, now)?.map(|old| old.value);
+                    let compared = if now == UnixMs::MAX {
+                        let (_, engine_key) = self.engine_key(cf.into(), &key)?;
+                        self.read_raw(&engine_key)?.filter(|old| old.expires_at == expires_at)
+                    } else {
+                        self.read_alive(cf, &key, now)?
+                    };
+                    let previous = compared.map(|old| old.value);
                     let swapped = previous == expected;
                     if !swapped {
                         return Ok(Err(WriteResult::Swapped { swapped, previous }));

@@ -16,7 +16,7 @@ use super::session::{RequestCheck, Sessions};
 use super::task::{Effect, Growth, Proposal, ReplyWithResult};
 use crate::apply_state::ApplyState;
 use crate::command::{
-    BY_MAJORITY, Command, Epoch, Mutation, RENUMBER_SESSIONS, Request, WriteResult,
+    BY_MAJORITY, CLOSE_SESSIONS, Command, Epoch, Mutation, RENUMBER_SESSIONS, Request, WriteResult,
 };
 use crate::error::RegionError;
 use crate::keys::Key;
@@ -241,7 +241,7 @@ impl RegionApply {
             }
             Content::Command(Command::CommitMerge { .. }) => {
                 let theirs = context.source.as_ref().map(|source| source.state.state_hash);
-                self.commit_merge(index, context)?;
+                self.commit_merge(index, entry.context == CLOSE_SESSIONS, context)?;
                 hash.number(theirs.unwrap_or_default());
                 hash.number(self.epoch().version);
             }

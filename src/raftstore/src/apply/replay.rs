@@ -21,7 +21,7 @@ use super::region::{Content, Context, RegionApply};
 use super::session::Sessions;
 use super::split::parts;
 use crate::apply_state::ApplyState;
-use crate::command::Command;
+use crate::command::{CLOSE_SESSIONS, Command};
 use crate::records::RegionRecord;
 use crate::summary::{Summarizer, Summary};
 
@@ -80,7 +80,9 @@ impl<'a> Replay<'a> {
                     let here = self.replayed.get(&source.id.into());
                     let Some(here) = here.filter(|here| *here.region() == source) else { break };
                     apply.set_region(merged_region(apply.region(), &source), context);
-                    apply.sessions.absorb(&here.sessions, entry.index, engine, context.batch)?;
+                    let closes = entry.context == CLOSE_SESSIONS;
+                    let theirs = &here.sessions;
+                    apply.sessions.absorb(theirs, entry.index, closes, engine, context.batch)?;
                     Content::Nothing
                 }
                 write @ Content::Command(Command::Write { epoch, .. }) => {

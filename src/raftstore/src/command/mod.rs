@@ -31,6 +31,7 @@ use raft::{LogIndex, Term};
 
 use crate::error::RegionError;
 use crate::keys::Family;
+use crate::raw_value::UnixMs;
 pub use crate::session::{ClientId, Session};
 pub use mutation::Mutation;
 
@@ -75,6 +76,21 @@ pub enum Request {
     },
     /// Opens a session for a client. If it is open already, nothing changes.
     OpenSession { client: ClientId },
+}
+
+impl Request {
+    /// Replicas without `Feature::ExpiryComparisons` cannot compare an expiry. This lets a swap
+    /// require only that the value does not expire sooner.
+    pub(crate) fn avoid_expiry_comparisons(&mut self) {
+        let Request::Mutate { mutations, .. } = self else { return };
+        for mutation in mutations {
+            if let Mutation::CompareAndSwap { expires_at: Some(kept), now, .. } = mutation
+                && *now == UnixMs::MAX
+            {
+                *now = UnixMs(kept.0.saturating_sub(1));
+            }
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -150,6 +166,10 @@ pub(crate) const LOG_FORMAT: u32 = 1;
 /// The context of an entry with a `Split` whose new regions get the sessions with indexes of their
 /// own logs. Needs log format 1.
 pub(crate) const RENUMBER_SESSIONS: &[u8] = b"renumber";
+
+/// The context of an entry with a `CommitMerge` that closes the sessions which one of its regions
+/// may have evicted. Needs `Feature::ClosedSessions`.
+pub(crate) const CLOSE_SESSIONS: &[u8] = b"close";
 
 /// The context of an entry with a `VerifyHash` whose hash a majority of the voters has. Earlier
 /// versions ignore it.

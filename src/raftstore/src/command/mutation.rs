@@ -55,7 +55,8 @@ pub enum Mutation {
         value: Bytes,
         /// The expiry of the new value; `None` if it does not expire.
         expires_at: Option<UnixMs>,
-        /// The proposer's clock. A value that has expired by then counts as missing.
+        /// The proposer's clock. A value that has expired by then counts as missing. With
+        /// [`UnixMs::MAX`], a value counts as missing unless its expiry is `expires_at`.
         now: UnixMs,
     },
     /// Deletes a raw key if its value has expired.

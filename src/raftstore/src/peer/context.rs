@@ -1,5 +1,6 @@
 //! What a peer sees of its store during one step.
 
+use internal::version::ClusterVersion;
 use proto::metapb::{self, Impairment};
 
 use crate::config::Config;
@@ -12,6 +13,7 @@ use crate::time::Instant;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Context<'a> {
     pub(crate) config: &'a Config,
+    pub(crate) version: ClusterVersion,
     pub(crate) registry: &'a ReadRegistry,
     pub(crate) stores: &'a StoreLiveness,
     pub(crate) support: &'a HeldSupport,

@@ -4,13 +4,14 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use internal::version::Feature;
 use raft::{Error, LogIndex, Term};
 
 use super::read::ReadQueue;
 use super::write::WriteQueue;
 use super::{Context, Peer};
 use crate::apply::Proposal;
-use crate::command::{Command, RENUMBER_SESSIONS, WriteResult};
+use crate::command::{CLOSE_SESSIONS, Command, RENUMBER_SESSIONS, WriteResult};
 use crate::error::RegionError;
 use crate::msg::RequestHeader;
 use crate::reply::Reply;
@@ -216,9 +217,14 @@ impl Peer {
         command: Command,
         context: &Context<'_>,
     ) -> Result<(), RegionError> {
-        let renumber = matches!(command, Command::Split { .. });
-        let mark = if renumber { Bytes::from_static(RENUMBER_SESSIONS) } else { Bytes::new() };
-        let index = self.propose_with_context(mark, command, context)?;
+        let mark = match command {
+            Command::Split { .. } => RENUMBER_SESSIONS,
+            Command::CommitMerge { .. } if context.version.supports(Feature::ClosedSessions) => {
+                CLOSE_SESSIONS
+            }
+            _ => &[],
+        };
+        let index = self.propose_with_context(Bytes::from_static(mark), command, context)?;
         self.requests.proposals.boundary_index = index;
         self.limit_lease(context);
         Ok(())

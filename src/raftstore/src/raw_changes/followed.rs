@@ -41,12 +41,7 @@ fn has_range(set: &RangeSet<Bytes>, range: &Range<Bytes>) -> bool {
 }
 
 fn prefix_range(prefix: &Bytes) -> Range<Bytes> {
-    let mut end = prefix.to_vec();
-    while end.pop_if(|byte| *byte == u8::MAX).is_some() {}
-    if let Some(last) = end.last_mut() {
-        *last += 1;
-    }
-    user_range(prefix, &end)
+    user_range(prefix, &proto::keys::prefix_end(prefix))
 }
 
 #[derive(Debug, Default)]

@@ -4,9 +4,10 @@
 //! Nothing is prepared in advance, so a snapshot in progress costs the frozen view and one chunk.
 //! Between two parts no iterator is open; the next one starts after the last key.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::BytesMut;
 use engine::{Cf, KeyRange, reads};
 use proto::flotillapb::snapshot_chunk::{Data, Footer, Part};
+use proto::keys::successor;
 
 use super::records::{self, sections};
 use super::spool::Totals;
@@ -78,11 +79,4 @@ impl SnapshotSource {
         self.sections.pop();
         Ok(())
     }
-}
-
-fn successor(key: &[u8]) -> Bytes {
-    let mut next = BytesMut::with_capacity(key.len() + 1);
-    next.put_slice(key);
-    next.put_u8(0);
-    next.freeze()
 }

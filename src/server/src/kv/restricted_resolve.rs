@@ -7,7 +7,7 @@
 //! `CheckTxnStatus` and `Cleanup` could roll back a committed write: on a secondary key, or forced
 //! on an async commit. For a read-only client the store excludes both.
 
-use bytes::Bytes;
+use proto::keys::successor;
 use proto::kvrpcpb::{
     CheckTxnStatusRequest, CheckTxnStatusResponse, CleanupRequest, CleanupResponse, KeyError,
     ResolveLockRequest, ResolveLockResponse, ScanLockRequest,
@@ -152,8 +152,4 @@ impl KvHandlers {
             scan.start_key = successor(&last.key);
         }
     }
-}
-
-fn successor(key: &[u8]) -> Bytes {
-    [key, &[0]].concat().into()
 }

@@ -65,6 +65,12 @@ impl Checkpoints {
         CheckpointReport { age_ms: received.elapsed().as_millis() as u64, ..report }
     }
 
+    /// The cluster's settings in the last checkpoint.
+    pub(super) fn settings(&self) -> Settings {
+        let (report, _) = &*self.report.lock();
+        report.checkpoint.as_ref().and_then(|last| last.settings.clone()).unwrap_or_default()
+    }
+
     /// Reports the checkpoint and saves the current one. Fails only if no scheduler answers.
     pub(super) async fn exchange(&self, scheduler: &SchedulerClient) -> Result<(), SchedulerError> {
         let _order = self.exchanging.lock().await;

@@ -28,6 +28,7 @@
 mod advertised_address;
 mod cache_loan;
 mod checkpoints;
+mod cluster_rules;
 mod connections;
 mod data_dir;
 mod disk_reserve;

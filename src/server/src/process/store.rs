@@ -21,6 +21,7 @@ use tonic::service::Routes;
 use transport::{Identity, RateLimiter, Receiver, Slots, SnapshotReceiveOptions};
 
 use super::checkpoints::Checkpoints;
+use super::cluster_rules::RulesSource;
 use super::connections::{Connections, fatal_error_channel};
 use super::data_dir::{open_engine, open_files};
 use super::disk_reserve::DiskReserve;
@@ -228,30 +229,6 @@ struct Node {
     log: slog::Logger,
 }
 
-fn stats_source(
-    config: &Config,
-    identity: Identity,
-    diagnostics: &DiagnosticsService,
-    connections: &Connections,
-    receiving: &Slots,
-) -> StatsSource {
-    StatsSource {
-        store_id: identity.store_id.get(),
-        incarnation: connections.incarnations.known.last().copied().unwrap_or_default(),
-        split_limits: proto::pdpb::SplitLimits {
-            bytes: config.raftstore.region_max_bytes,
-            keys: config.raftstore.region_max_keys,
-            requests_per_second: config.raftstore.split_requests_per_second,
-        },
-        data_dir: config.data_dir.clone(),
-        low_water_bytes: DiskReserve::new(config).low_water_bytes,
-        stores_on_disk: config.stores_on_disk,
-        diagnostics: diagnostics.clone(),
-        region_heartbeats: connections.region_heartbeats.clone(),
-        receiving: receiving.clone(),
-    }
-}
-
 fn snapshot_receive_options(
     config: &Config,
     files: Arc<dyn SnapshotFiles>,
@@ -316,7 +293,8 @@ impl Node {
         let (recovery, plans) = recovery::service(identity, &engine, worker.router());
         let backend = RaftBackend::new(engine, &worker, clock);
         let slots = Slots::new(config.snapshot_receives_max);
-        let stats = stats_source(config, identity, &diagnostics, &connections, &slots);
+        let rules = RulesSource::start(&checkpoints, &config.raftstore, worker.router());
+        let stats = StatsSource::new(config, identity, &diagnostics, &connections, &slots, rules);
         DiskReserve::new(config).measure_now(&disk_space, &log);
 
         // Create the services: first that for Raft messages, then those for clients.
@@ -383,7 +361,10 @@ impl Node {
             round: Duration::from_millis(config.expiry_round_ms),
         };
         let period = Duration::from_millis(config.store_heartbeat_ms);
-        let on_exchange = || self.region_heartbeats.repeat_if_unknown(&router);
+        let on_exchange = || {
+            self.stats.rules.send();
+            self.region_heartbeats.repeat_if_unknown(&router);
+        };
         let disk_reserve = DiskReserve::new(config);
         let data_dir = &config.data_dir;
         let cluster_id = self.identity.cluster_id;
@@ -456,6 +437,7 @@ impl Node {
         let record = join::with_incarnations(self.record(), self.incarnations.known.clone());
         let regions =
             join::join(&self.scheduler, &self.checkpoints, record, router, &self.log).await?;
+        self.stats.rules.send();
         if !self.has_regions {
             let start = match regions.is_empty() {
                 true => empty_start::remember(&config.data_dir, &self.log),

@@ -11,14 +11,19 @@ use std::time::Duration;
 
 use metrics::Distribution;
 use proto::metapb::{Impairment, NodeState};
-use proto::pdpb::{DiskConditions, SplitLimits, StoreActivity, StoreStats, TimeInterval, Timings};
+use proto::pdpb::{DiskConditions, StoreActivity, StoreStats, TimeInterval, Timings};
 use raftstore::RegionStatus;
 use tokio::time::Instant;
+use transport::Identity;
 use transport::Slots;
 
+use super::cluster_rules::RulesSource;
+use super::connections::Connections;
+use super::disk_reserve::DiskReserve;
 use super::disk_reserve::{self, FileSystem};
 use super::processors::ProcessorTimes;
 use super::region_heartbeats::RegionHeartbeats;
+use crate::config::Config;
 use crate::counters::Class;
 use crate::diagnostics::DiagnosticsService;
 use crate::kv::service::METHODS;
@@ -34,7 +39,7 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(30);
 pub(super) struct StatsSource {
     pub(super) store_id: u64,
     pub(super) incarnation: u64,
-    pub(super) split_limits: SplitLimits,
+    pub(super) rules: RulesSource,
     pub(super) data_dir: PathBuf,
     /// Free space that takes no new data, and so is not reported as available.
     pub(super) low_water_bytes: u64,
@@ -129,6 +134,27 @@ impl OutageLog {
 }
 
 impl StatsSource {
+    pub(super) fn new(
+        config: &Config,
+        identity: Identity,
+        diagnostics: &DiagnosticsService,
+        connections: &Connections,
+        receiving: &Slots,
+        rules: RulesSource,
+    ) -> StatsSource {
+        StatsSource {
+            store_id: identity.store_id.get(),
+            incarnation: connections.incarnations.known.last().copied().unwrap_or_default(),
+            rules,
+            data_dir: config.data_dir.clone(),
+            low_water_bytes: DiskReserve::new(config).low_water_bytes,
+            stores_on_disk: config.stores_on_disk,
+            diagnostics: diagnostics.clone(),
+            region_heartbeats: connections.region_heartbeats.clone(),
+            receiving: receiving.clone(),
+        }
+    }
+
     /// Updates the numbers that change with every heartbeat.
     fn update(&self, stats: &mut StoreStats, interval: TimeInterval) {
         let flow = self.region_heartbeats.take_flow();
@@ -136,7 +162,7 @@ impl StatsSource {
         stats.keys_written = flow.keys_written;
         stats.bytes_read = flow.bytes_read;
         stats.keys_read = flow.keys_read;
-        stats.split_limits = Some(self.split_limits);
+        stats.split_limits = Some(self.rules.split_limits());
         stats.interval = Some(interval);
         stats.receiving_snap_count = saturate_u32(self.receiving.taken());
         stats.set_impairment(self.diagnostics.impairment());

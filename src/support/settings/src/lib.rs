@@ -3,6 +3,8 @@
 //! [`declare!`] makes a struct, its `Default` and its [`Declared`]. The crate `input` derives
 //! flags, environment variables and the configuration file from that list.
 
+pub mod units;
+
 use std::fmt::Display;
 
 use serde::Serialize;

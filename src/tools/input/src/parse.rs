@@ -1,57 +1,7 @@
 //! Parsers for typed durations and sizes, environment variables, and suggestions for misspelled
 //! names.
 
-use std::time::Duration;
-
-/// Parses a duration: `500ms`, `2s`, `1m`, `1h`, `1d`, or a sum such as `1h30m`. A bare number is
-/// seconds. Zero is refused.
-pub fn duration(typed: &str) -> Result<Duration, String> {
-    let malformed = || format!("'{typed}' is not a duration such as 500ms, 10s, 2m or 1h");
-    let out_of_range = || format!("'{typed}' is out of range: a duration is at least 1ms");
-    let mut total_ms = 0;
-    let mut rest = typed;
-    loop {
-        let (digits, after_digits) = split_before(rest, |c| !c.is_ascii_digit());
-        let (unit, after_unit) = split_before(after_digits, |c| c.is_ascii_digit());
-        let number: u64 = digits.parse().map_err(|_| malformed())?;
-        let unit_ms = match unit {
-            // The last number of `1h30` could mean minutes or seconds.
-            "" if digits != typed => return Err(malformed()),
-            "ms" => 1,
-            "s" | "" => 1_000,
-            "m" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
-            _ => return Err(format!("unknown time unit '{after_digits}' (use ms, s, m, h or d)")),
-        };
-        let sum_ms = number.checked_mul(unit_ms).and_then(|ms| ms.checked_add(total_ms));
-        total_ms = sum_ms.ok_or_else(out_of_range)?;
-        rest = after_unit;
-        if rest.is_empty() {
-            return (total_ms > 0)
-                .then(|| Duration::from_millis(total_ms))
-                .ok_or_else(out_of_range);
-        }
-    }
-}
-
-/// Splits `text` before the first character that matches, or at its end if none does.
-fn split_before(text: &str, matches: fn(char) -> bool) -> (&str, &str) {
-    text.split_at(text.find(matches).unwrap_or(text.len()))
-}
-
-/// Parses a size in bytes: `4096`, `64KiB`, `1MiB`, `2GiB`.
-pub fn size(typed: &str) -> Option<i64> {
-    let (digits, unit) = split_before(typed, |c| !c.is_ascii_digit() && c != '_');
-    let shift = match unit.trim() {
-        "" | "B" => 0,
-        "K" | "KiB" => 10,
-        "M" | "MiB" => 20,
-        "G" | "GiB" => 30,
-        _ => return None,
-    };
-    digits.replace('_', "").parse::<i64>().ok()?.checked_mul(1 << shift)
-}
+pub use settings::units::{duration, size};
 
 /// A size that [`size`] can parse, as typed.
 pub fn size_text(typed: &str) -> Result<String, String> {
@@ -96,25 +46,5 @@ mod tests {
     fn one_argument_may_hold_several_labels() {
         assert_eq!(labels("zone=a, host=h1,"), ["zone=a", "host=h1"]);
         assert_eq!(labels("city=Paris, Texas"), ["city=Paris, Texas"]);
-    }
-
-    #[test]
-    fn durations_have_units() {
-        assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(duration("2"), Ok(Duration::from_secs(2)));
-        assert_eq!(duration("1m"), Ok(Duration::from_secs(60)));
-        assert!(duration("0s").is_err());
-        assert!(duration("s").is_err());
-        assert!(duration("5 parsecs").is_err());
-        assert_eq!(duration("18446744073709551615ms"), Ok(Duration::from_millis(u64::MAX)));
-    }
-
-    #[test]
-    fn the_parts_of_a_duration_are_added() {
-        assert_eq!(duration("1h30m"), Ok(Duration::from_secs(5400)));
-        assert_eq!(duration("0h1m2s3ms"), Ok(Duration::from_millis(62_003)));
-        for refused in ["", "1h30", "1 30m", "1h5M", "0h0m", "18446744073709551615ms2ms"] {
-            assert!(duration(refused).is_err(), "{refused}");
-        }
     }
 }

@@ -15,6 +15,7 @@ use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
+use settings::units::is_size;
 pub use settings::{Declared, Setting, declare};
 use toml::{Table, Value};
 
@@ -372,10 +373,6 @@ fn normalized(setting: &Setting, value: Value) -> Result<Value, String> {
         }
         other => Ok(other),
     }
-}
-
-fn is_size(name: &str) -> bool {
-    name.split('_').any(|word| word == "bytes")
 }
 
 fn flag_name(name: &str) -> String {

@@ -17,7 +17,8 @@
 //! 5. An acknowledged transaction was applied, at the acknowledged timestamp; a failed one was not;
 //!    one with an unknown outcome may or may not have been.
 //! 6. No key that a serializable transaction has read was changed between its start and its commit.
-//!    So it could have run alone at its commit timestamp, which excludes write skew.
+//!    So it could have run alone at its commit timestamp, which excludes write skew. A scan
+//!    counts as a read of every key that its range could have, so this excludes phantoms too.
 
 #[cfg(test)]
 mod tests;

@@ -8,9 +8,10 @@ use crate::txn::operation::Change;
 use crate::txn::probe::ProbedChange;
 use bytes::Bytes;
 use client::Error;
-use client::core::txn::Command;
 use client::core::txn::buffer::Buffer;
 use client::core::txn::commit::{self, Commit, Plan};
+use client::core::txn::{Command, ReadSet};
+use proto::keys::prefix_end;
 use std::collections::BTreeSet;
 
 impl Client {
@@ -38,9 +39,12 @@ impl Client {
         for key in current.record.locked.keys() {
             buffer.lock(key.clone()).expect("small");
         }
+        let mut reads = ReadSet::default();
         if current.record.is_serializable {
-            let read_keys = current.record.reads.iter().map(|read| read.key.clone());
-            buffer.lock_reads(read_keys).expect("small");
+            current.op.needs().iter().for_each(|key| reads.add_key(key));
+        }
+        if let Some(prefix) = &current.scanned {
+            reads.add_range(prefix.clone(), prefix_end(prefix));
         }
         self.stage = Stage::Commit;
         let primary = current.primary.clone().or_else(|| buffer.primary());
@@ -55,7 +59,8 @@ impl Client {
             async_commit: context.rng.chance(context.config.async_per_mille),
             one_pc: context.rng.chance(context.config.one_phase_per_mille),
         };
-        AnyMachine::Commit(Box::new(Commit::new(plan, &self.settings, self.deadline(context.now))))
+        let deadline = self.deadline(context.now);
+        AnyMachine::Commit(Box::new(Commit::serializable(plan, reads, &self.settings, deadline)))
     }
 
     pub(super) fn committed(

@@ -48,8 +48,8 @@ enum Stage {
     Rest,
     Begin,
     Read,
-    /// Reads all keys, page by page.
-    Survey(Cursor),
+    /// Reads a range, page by page.
+    Scan(Cursor),
     /// Locks these keys; whether their values are returned.
     Lock(Vec<Bytes>, bool),
     /// Sends a request that another client library could have sent.
@@ -66,6 +66,8 @@ struct Current {
     pessimistic: bool,
     record: Transaction,
     seen: Seen,
+    /// The prefix that a serializable transaction scans before it reads its keys.
+    scanned: Option<Bytes>,
     began: Instant,
     primary: Option<Bytes>,
     for_update_ts: u64,
@@ -215,6 +217,7 @@ impl Client {
             pessimistic,
             record,
             seen: Seen::new(),
+            scanned: None,
             began: context.now,
             primary: None,
             for_update_ts: 0,
@@ -311,7 +314,7 @@ impl Client {
             (Stage::Read, MachineOutput::Executed(outcome)) => {
                 self.read(outcome, context, background)
             }
-            (Stage::Survey(cursor), MachineOutput::Executed(outcome)) => {
+            (Stage::Scan(cursor), MachineOutput::Executed(outcome)) => {
                 self.on_page_read(cursor, outcome, context, background)
             }
             (Stage::Lock(keys, values), MachineOutput::Acquired(ended)) => {

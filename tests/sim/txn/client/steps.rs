@@ -14,6 +14,7 @@ use client::core::txn::cursor::Cursor;
 use client::core::txn::execution::Outcome;
 use client::core::txn::heart_beat::HeartBeat;
 use client::core::txn::{Answer, Command};
+use proto::keys::prefix_end;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -45,18 +46,32 @@ impl Client {
             current.to_lock = portions(needs, true, context.rng);
             return self.go_on(context);
         }
+        if current.record.is_serializable && context.rng.chance(400) {
+            // Keys of one kind come and go under such a prefix, as the entries of the index do.
+            let prefix = context.rng.pick(&Vec::from_iter(context.keys.all())).slice(..2);
+            let cursor = Cursor::new(prefix.clone(), prefix_end(&prefix), start_ts);
+            current.scanned = Some(prefix);
+            return Some(self.next_page(cursor.reverse(context.rng.chance(500)), context));
+        }
+        Some(self.read_needed_keys(context))
+    }
+
+    fn read_needed_keys(&mut self, context: &mut ClientContext<'_>) -> AnyMachine {
+        let current = self.current();
+        let needs = current.op.needs();
+        let start_ts = current.record.start_ts;
         let commands = match context.rng.chance(500) {
             true => vec![Command::batch_get(needs, start_ts)],
             false => needs.into_iter().map(|key| Command::get(key, start_ts)).collect(),
         };
         self.stage = Stage::Read;
-        Some(self.execution(commands, start_ts, context.now))
+        self.execution(commands, start_ts, context.now)
     }
 
     fn next_page(&mut self, cursor: Cursor, context: &mut ClientContext<'_>) -> AnyMachine {
         let page = cursor.page(context.rng.between(1, 40)).expect("it is not over");
         let start_ts = self.current().record.start_ts;
-        self.stage = Stage::Survey(cursor);
+        self.stage = Stage::Scan(cursor);
         self.execution(vec![page], start_ts, context.now)
     }
 
@@ -117,12 +132,19 @@ impl Client {
         }
         let seen = std::mem::take(&mut current.seen);
         let start_ts = current.record.start_ts;
+        let known = context.keys.all().into_iter().chain(context.keys.table());
+        if let Some(prefix) = current.scanned.clone() {
+            // The absent keys count as read too, so the checker takes a phantom for write skew.
+            let needs = current.op.needs();
+            let read = known.filter(|key| key.starts_with(&prefix) && !needs.contains(key));
+            current.saw(read.collect(), &seen, start_ts, false);
+            return Ok(Some(self.read_needed_keys(context)));
+        }
         let judged = operation::check_snapshot(&seen, context.keys);
         let skews = judged.map_err(|what| format!("at {start_ts} {what}: {seen:?}"))?;
         context.history.counts.surveys += 1;
         context.history.counts.skews += skews;
-        let read = context.keys.all().into_iter().chain(context.keys.table());
-        current.saw(read.collect(), &seen, start_ts, false);
+        current.saw(known.collect(), &seen, start_ts, false);
         self.finish(End::Committed(start_ts), context);
         Ok(None)
     }

@@ -2,8 +2,8 @@
 //!
 //! A *checkpoint* is the part of the records that must not go back: the ends of the id and
 //! timestamp windows, the safe point, the stores' records, the settings, and the breaks in history
-//! with the registrations. Every second each store reports the checkpoint that it has on disk and
-//! gets the current one.
+//! with the registrations. For a recovery it also has the barriers and the pauses. Every second
+//! each store reports the checkpoint that it has on disk and gets the current one.
 //!
 //! - **Windows.** A reported window beyond the own one proves that the records are old. Allocation
 //!   continues above it, with a margin for what was handed out after the checkpoint. Every change
@@ -23,11 +23,13 @@
 
 use std::collections::BTreeSet;
 
+use proto::flotillapb::pauses::Pause;
 use proto::flotillapb::{self, CheckpointReport, InitialPlan, SchedulerCheckpoint};
 use proto::ids::StoreId;
 use proto::limits::LOGICAL_BITS;
 use proto::metapb::{self, StoreState};
 
+use super::holds::Holds;
 use crate::core::cluster::store::StoreInfo;
 use crate::core::ids::USED_MAX;
 use crate::core::record::{Change, Record};
@@ -146,6 +148,12 @@ impl Scheduler {
     /// The checkpoint of the committed records.
     pub fn checkpoint(&self) -> SchedulerCheckpoint {
         let ends = self.window_ends();
+        let mut settings = self.settings_record.clone();
+        let pause = |(balancer, until_ms): (&String, &u64)| Pause {
+            balancer: balancer.clone(),
+            until_ms: *until_ms,
+        };
+        Holds::new(self.barriers.record(), self.pauses.iter().map(pause)).add_to(&mut settings);
         SchedulerCheckpoint {
             breaks: Some(self.breaks.clone()),
             registrations: Some(self.registrations.clone()),
@@ -153,7 +161,7 @@ impl Scheduler {
             timestamp_end_ms: ends.timestamp_ms,
             safe_point: self.safe_point,
             stores: self.stores.iter().map(|store| store.meta.clone()).collect(),
-            settings: Some(self.settings_record.clone()),
+            settings: Some(settings),
             is_bootstrapped: self.is_bootstrapped(),
         }
     }
@@ -237,10 +245,11 @@ impl Scheduler {
             }
         }
         let own = self.settings_record.revision;
-        if let Some(settings) = theirs.settings
+        if let Some(mut settings) = theirs.settings
             && may_replace(own)
             && settings.revision > own
         {
+            Holds::take_from(&mut settings);
             change.put(Record::Settings(settings));
         }
     }

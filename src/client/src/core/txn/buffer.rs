@@ -108,16 +108,6 @@ impl Buffer {
         self.set(key, write)
     }
 
-    /// Makes an optimistic transaction serializable, after its last write: the commit will fail if
-    /// one of the keys that it has read has changed. A transaction with nothing to commit needs no
-    /// locks, because it takes its place in the serial order at its start timestamp.
-    pub fn lock_reads(&mut self, keys: impl IntoIterator<Item = Bytes>) -> Result<()> {
-        if self.is_empty() {
-            return Ok(());
-        }
-        keys.into_iter().try_for_each(|key| self.lock(key))
-    }
-
     fn known(&self, key: &Bytes) -> KeyWrite {
         self.writes.get(key).map(|(write, _)| write.clone()).unwrap_or_default()
     }

@@ -32,9 +32,12 @@ pub mod execution;
 pub mod heart_beat;
 pub mod key_error;
 pub mod machine;
+mod read_set;
 pub mod region_fanout;
 pub mod resolve_locks;
 pub mod resolver;
+mod timestamp;
+mod validation;
 pub mod watch;
 
 pub use super::txn_command::{Answer, Command};
@@ -42,16 +45,10 @@ pub use acquire::Acquire;
 pub use commit::Commit;
 pub use execution::Execution;
 pub use machine::{Machine, Next, Task, TaskId, TaskOutput};
+pub use read_set::ReadSet;
 pub use region_fanout::RegionFanout;
 pub use resolver::Resolver;
+pub use timestamp::{LOGICAL_BITS, physical_ms};
 
 #[doc(hidden)]
 pub use crate::compat::txn::*;
-
-/// The number of low bits of a timestamp that count within a millisecond.
-pub const LOGICAL_BITS: u32 = proto::limits::LOGICAL_BITS;
-
-/// The physical part of a timestamp: milliseconds since 1970.
-pub fn physical_ms(timestamp: u64) -> u64 {
-    timestamp >> LOGICAL_BITS
-}

@@ -73,10 +73,12 @@ fn print(context: &Context, plan: &RecoveryPlan, written: bool) -> Result<(), Fa
     let timestamp = plan.has_checkpoint.then_some(checkpoint.timestamp_end_ms << LOGICAL_BITS);
     let safe_point = Some(checkpoint.safe_point).filter(|at| *at > 0);
     let settings = checkpoint.settings.iter().flat_map(|settings| &settings.items);
-    let settings = settings.filter(|item| !item.name.starts_with("version."));
+    let is_internal = |name: &str| name.starts_with("version.") || name.starts_with("checkpoint.");
+    let settings = settings.filter(|item| !is_internal(&item.name));
     let settings: Vec<_> = settings.map(|item| format!("{}={}", item.name, item.value)).collect();
-    let mut lost = vec!["GC barriers", "pauses of balancers", "running operators"];
+    let mut lost = vec!["running operators"];
     if !plan.has_checkpoint {
+        lost.extend(["GC barriers", "pauses of balancers"]);
         lost.extend(["settings", "states and labels of stores", "the safe point"]);
     }
     let mut fields = vec![

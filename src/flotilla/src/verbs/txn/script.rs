@@ -13,6 +13,7 @@ use std::io::Read;
 use std::time::Duration;
 
 use clap::{CommandFactory, Parser, Subcommand};
+use client::core::backoff::{Backoff, Jitter};
 use tokio::time::Instant;
 
 use super::{Insert, Lock, commit, insert, lock, rollback};
@@ -202,14 +203,14 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
             None => failure,
         })?;
     let deadline = Instant::now() + context.options.timeout;
-    let mut delay = RETRY_DELAY;
+    let mut backoff = Backoff::new(RETRY_DELAY, RETRY_DELAY_MAX);
+    let mut jitter = Jitter::new(std::process::id().into());
     loop {
         match attempt(context, &args.txn, &script).await {
             Err(Failure::Client(error))
                 if args.retry && error.is_conflict() && Instant::now() < deadline =>
             {
-                tokio::time::sleep(delay).await;
-                delay = (delay * 2).min(RETRY_DELAY_MAX);
+                tokio::time::sleep(backoff.delay(&mut jitter)).await;
             }
             outcome => {
                 script.note_other_spaces(context).await;
@@ -323,7 +324,13 @@ async fn evaluate(context: &mut Context, args: Condition) -> Result<(), Failure>
         Some(OpenTxn::ReadWrite(transaction)) => transaction.get_for_update(key.clone()).await?,
         _ => context.read_source(None).await?.get(key.clone()).await?,
     };
-    if (current == compared) == matches!(args.test, Test::Equal | Test::Absent) {
+    let holds = match args.test {
+        Test::Equal => current == compared,
+        Test::NotEqual => current != compared,
+        Test::Exists => current.is_some(),
+        Test::Absent => current.is_none(),
+    };
+    if holds {
         return Ok(());
     }
     let shown = show(&key);

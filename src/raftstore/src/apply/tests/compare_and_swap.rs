@@ -83,6 +83,33 @@ fn expiry_is_decided_by_the_time_in_the_command() {
 }
 
 #[test]
+fn a_swap_that_keeps_an_expiry_fails_for_any_other() {
+    for (stored, is_upgraded, expected) in [
+        (99, true, false),
+        (100, true, true),
+        (101, true, false),
+        (99, false, false),
+        (100, false, true),
+        (101, false, true),
+    ] {
+        let mut fixture = Fixture::new();
+        fixture.one(mutate(vec![expiring("k", "1", stored)]));
+        let mut keeping = mutate(vec![Mutation::CompareAndSwap {
+            cf: RawCf::Default,
+            key: "k".into(),
+            expected: Some("1".into()),
+            value: "2".into(),
+            expires_at: Some(UnixMs(100)),
+            now: UnixMs::MAX,
+        }]);
+        if !is_upgraded {
+            keeping.avoid_expiry_comparisons();
+        }
+        assert_eq!(fixture.one(keeping), swapped(expected, expected.then_some("1")), "{stored}");
+    }
+}
+
+#[test]
 fn a_retried_swap_gets_its_first_result() {
     let mut fixture = Fixture::new();
     fixture.one(open_session(1));

@@ -177,19 +177,19 @@ fn check_mutation(
                 now,
             }
         }
-        // With a later time than this store's, the client requires that the value lives until then.
         Op::CompareAndSwap(CompareAndSwap { cf, key, expected, value, expires_at_ms, now_ms }) => {
             check_value("value", &value)?;
             if let Some(expected) = &expected {
                 check_value("expected", expected)?;
             }
+            let (expires_at, now) = swap_times(expires_at_ms.map(UnixMs), UnixMs(now_ms), now);
             Mutation::CompareAndSwap {
                 cf: check_family(cf)?,
                 key: encoding.encode_key("key", key)?,
                 expected,
                 value,
-                expires_at: expires_at_ms.map(UnixMs),
-                now: now.max(UnixMs(now_ms)),
+                expires_at,
+                now,
             }
         }
         // Only stores may write these mutations into the log.
@@ -197,6 +197,24 @@ fn check_mutation(
         Op::DeleteExpired(_) => return Err(unsupported("delete_expired")),
         Op::RaiseSafePoint(_) => return Err(unsupported("raise_safe_point")),
     })
+}
+
+/// Returns `expires_at` and `now` of a [`Mutation::CompareAndSwap`].
+///
+/// A client may require that the old value lives until a later time than this store's. If that is
+/// just before the expiry of the new value, it means to keep the expiry.
+fn swap_times(
+    expires_at: Option<UnixMs>,
+    lives_until: UnixMs,
+    now: UnixMs,
+) -> (Option<UnixMs>, UnixMs) {
+    let kept = expires_at.filter(|at| at.0.checked_sub(1) == Some(lives_until.0));
+    match kept {
+        Some(kept) if now < kept => (Some(kept), UnixMs::MAX),
+        // That value has expired. The swap must not give its expiry to one that has outlived it.
+        Some(_) => (None, UnixMs::MAX),
+        None => (expires_at, now.max(lives_until)),
+    }
 }
 
 fn unsupported(what: &'static str) -> InvalidRequest {
@@ -272,6 +290,14 @@ fn own_id(owner: &str, id: ClientId) -> ClientId {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_swap_compares_an_expiry_only_if_it_keeps_it() {
+        let expiry = Some(UnixMs(100));
+        assert_eq!(swap_times(expiry, UnixMs(99), UnixMs(99)), (expiry, UnixMs::MAX));
+        assert_eq!(swap_times(expiry, UnixMs(99), UnixMs(100)), (None, UnixMs::MAX));
+        assert_eq!(swap_times(expiry, UnixMs(0), UnixMs(99)), (expiry, UnixMs(99)));
+    }
 
     #[test]
     fn only_its_owner_reaches_the_session_of_a_guessable_id() {

@@ -11,9 +11,10 @@
 //!    back in the background (`fail`).
 //! 2. **Get the commit timestamp** from the scheduler (`on_prewritten`). It is requested only when
 //!    all locks exist, so a reader with a later timestamp finds the lock or the committed value.
-//! 3. **Commit the primary** (`on_commit_ts`). The store replaces its lock by a commit record. This
-//!    one write commits the transaction. It is refused if the lock has expired and another client
-//!    has rolled it back. If a reader has raised the lock's `min_commit_ts` above the commit
+//!    A serializable transaction then validates its reads at this timestamp (`validate`).
+//! 3. **Commit the primary** (`commit_primary`). The store replaces its lock by a commit record.
+//!    This one write commits the transaction. It is refused if the lock has expired and another
+//!    client has rolled it back. If a reader has raised the lock's `min_commit_ts` above the commit
 //!    timestamp, step 2 is repeated. Without a response the outcome is `Undetermined`.
 //! 4. **Return to the caller** (`on_primary`), and commit the other keys, the *secondaries*, in the
 //!    background ([`CommitOutcome::background`]).
@@ -32,7 +33,8 @@
 //! Both end after step 1, and go on with step 2 if a store declines. Both get a timestamp *before*
 //! the prewrite, as a lower bound of the commit timestamp. So commits are ordered as they were
 //! acknowledged, and a transaction that begins after this one was acknowledged sees it. If
-//! nothing has happened since the start timestamp was received, that is the bound.
+//! nothing has happened since the start timestamp was received, that is the bound. Neither is
+//! possible with reads to validate, because the store would choose the commit timestamp.
 //!
 //! # The layers below
 //! Steps 1 and 3 each hand one command to an [`Execution`], which resolves the locks of other
@@ -44,6 +46,7 @@
 //! 2. Nothing is rolled back while the outcome is unknown.
 //! 3. The background commands are idempotent, and other clients can determine the outcome without
 //!    them.
+//! 4. The primary is committed only at a timestamp at which the reads were validated.
 
 use std::collections::BTreeSet;
 
@@ -55,6 +58,8 @@ use proto::kvrpcpb::{
 
 use super::execution::{Execution, Outcome};
 use super::machine::{Machine, Next, Task, TaskId, TaskOutput};
+use super::read_set::ReadSet;
+use super::validation::Validation;
 use crate::core::state::{Core, Settings};
 use crate::core::time::Instant;
 use crate::core::txn_command::{Answer, Command};
@@ -104,6 +109,8 @@ pub struct Commit {
     settings: Settings,
     deadline: Instant,
     disk_full_opt: DiskFullOpt,
+    /// The keys that must be unchanged at the commit timestamp, although they are not locked.
+    reads: ReadSet,
     stage: Stage,
 }
 
@@ -115,6 +122,8 @@ enum Stage {
     Prewrite(Box<Execution>),
     /// Getting the commit timestamp.
     Timestamp(Option<TaskId>),
+    /// Validating the reads.
+    Validate(Box<Execution>, Validation),
     /// Committing the primary at this timestamp.
     Primary(Box<Execution>, u64),
     Done(Box<CommitOutcome>),
@@ -123,12 +132,24 @@ enum Stage {
 impl Commit {
     /// Starts a commit, which fails at `deadline`.
     pub fn new(plan: Plan, settings: &Settings, deadline: Instant) -> Commit {
-        Commit::with_disk_full_opt(plan, DiskFullOpt::NotAllowedOnFull, settings, deadline)
+        Commit::serializable(plan, ReadSet::default(), settings, deadline)
     }
 
-    /// Like [`Commit::new`], with an option for the prewrites.
-    pub(crate) fn with_disk_full_opt(
+    /// Like [`Commit::new`], but the commit also fails if another transaction has changed one of
+    /// `reads` between the start timestamp and the commit timestamp.
+    pub fn serializable(
+        plan: Plan,
+        reads: ReadSet,
+        settings: &Settings,
+        deadline: Instant,
+    ) -> Commit {
+        Commit::with_options(plan, reads, DiskFullOpt::NotAllowedOnFull, settings, deadline)
+    }
+
+    /// Like [`Commit::serializable`], with an option for the prewrites.
+    pub(crate) fn with_options(
         mut plan: Plan,
+        mut reads: ReadSet,
         disk_full_opt: DiskFullOpt,
         settings: &Settings,
         deadline: Instant,
@@ -140,7 +161,11 @@ impl Commit {
         // An async commit counts as committed when all its locks exist. An existence check writes
         // no lock, so other clients could not see that it has failed.
         plan.async_commit &= plan.mutations.iter().all(writes_lock);
-        if writes_nothing {
+        // The prewrite checks the keys that it locks.
+        for locked in plan.mutations.iter().filter(|mutation| writes_lock(mutation)) {
+            reads.remove_lone_key(&locked.key);
+        }
+        if writes_nothing || !reads.is_empty() {
             plan.async_commit = false;
             plan.one_pc = false;
         }
@@ -149,6 +174,7 @@ impl Commit {
             settings: *settings,
             deadline,
             disk_full_opt,
+            reads,
             stage: Stage::Bound(None),
         };
         if !commit.plan.async_commit && !commit.plan.one_pc {
@@ -189,6 +215,12 @@ impl Commit {
             DiskFullOpt::NotAllowedOnFull => None,
             option => Some(Context { disk_full_opt: option as i32, ..Context::default() }),
         };
+        // Readers cannot push a lock without `min_commit_ts`, and wait for it. Each push would
+        // repeat the validation, so that a few readers could keep the commit from ever ending.
+        let min_commit_ts = match self.reads.is_empty() {
+            true => snapshot_ts.max(bound).saturating_add(1),
+            false => 0,
+        };
         let request = PrewriteRequest {
             context,
             mutations: plan.mutations.clone(),
@@ -197,7 +229,7 @@ impl Commit {
             lock_ttl: plan.lock_ttl_ms,
             pessimistic_actions: actions,
             for_update_ts: plan.for_update_ts,
-            min_commit_ts: snapshot_ts.max(bound).saturating_add(1),
+            min_commit_ts,
             use_async_commit: plan.async_commit,
             secondaries,
             try_one_pc: plan.one_pc,
@@ -222,6 +254,12 @@ impl Commit {
     fn on_executed(&mut self) {
         match std::mem::replace(&mut self.stage, Stage::Bound(None)) {
             Stage::Prewrite(execution) => self.on_prewritten(execution.finish()),
+            Stage::Validate(execution, mut validation) => {
+                match execution.finish().result.and_then(|pages| validation.on_pages(pages)) {
+                    Ok(()) => self.validate(validation),
+                    Err(error) => self.fail(error, true),
+                }
+            }
             Stage::Primary(execution, commit_ts) => self.on_primary(execution.finish(), commit_ts),
             other => panic!("{other:?} has no execution"),
         }
@@ -270,6 +308,17 @@ impl Commit {
     }
 
     fn on_commit_ts(&mut self, commit_ts: u64) {
+        self.validate(Validation::new(self.reads.clone(), self.plan.start_ts, commit_ts));
+    }
+
+    fn validate(&mut self, validation: Validation) {
+        match validation.next_pages(&self.settings, self.deadline) {
+            Some(execution) => self.stage = Stage::Validate(Box::new(execution), validation),
+            None => self.commit_primary(validation.commit_ts),
+        }
+    }
+
+    fn commit_primary(&mut self, commit_ts: u64) {
         let keys = vec![self.plan.primary.clone()];
         let commands = [Command::commit(keys, self.plan.start_ts, commit_ts)];
         let execution = Execution::new(commands, 0, &self.settings, self.deadline);
@@ -345,12 +394,12 @@ impl Machine for Commit {
                     let error = Error::Timeout { budget: self.settings.budget, last };
                     self.fail(error, true);
                 }
-                Stage::Prewrite(execution) | Stage::Primary(execution, _) => {
-                    match execution.next(core, now) {
-                        Next::Done => self.on_executed(),
-                        other => return other,
-                    }
-                }
+                Stage::Prewrite(execution)
+                | Stage::Validate(execution, _)
+                | Stage::Primary(execution, _) => match execution.next(core, now) {
+                    Next::Done => self.on_executed(),
+                    other => return other,
+                },
                 Stage::Done(_) => return Next::Done,
             }
         }
@@ -365,7 +414,9 @@ impl Machine for Commit {
                 Ok(other) => panic!("{other:?} is no timestamp"),
                 Err(error) => self.fail(error, !is_bound || self.plan.for_update_ts > 0),
             },
-            Stage::Prewrite(execution) | Stage::Primary(execution, _) => {
+            Stage::Prewrite(execution)
+            | Stage::Validate(execution, _)
+            | Stage::Primary(execution, _) => {
                 execution.on_task(core, now, id, result);
             }
             // The result of the task is not needed any more.

@@ -7,7 +7,7 @@
 //! 2. The first definite failure ends the execution at once. After an `Undetermined` the running
 //!    tasks are awaited, because a definite failure of one of them decides the outcome.
 //! 3. After `IMMEDIATE_ROUNDS` rounds of resolving locks there is a backoff before each retry.
-//! 4. A prewrite that holds some locks does not wait long for others: their holder may be waiting
+//! 4. A commit that holds some locks does not wait long for others: their holder may be waiting
 //!    for this transaction, and the deadlock detector only knows the waits of pessimistic locks.
 //! 5. While locks are resolved, a command waits for them. So a failure to resolve them never ends
 //!    an async commit whose prewrites have all succeeded.
@@ -73,6 +73,8 @@ enum CommandResult {
 pub struct Execution {
     /// Start timestamp of a reader: live transactions are made to commit above it. 0 for writers.
     caller_start_ts: u64,
+    /// The start timestamp of a reader that has prewritten its own locks.
+    lock_holder: Option<u64>,
     budget: Duration,
     deadline: Instant,
     backoff: Backoff,
@@ -109,6 +111,7 @@ impl Execution {
         commands.into_iter().for_each(|command| fanout.push(command));
         Execution {
             caller_start_ts,
+            lock_holder: None,
             budget: settings.budget,
             deadline,
             backoff: Backoff::new(settings.backoff_min, settings.backoff_max),
@@ -126,6 +129,23 @@ impl Execution {
             undetermined: None,
             too_early: None,
         }
+    }
+
+    /// Runs reads at `read_ts` for the transaction `start_ts`, past the locks of its prewrite.
+    pub(super) fn of_lock_holder(
+        start_ts: u64,
+        reads: impl Iterator<Item = Command>,
+        read_ts: u64,
+        settings: &Settings,
+        deadline: Instant,
+    ) -> Execution {
+        let own = BTreeSet::from([start_ts]);
+        let reads = reads.map(|mut read| {
+            read.ignore_locks_of(&own);
+            read
+        });
+        let execution = Execution::new(reads, read_ts, settings, deadline);
+        Execution { lock_holder: Some(start_ts), pushed: own, ..execution }
     }
 
     fn on_answer(&mut self, command: Command, answer: Answer) {
@@ -196,10 +216,11 @@ impl Execution {
     /// attempt without a response may have committed the transaction: then its outcome has to be
     /// determined.
     fn should_abort(&self, lock: &LockInfo, waited: Duration) -> bool {
-        let locked_at = self.done.iter().find_map(|(command, _)| match command {
+        let prewritten = self.done.iter().find_map(|(command, _)| match command {
             Command::Prewrite(request) => Some(request.start_version),
             _ => None,
         });
+        let locked_at = self.lock_holder.or(prewritten);
         let wait_max = |start_ts| match start_ts > lock.lock_version {
             true => WAIT_FOR_OLDER_MAX,
             false => WAIT_FOR_YOUNGER_MAX,
@@ -350,6 +371,11 @@ fn classify_answer(command: Command, mut answer: Answer) -> CommandResult {
         (Command::BatchRollback(_), Answer::BatchRollback(r)) => listed(&mut r.error),
         (Command::TxnHeartBeat(_), Answer::TxnHeartBeat(r)) => listed(&mut r.error),
         (Command::ScanLock(_), Answer::ScanLock(r)) => listed(&mut r.error),
+        (Command::Changes(_), Answer::Changes(r))
+            if r.changes.is_empty() && !r.locks.is_empty() =>
+        {
+            return CommandResult::Locked(take(&mut r.locks), Box::new(command), None);
+        }
         (Command::Changes(_), Answer::Changes(r)) => listed(&mut r.error),
         (Command::DeleteRange(_), Answer::DeleteRange(r)) if r.error.is_empty() => Vec::new(),
         (Command::DeleteRange(_), Answer::DeleteRange(r)) => {
@@ -363,7 +389,7 @@ fn classify_answer(command: Command, mut answer: Answer) -> CommandResult {
     classify_errors(command, errors, answer)
 }
 
-/// The error of a prewrite that already holds locks and met a lock of another transaction.
+/// The error of a commit that already holds locks and met a lock of another transaction.
 fn aborted_to_avoid_deadlock(lock: &LockInfo) -> Error {
     let key = lock.key.escape_ascii();
     let holder = lock.lock_version;

@@ -1,0 +1,84 @@
+//! Checks that nothing which a transaction has read has changed between its start timestamp and its
+//! commit timestamp. It could then have run alone at the commit timestamp, so it is serializable.
+//!
+//! The check is a read of changes at the commit timestamp. Like every read, it waits for unfinished
+//! transactions or makes them commit above it, so its result stays true. It writes no lock, and
+//! transactions that read the same keys do not notice each other.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use proto::flotillapb::{ChangesRequest, ChangesResponse};
+
+use super::execution::Execution;
+use super::read_set::ReadSet;
+use crate::core::state::Settings;
+use crate::core::time::Instant;
+use crate::core::txn_command::{Answer, Command};
+use crate::error::{Conflict, Error, Result};
+
+/// The progress of a check.
+#[derive(Debug)]
+pub(super) struct Validation {
+    start_ts: u64,
+    pub(super) commit_ts: u64,
+    /// The end of each unchecked range by its start.
+    unchecked: BTreeMap<Bytes, Bytes>,
+}
+
+impl Validation {
+    pub(super) fn new(reads: ReadSet, start_ts: u64, commit_ts: u64) -> Validation {
+        Validation { start_ts, commit_ts, unchecked: reads.into_ranges() }
+    }
+
+    /// Reads the next page of each unchecked range. Returns `None` if there is no such range.
+    pub(super) fn next_pages(&self, settings: &Settings, deadline: Instant) -> Option<Execution> {
+        if self.unchecked.is_empty() {
+            return None;
+        }
+        let page = |(start, end): (&Bytes, &Bytes)| {
+            Command::Changes(ChangesRequest {
+                context: None,
+                start_key: start.clone(),
+                end_key: end.clone(),
+                after: self.start_ts,
+                up_to: self.commit_ts,
+            })
+        };
+        let pages = self.unchecked.iter().map(page);
+        Some(Execution::of_lock_holder(self.start_ts, pages, self.commit_ts, settings, deadline))
+    }
+
+    /// Takes the answers of [`Validation::next_pages`]. Fails if they show a change.
+    pub(super) fn on_pages(&mut self, answers: Vec<(Command, Answer)>) -> Result<()> {
+        for answer in answers {
+            let (Command::Changes(request), Answer::Changes(page)) = answer else {
+                panic!("{answer:?} is no page of changes");
+            };
+            self.on_page(request, page)?;
+        }
+        Ok(())
+    }
+
+    fn on_page(&mut self, request: ChangesRequest, page: ChangesResponse) -> Result<()> {
+        if let Some(change) = page.changes.into_iter().next() {
+            return Err(Error::Conflict(Box::new(Conflict {
+                key: change.key,
+                start_ts: self.start_ts,
+                other_start_ts: change.start_ts,
+                other_commit_ts: change.commit_ts,
+            })));
+        }
+        // The request was clipped to its region, and the store may have ended the page earlier.
+        let checked_end = if page.next_key.is_empty() { request.end_key } else { page.next_key };
+        let has_advanced = checked_end.is_empty() || checked_end > request.start_key;
+        if page.resolved != self.commit_ts || !has_advanced {
+            return Err(Error::Malformed("a page of changes outside of its request".to_owned()));
+        }
+        let end = self.unchecked.remove(&request.start_key).expect("a page begins its range");
+        if !checked_end.is_empty() && (end.is_empty() || checked_end < end) {
+            self.unchecked.insert(checked_end, end);
+        }
+        Ok(())
+    }
+}
