@@ -1,7 +1,6 @@
 //! Names a region by a key it holds, before its id is known.
 
 use bytes::Bytes;
-pub use proto::keys::successor;
 
 use super::cache::{RegionCache, Route};
 
@@ -33,4 +32,10 @@ pub struct LookupRange {
     pub from: Bytes,
     /// End of the range, exclusive; empty is +inf.
     pub to: Bytes,
+}
+
+/// The smallest key above `key`.
+// The comparison with released APIs cannot follow a re-export from another crate.
+pub fn successor(key: &[u8]) -> Bytes {
+    proto::keys::successor(key)
 }
