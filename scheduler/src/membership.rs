@@ -362,7 +362,9 @@ mod tests {
         let list = voters("a b c");
         let refusal = ChangeError::NoMajority { name: "b".into(), silent: vec!["c".into()] };
         assert_eq!(remove(&list, 2, &[1, 2]), Err(refusal));
-        assert!(remove(&voters("a b c d e"), 1, &[1, 2, 3]).is_err());
+        let silent = vec!["d".into(), "e".into()];
+        let refusal = ChangeError::NoMajority { name: "a".into(), silent };
+        assert_eq!(remove(&voters("a b c d e"), 1, &[1, 2, 3]), Err(refusal));
         assert!(remove(&voters("a b c d e"), 1, &[1, 2, 3, 4]).is_ok());
         // Members that leave or join do not count.
         let list = remove(&list, 3, &[1, 2]).unwrap().unwrap();

@@ -241,7 +241,8 @@ fn a_split_reported_at_once_shows_both_halves_and_late_reports_do_no_harm() {
     assert!(fixture.core.region_by_key(b"").unwrap().pending_peers.is_empty());
     let stale = fixture.core.region_heartbeat(report(&old), NOW).unwrap_err();
     assert!(matches!(stale, Error::RegionStale { .. }));
-    assert!(fixture.core.ask_split(&old, 0).is_err());
+    let error = fixture.core.ask_split(&old, 0).unwrap_err();
+    assert!(matches!(error, Error::Invalid { field: "split_count", .. }), "{error}");
 }
 
 /// A reported split can show a learner before any heartbeat does; only a heartbeat tells whether it
@@ -275,10 +276,12 @@ fn heartbeats_with_an_unknown_leader_or_store_are_refused() {
     (1..=3).for_each(|id| fixture.register(id));
     let meta = fixture.core.region_by_key(b"").unwrap().meta.clone();
     let leaderless = RegionInfo { leader: None, ..report(&meta) };
-    assert!(fixture.core.region_heartbeat(leaderless, NOW).is_err());
+    let error = fixture.core.region_heartbeat(leaderless, NOW).unwrap_err();
+    assert!(error.to_string().contains("leader: must be set"), "{error}");
     let mut non_member = report(&meta);
     non_member.leader = Some(metapb::Peer { id: 999, store_id: 1, ..Default::default() });
-    assert!(fixture.core.region_heartbeat(non_member, NOW).is_err());
+    let error = fixture.core.region_heartbeat(non_member, NOW).unwrap_err();
+    assert!(error.to_string().contains("peer 999 is not a peer"), "{error}");
     let mut unknown_store = report(&meta);
     unknown_store.leader = Some(metapb::Peer { store_id: 9, ..meta.peers[0] });
     let refused = fixture.core.region_heartbeat(unknown_store, NOW);

@@ -118,7 +118,8 @@ fn names_and_numbers_have_limits() {
     for number in 0..BARRIERS_MAX {
         barrier(&mut core, &format!("b{number}"), 1, 1);
     }
-    assert!(core.set_barrier(b"one more", 1, 1, NOW).is_err());
+    let error = core.set_barrier(b"one more", 1, 1, NOW).unwrap_err();
+    assert!(error.to_string().contains("barriers already"), "{error}");
     assert!(core.set_barrier(b"one more", 1, 1, NOW + 1000).is_ok(), "the others have expired");
 }
 
@@ -213,7 +214,8 @@ fn the_service_of_a_garbage_collector_advances_the_safe_point() {
     let service_id = COLLECTOR.into();
     let short =
         pdpb::UpdateServiceGcSafePointRequest { header: None, service_id, ttl: 60, safe_point: 1 };
-    assert!(core.update_service_safe_point(short, NOW).is_err());
+    let error = core.update_service_safe_point(short, NOW).unwrap_err();
+    assert!(matches!(error, Error::Invalid { field: "TTL", .. }), "{error}");
 }
 
 #[test]
@@ -238,7 +240,8 @@ fn the_state_has_both_safe_points_and_the_barriers() {
     };
     assert!(core.get_gc_state(&short, NOW).unwrap().gc_state.unwrap().gc_barriers.is_empty());
     let unknown = pdpb::GetGcStateRequest { keyspace_scope: scope(7), ..Default::default() };
-    assert!(core.get_gc_state(&unknown, NOW).is_err());
+    let error = core.get_gc_state(&unknown, NOW).unwrap_err();
+    assert!(error.to_string().contains("no key space 7"), "{error}");
     assert_eq!(core.all_gc_states(false, NOW).gc_states.len(), 2);
 }
 
@@ -260,7 +263,8 @@ fn clients_may_advance_the_safe_points_up_to_a_barrier() {
         core.advance_gc_safe_point(&request).map(|response| response.new_gc_safe_point)
     };
     assert_eq!(collect(30), Ok(30));
-    assert!(collect(31).is_err(), "above the transaction safe point");
+    let error = collect(31).unwrap_err();
+    assert!(error.to_string().contains("exceeds the transaction safe point"), "{error}");
 }
 
 #[test]
@@ -273,8 +277,14 @@ fn barriers_are_set_and_deleted_by_name() {
         ttl_seconds,
         ..Default::default()
     };
-    for (name, timestamp, ttl) in [("b", 19, 9), ("b", 20, 0), (COLLECTOR, 20, 9), ("", 20, 9)] {
-        assert!(core.set_gc_barrier(&request(name, timestamp, ttl), NOW).is_err(), "{name:?}");
+    for (name, timestamp, ttl, cause) in [
+        ("b", 19, 9, "comes too late"),
+        ("b", 20, 0, "must be greater than 0"),
+        (COLLECTOR, 20, 9, "is reserved"),
+        ("", 20, 9, "0 bytes"),
+    ] {
+        let error = core.set_gc_barrier(&request(name, timestamp, ttl), NOW).unwrap_err();
+        assert!(error.to_string().contains(cause), "{error}");
     }
     let (change, response) = core.set_gc_barrier(&request("b", 20, 9), NOW).unwrap();
     core.apply(change, NOW);
@@ -337,7 +347,8 @@ fn the_barriers_of_readers_have_bounds() {
     for number in 1..READER_BARRIERS_MAX {
         barrier(&mut core, &format!("reader/{number}"), 1, 1);
     }
-    assert!(core.set_barrier(b"reader/more", 1, 1, NOW).is_err());
+    let error = core.set_barrier(b"reader/more", 1, 1, NOW).unwrap_err();
+    assert!(error.to_string().contains("barriers of readers already"), "{error}");
     assert!(barrier(&mut core, "reader/old", 1, 1) && barrier(&mut core, "backup", 1, 1));
 }
 

@@ -1,11 +1,13 @@
 //! All peers of a region compare their data.
 
 use engine::{Cf, Engine, WriteBatch};
+use raftstore::command::WriteResult;
 use raftstore::keys::{self, RawCf};
 use raftstore::msg::ConsistencyHash;
 use raftstore::{RegionError, StoreMsg};
 
 use super::cluster::{Cluster, Slot, append, header};
+use super::splits::open_session;
 
 fn check(cluster: &mut Cluster, store: u64) -> Slot<ConsistencyHash> {
     let (slot, reply) = Slot::new();
@@ -24,8 +26,10 @@ fn poisoned(cluster: &Cluster) -> Vec<u64> {
 fn equal_peers_agree_and_the_leader_reports_the_index() {
     let mut cluster = Cluster::led_by(1);
     cluster.put(1, "k", "v");
-    let _session = cluster.write(1, append("k", "w", 9, 1));
+    cluster.write_applied(1, open_session(9));
+    let appended = cluster.write(1, append("k", "w", 9, 1));
     cluster.settle();
+    assert_eq!(appended.take(), Some(Ok(WriteResult::Appended { value_bytes: 2 })));
     let before = cluster.status(1).applied_index;
     let answer = check(&mut cluster, 1).take().expect("answered").expect("agreed");
     assert_eq!(answer.index, before.next());

@@ -4,6 +4,7 @@
 use engine::{Cf, Engine};
 use proto::metapb;
 use proto::raft_serverpb::RaftMessage;
+use raftstore::command::WriteResult;
 use raftstore::keys::{self, Key};
 use raftstore::{AdminCommand, RegionError, StoreMsg};
 
@@ -11,6 +12,7 @@ use super::cluster::{Cluster, put};
 use super::members::{ID, gone, learner};
 use super::merges::target;
 use super::regions::split_key;
+use super::splits::open_session;
 
 /// All keys that a store holds for a region, except the region's record.
 fn remaining_keys(cluster: &Cluster, store: u64, region: &metapb::Region) -> Vec<Key> {
@@ -69,9 +71,10 @@ impl Cluster {
 fn a_removed_peer_leaves_nothing_behind_but_a_tombstone() {
     let mut cluster = Cluster::with_members(3, &[1, 2, 3]);
     cluster.put_anywhere("k", "v");
+    cluster.write_applied(1, open_session(7));
     let slot = cluster.write(1, super::cluster::append("log", "x", 7, 1));
     cluster.settle();
-    assert!(slot.take().is_some());
+    assert_eq!(slot.take(), Some(Ok(WriteResult::Appended { value_bytes: 1 })));
     cluster.remove_peer(30, 3);
     cluster.until_gone(3);
     assert_eq!(cluster.node(3).store.status().counters.peers_destroyed, 1);

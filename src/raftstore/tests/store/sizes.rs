@@ -22,9 +22,7 @@ fn small_regions() -> Cluster {
 /// Puts `count` values of 94 bytes under keys of 6 bytes.
 fn fill(cluster: &mut Cluster, from: u64, count: u64) {
     for i in from..from + count {
-        let slot = cluster.write(1, put(&format!("{i:06}"), &"v".repeat(94)));
-        cluster.settle();
-        assert!(slot.take().is_some());
+        cluster.write_applied(1, put(&format!("{i:06}"), &"v".repeat(94)));
     }
 }
 
@@ -83,9 +81,7 @@ fn overwritten_data_are_noticed_by_a_size_check() {
 fn the_expiry_of_one_large_value_is_noticed_by_a_size_check() {
     let mut cluster = small_regions();
     let mutate = |cluster: &mut Cluster, mutation| {
-        let slot = cluster.write(1, Request::Mutate { mutations: vec![mutation], session: None });
-        cluster.settle();
-        assert!(slot.take().is_some());
+        cluster.write_applied(1, Request::Mutate { mutations: vec![mutation], session: None });
         cluster.tick(41);
     };
     fill(&mut cluster, 0, 20);

@@ -81,7 +81,8 @@ fn region_with_stale_version_or_conf_ver_is_refused_and_changes_nothing() {
     }
     let mut without_epoch = region(2, "b", "m", 0, 0);
     without_epoch.meta.region_epoch = None;
-    assert!(tree.report(without_epoch, 0).is_err());
+    let error = tree.report(without_epoch, 0).unwrap_err();
+    assert!(matches!(error, Error::RegionStale { .. }), "{error}");
     assert_eq!(tree.by_id(2.into()), Some(&region(2, "b", "m", 2, 2)));
 }
 
@@ -138,7 +139,8 @@ fn a_late_report_of_a_former_leader_is_refused_by_its_term() {
     let mut tree = fixture();
     let new = RegionInfo { term: 7, ..region(2, "b", "m", 2, 2) };
     tree.report(new.clone(), 0).unwrap();
-    assert!(tree.report(RegionInfo { term: 6, ..new.clone() }, 0).is_err());
+    let error = tree.report(RegionInfo { term: 6, ..new.clone() }, 0).unwrap_err();
+    assert!(error.to_string().contains("term 6 after 7"), "{error}");
     assert!(tree.report(RegionInfo { term: 7, ..new }, 0).is_ok());
 }
 
@@ -187,7 +189,8 @@ fn a_stale_report_cannot_take_a_split_half_back() {
     tree.report(region(4, "f", "m", 2, 3), 0).unwrap();
     // A late heartbeat of the region before the split. Its id is unknown now, but it overlaps its
     // own half.
-    assert!(tree.report(region(2, "b", "m", 2, 2), 0).is_err());
+    let error = tree.report(region(2, "b", "m", 2, 2), 0).unwrap_err();
+    assert!(error.to_string().contains("overlaps region 4"), "{error}");
 }
 
 #[test]
