@@ -30,7 +30,7 @@ fn names(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn store_n_has_the_id_n_also_if_it_joins_later() {
+fn store_n_has_the_id_n_even_if_it_joins_later() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     for count in [3, 5] {

@@ -78,7 +78,7 @@ async fn doctor_finds_a_leader_that_has_just_hung_through_one_follower() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn callers_share_an_examination_also_on_all_interfaces() {
+async fn callers_share_an_examination_even_on_all_interfaces() {
     let mut cluster = Cluster::prepare(&Layout { stores: 1, ..Layout::default() });
     let address = cluster.endpoints[0].clone();
     cluster.schedulers[0].set_address(&address.replace("127.0.0.1", "0.0.0.0"));

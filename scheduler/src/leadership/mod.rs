@@ -318,7 +318,7 @@ impl Leadership {
         }
     }
 
-    /// Allocates timestamps, also while regions are missing, and returns the largest. The answer
+    /// Allocates timestamps, even while regions are missing, and returns the largest. The answer
     /// must be confirmed like that of [`Self::with_core`].
     pub fn timestamp(
         &mut self,
@@ -335,7 +335,7 @@ impl Leadership {
         Some(core.breaks())
     }
 
-    /// Decides on a longer window of timestamps, also while regions are missing.
+    /// Decides on a longer window of timestamps, even while regions are missing.
     pub fn extend_timestamps(&mut self, now_ms: u64) -> Result<Decision<()>, Refusal> {
         self.decide_unchecked(|core| Ok((core.extend_timestamps(now_ms)?, ())))
     }
@@ -351,7 +351,7 @@ impl Leadership {
         self.decide_early(decide)
     }
 
-    /// Like [`Self::decide`], also while the stores are awaited: for their reports and for periodic
+    /// Like [`Self::decide`], even while the stores are awaited: for their reports and for periodic
     /// work, which hand out nothing.
     pub fn decide_early<R>(
         &mut self,

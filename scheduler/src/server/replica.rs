@@ -75,7 +75,8 @@ fn config(members: &Members) -> raftstore::Config {
         region_max_bytes: u64::MAX,
         region_max_keys: u64::MAX,
         hibernate_ticks: 0,
-        // So its size cannot limit the log. A scheduler has few data, and often a small disk.
+        // Without a measured size, the log needs fixed limits. They are low, because a scheduler
+        // has little data and often a small disk.
         log_gc_count_limit: 4096,
         log_gc_total_bytes: 128 << 20,
         ..raftstore::Config::new(identity.cluster_id, identity.store_id)
@@ -114,7 +115,8 @@ impl Replica {
         let reader = store.local_reader();
         let parts = StoreParts { store, engine: engine.clone(), files: files.clone(), clock, tick };
         let (worker, store_loop) = Worker::start(parts, environment, WorkerOptions::default())?;
-        // The links share their runtime with the calls, and `stop` may block that runtime.
+        // The store loop gets its own thread: the transport shares its runtime with the gRPC calls,
+        // and `stop` may block that runtime.
         store_loop.spawn()?;
         let router = worker.router();
         assert!(router_cell.set(router.clone()).is_ok(), "connected once");
@@ -193,7 +195,8 @@ impl Replica {
         let raft = &region.raft;
         // A peer's id equals its store's.
         let leader = raft.leader.map(|id| StoreId::new(id.0));
-        // A member that has lost entries hears its leader, but follows it no more.
+        // A member that has lost entries still receives its leader's messages, but no longer
+        // replicates its log. It reports no leader.
         let leader = leader.filter(|_| region.lost_entries.is_none());
         let leading = (raft.role == Role::Leader).then_some(raft.term);
         let mut active = Vec::new();
@@ -285,7 +288,8 @@ impl Replica {
         self.router.histograms()
     }
 
-    /// Transfers the leadership, if this member has it. Blocks for at most `timeout`.
+    /// Transfers the leadership, if this member has it. Blocks for at most `timeout`. Returns
+    /// whether this member no longer leads.
     pub(super) fn transfer_leadership(&self, timeout: Duration) -> bool {
         self.worker.lock().as_ref().is_none_or(|worker| worker.drain(timeout))
     }

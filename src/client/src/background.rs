@@ -80,7 +80,7 @@ impl Background {
         running.wait_for(|running| *running == 0).await.expect("`self` holds the sender");
     }
 
-    /// Runs `work` to its end, also if the caller stops waiting: then it continues in the
+    /// Runs `work` to its end, even if the caller stops waiting: then it continues in the
     /// background.
     pub(crate) fn run_to_end<T: Send + 'static>(
         self: &Arc<Self>,

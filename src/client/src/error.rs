@@ -76,7 +76,8 @@ pub enum Error {
     #[error("the transaction was rolled back: {0}")]
     RolledBack(String),
     /// The timestamp is below the safe point: the versions to read may have been garbage-collected.
-    /// Or it lies before a [break in history](Error::is_history_break). Nothing was applied.
+    /// The error also occurs if the timestamp lies before a
+    /// [break in history](Error::is_history_break). Nothing was applied.
     #[error("too old: {0}")]
     TooOld(String),
     /// The transaction's writes exceed a limit. Nothing was sent.

@@ -74,7 +74,7 @@ struct Held {
     gc: GcState,
     /// Until this time the scheduler is called only to move the barrier to an older reader.
     next_round: Option<Instant>,
-    /// The timestamp that was last asked for, also if that has failed.
+    /// The timestamp that was last asked for, even if that has failed.
     asked: Option<u64>,
     has_failed: bool,
     barrier: Option<Barrier>,

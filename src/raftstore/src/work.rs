@@ -13,7 +13,7 @@ pub(crate) const WRITE_REQUEST_AT_LEADER: u64 = 2000;
 pub(crate) const WRITE_REQUEST_AT_PEER: u64 = 2500;
 const READ_KEY: u64 = 50;
 const WRITTEN_KEY: u64 = 500;
-/// So many bytes are read for the cost of writing one.
+/// Reading this many bytes costs as much as writing one.
 const READ_BYTES_PER_UNIT: u64 = 4;
 
 /// The work from one sampled key to the next, at least: that of about seventeen gets.

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 const ATTEMPTS_MAX: u32 = 3;
 /// The exit code of a playground whose servers did not start. Invalid options have another one.
 const SERVER_FAILED: i32 = 1;
-/// A playground gives up after this time. No attempt follows one that took so long.
+/// A playground gives up after this time. No attempt follows one that took this long.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How a [`Cluster`] is started.

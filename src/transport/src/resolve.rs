@@ -40,7 +40,7 @@ pub trait Resolve: Send + Sync + 'static {
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A cache of the addresses that a [`Resolve`] returned. After a failed connection the address is
-/// requested again, but no connection waits for that: stores must reconnect within a lease, also
+/// requested again, but no connection waits for that: stores must reconnect within a lease, even
 /// while the scheduler hangs. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct AddressCache {

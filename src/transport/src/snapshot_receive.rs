@@ -3,7 +3,7 @@
 //!
 //! A blocking thread writes and verifies the file, so that a large snapshot does not block the
 //! network threads; a short queue connects the two. The file is removed unless the handler has
-//! taken it: the sender may end the call at any moment, also while the file is verified. Each
+//! taken it: the sender may end the call at any moment, even while the file is verified. Each
 //! snapshot first waits for one of the [`crate::Slots`], and all share one [`crate::RateLimiter`].
 //!
 //! Tests: `tests/loopback`.

@@ -25,10 +25,10 @@ use crate::core::{Error, Scheduler};
 
 /// A store's view lists at most this many drain blockers, and as many regions that lack copies.
 const PROBLEMS_MAX: usize = 32;
-/// Only so many regions of a draining store are examined for blockers, since each needs a search
-/// for a target. Later regions get their turn when earlier ones have left.
+/// At most this many regions of a draining store are examined for blockers, since each needs a
+/// search for a target. Later regions get their turn when earlier ones have left.
 const EXAMINED_MAX: u64 = 256;
-/// A step ends once it has searched the cause of a problem for so many regions.
+/// A step ends once it has searched for the cause of a problem in this many regions.
 const EXPLAINED_PER_STEP: usize = 16;
 /// While more repairs than this are queued, the view of a region does not name its best target.
 /// Ranking all stores for each of them would make a list take minutes.

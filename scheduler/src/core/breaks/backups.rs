@@ -1,5 +1,5 @@
-//! The registrations of continuous backups. One begins with the first report of its follower, and
-//! ends only when somebody asks to remove its barrier.
+//! The registrations of continuous backups. One begins with the first report of its backup process,
+//! and ends only when somebody asks to remove its barrier.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,8 +37,8 @@ impl Draft {
             ));
         }
         self.barriers.check_room(&of_backup(backup.id), self.wall_ms)?;
-        // A follower that was paused and replaced may report once more. If that lowered `read`, its
-        // successor would take the cluster for an older copy.
+        // A backup process that was paused and replaced may report once more. If that lowered
+        // `read`, its successor would take the cluster for an older copy.
         let read = match known {
             Some(known) if report.continues > 0 => known.read.max(backup.read),
             _ => backup.read,
@@ -69,8 +69,9 @@ impl Draft {
 }
 
 impl Scheduler {
-    /// The key prefixes of the backups that a follower can still continue, because their barriers
-    /// hold. A follower that comes back then reads only the raw keys that have changed.
+    /// The key prefixes of the backups that a backup process can still continue, because their
+    /// barriers hold. A backup process that comes back then reads only the raw keys that have
+    /// changed.
     pub(in crate::core) fn followed_prefixes(&self, now_ms: u64) -> Vec<Bytes> {
         let barriers = self.barriers(now_ms).barriers;
         let followed = self.registrations.backups.iter().filter(|backup| {

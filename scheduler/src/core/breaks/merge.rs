@@ -1,8 +1,10 @@
-//! Bounds the number of closed breaks. Two are replaced by one without a name, whose range and
-//! interval contain theirs. So no break is forgotten, but more positions become invalid.
+//! Bounds the number of closed breaks in history. Two are replaced by one without a name, whose key
+//! range and interval contain theirs. So no break is forgotten, but more positions (timestamps from
+//! which a reader would continue) become invalid.
 //!
 //! Only breaks of one cause are merged, and each cause has its own limit. So a program that
-//! destroys a range every second neither causes a loss nor changes the record of one.
+//! destroys a range every second cannot make the record show a loss of data, or widen a recorded
+//! loss.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,7 +15,7 @@ use super::ranges;
 
 /// The number of closed breaks of one cause that are kept.
 pub(super) const CLOSED_MAX: usize = 128;
-/// This many of them, those that have ended last, are never merged.
+/// The number of most recently closed breaks of one cause that are never merged.
 pub(super) const EXACT: usize = CLOSED_MAX / 2;
 
 /// Which further positions a merge makes invalid, from the least harmful on.
@@ -56,8 +58,9 @@ pub(super) fn bound(
             if merge_one_pair(&mut closed, gateways, safe_point) {
                 continue;
             }
-            // Each gateway may keep apart the breaks before, within and after its prefix, and those
-            // across its ends. Beyond that the size of the record takes precedence.
+            // Breaks before, within, after and across the ends of a gateway's prefix cannot be
+            // merged with each other, so each gateway raises the limit by four. Above that limit,
+            // breaks are merged regardless of the gateways.
             if EXACT + closed.len() <= CLOSED_MAX + 4 * gateways.len() {
                 break;
             }
@@ -69,7 +72,7 @@ pub(super) fn bound(
 }
 
 /// Merges the two neighbours in key order for which that does the least harm. Returns false if
-/// every merge would bring a gateway under a break that has not touched it.
+/// every merge would extend a break to the prefix of a gateway that it has not overlapped.
 fn merge_one_pair(
     closed: &mut Vec<HistoryBreak>,
     gateways: &[GatewayRegistration],

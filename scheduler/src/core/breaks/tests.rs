@@ -97,7 +97,7 @@ impl Leader {
 }
 
 #[test]
-fn a_break_ends_between_earlier_and_later_timestamps_also_under_another_leader() {
+fn a_break_ends_between_earlier_and_later_timestamps_even_under_another_leader() {
     let mut first = Leader::with_stores();
     let recovery = operation(Cause::Recovery, "r", "a", "b");
     let before = first.timestamp().unwrap();

@@ -11,8 +11,9 @@ use internal::internalpb::Machine;
 const ADDED_MICROSECONDS: u64 = 50;
 /// Beyond the idle processors, spreading may take this fraction (1/n) of the machine.
 const TOLERATED_SHARE: u64 = 10;
-/// A machine counts as full for so long after such a report. The work of the regions is reported
-/// later than the use of the processors, so a pause of the load must not begin a relief.
+/// How long a machine counts as full after a report of too little idle processor time. The work of
+/// the regions is reported later than the use of the processors. Without this delay, a pause of the
+/// load would look like a busy store on an idle machine, and work would be moved.
 const FULL_MS: u64 = 30_000;
 
 /// What the scheduler knows about the machine of a store.

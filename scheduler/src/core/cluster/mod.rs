@@ -43,7 +43,7 @@ impl Scheduler {
                           their records: run `flotilla recover`";
             return Err(Error::Refused(reason.to_owned()));
         }
-        // The stores of all releases name their version.
+        // Every released store reports a version. A store without a valid one is not checked.
         if let Some(version) = Version::parse(&store.version) {
             self.admit_version(&format!("store {} of version {version}", store.id), version)?;
         }
@@ -66,8 +66,8 @@ impl Scheduler {
         Ok(change)
     }
 
-    /// A store sends no heartbeats before the first regions are planned; its questions for them
-    /// count instead.
+    /// A store sends no heartbeats before the first regions are planned; its requests for those
+    /// regions count as heartbeats.
     pub fn note_waiting_store(&mut self, store: StoreId, now_ms: u64) {
         if self.plan.is_none() {
             let now_ms = self.time.observe(now_ms);
@@ -185,7 +185,7 @@ impl Scheduler {
             // The work was measured for the range before the split.
             known.work.is_measured = false;
             match self.apply_report(RegionInfo { meta, ..known }, &mut change, now_ms) {
-                // A heartbeat was faster; the other regions of the split still count.
+                // A newer heartbeat came first. The split's other regions are still applied.
                 Ok(()) | Err(Error::RegionStale { .. }) => {}
                 Err(error) => return Err(error),
             }

@@ -6,13 +6,14 @@
 //! - *Barrier* (PD: service safe point): a named client's request that the safe point does not pass
 //!   a timestamp for some time. A granted barrier holds until it expires or is removed; one below
 //!   the current safe point is refused.
-//! - *Reader's barrier*: one that the client library sets by itself, for any client. So it has
-//!   bounds: a short time to live, half of all barriers, and one day beyond the life time.
-//! - *Follower's barrier*: that of a continuous backup. It stays when its process dies, so that the
-//!   next one can go on. So it holds no longer than a reader's.
+//! - *Reader's barrier*: one that the client library sets by itself, for any client. Such barriers
+//!   have a short time to live, may take half of the limit on barriers, and hold the safe point
+//!   back by at most one day beyond the life time.
+//! - *Backup's barrier*: the barrier of a continuous backup. It stays when the backup process dies,
+//!   so that the next process can continue. It has the same limit of one day as a reader's.
 //! - *Collector*: a client that advances the safe point through PD's calls. It expects the versions
 //!   since its last target, so the automatic safe point waits there for its next call. It is kept
-//!   as a barrier with a reserved name, which earlier versions store and ignore.
+//!   as a barrier with a reserved name, which earlier releases store and ignore.
 //! - *Resolved*: the timestamp below which no lock is left in the cluster. Only older versions are
 //!   collected.
 //!
@@ -44,7 +45,7 @@ pub(super) const BARRIER_NAME_BYTES_MAX: usize = 256;
 const BARRIERS_MAX: usize = 1000;
 const READER_BARRIERS_MAX: usize = BARRIERS_MAX / 2;
 const HOUR_MS: u64 = 3_600_000;
-/// How far behind the life time a reader's barrier keeps the safe point at most.
+/// The most that a reader's or a backup's barrier holds the safe point back beyond the life time.
 const READER_HOLD_MS_MAX: u64 = 24 * HOUR_MS;
 /// A collector is awaited for twice the age of its target, within these bounds. JuiceFS calls about
 /// once an hour, and may skip a turn.
@@ -108,7 +109,7 @@ impl Barriers {
     }
 
     /// The automatic safe point does not pass this timestamp while a collector is awaited. Earlier
-    /// versions stored barriers of its name that never expire; they hold nothing.
+    /// releases stored barriers of its name that never expire; those are ignored.
     fn collector_target(&self, now_ms: u64) -> u64 {
         let awaited = |barrier: &&Barrier| barrier.until_ms > now_ms && barrier.until_ms < u64::MAX;
         self.0.get(COLLECTOR).filter(awaited).map_or(u64::MAX, |barrier| barrier.timestamp)
@@ -128,7 +129,8 @@ impl Barriers {
         marks.map(|(name, _)| name.as_str())
     }
 
-    /// Renames the barriers of the followers before version 0.1.2 whose versions a break rewrites.
+    /// If a break rewrites past versions, marks the barriers of the backups that it overlaps as
+    /// ended. Only backup processes before version 0.1.2 keep this state in a barrier's name.
     pub(super) fn end_followers(&mut self, at: &HistoryBreak) {
         if !at.cause().rewrites_past() {
             return;
@@ -226,7 +228,7 @@ impl Scheduler {
         Ok((change, reached))
     }
 
-    /// Sets or renews the barrier `name` (also to an earlier timestamp that the safe point has not
+    /// Sets or renews the barrier `name` (even to an earlier timestamp that the safe point has not
     /// passed); removes it if the time to live is zero or less. Returns whether the barrier holds:
     /// false if the safe point has already passed it.
     pub fn set_barrier(

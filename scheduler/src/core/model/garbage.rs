@@ -20,7 +20,7 @@ fn earlier(timestamp: u64, ms: u64) -> u64 {
 }
 
 #[test]
-fn the_safe_point_passes_nobody_who_is_there_and_waits_for_nobody_who_has_gone() {
+fn the_safe_point_waits_for_live_readers_and_collectors_but_not_for_expired_ones() {
     for seed in 0..2 {
         let mut rng = SeededRng::new(seed);
         let mut leader = Leader::with_stores();
@@ -46,7 +46,7 @@ fn the_safe_point_passes_nobody_who_is_there_and_waits_for_nobody_who_has_gone()
             if is_mounted && rng.below(72) == 0 {
                 let wanted = earlier(now, 3 * HOUR_MS);
                 let reached = leader.decide(|core, now_ms| core.collect_up_to(wanted, now_ms));
-                // Before its first call the safe point may have passed its target.
+                // The safe point may have passed the target before the collector's first call.
                 target = Some(wanted.max(reached));
                 called_ms = leader.now_ms;
             }
@@ -59,7 +59,8 @@ fn the_safe_point_passes_nobody_who_is_there_and_waits_for_nobody_who_has_gone()
                 let barrier = SetBarrier { name: "reader/1".into(), timestamp, ttl_seconds: 60 };
                 gc(&mut leader, Some(Change::Barrier(barrier)));
             }
-            // The store in charge reports the round that it began one step ago.
+            // The store that drives garbage collection reports the round that it began one step
+            // ago.
             let progress = GcProgress { resolved: limit, ..Default::default() };
             let state = gc(&mut leader, Some(Change::Progress(progress)));
             limit = state.limit;

@@ -5,7 +5,7 @@ use proto::pdpb;
 use super::{Model, ModelRegion};
 
 impl Model {
-    /// Makes the stores split regions above a size, and take a second to measure one.
+    /// Makes the stores split regions above these limits. Measuring a region then takes a second.
     pub(super) fn split_above(&mut self, bytes: u64, keys: u64) {
         self.split_limits = Some(pdpb::SplitLimits { bytes, keys, requests_per_second: 0 });
         self.measure_steps = 10;

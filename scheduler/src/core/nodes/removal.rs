@@ -1,8 +1,8 @@
 //! How a node leaves: by a command, or because a new node replaces it.
 //!
 //! Both record the removal together with the drain of the node's store. The checkers then move its
-//! peers, and [`super::voters`] its scheduler. A node whose drain is cancelled stays. So does one
-//! whose successor is removed or dies, unless a command has removed the node too.
+//! peers, and [`super::voters`] its scheduler. A node whose drain is cancelled stays. A replaced
+//! node also stays if its successor is removed or dies, unless a command has removed the node too.
 
 use internal::internalpb::{NodeRecord, NodeRecords, NodeReport, Replacement};
 use proto::ids::StoreId;
@@ -13,12 +13,12 @@ use crate::core::cluster::store::{StateChange, StoreCondition, StoreInfo, with_s
 use crate::core::error::refused;
 use crate::core::{Change, Error, Record, Scheduler};
 
-/// Only so many of the latest replacements are remembered.
+/// The number of replacements that are remembered. The oldest are dropped first.
 const REPLACEMENTS_MAX: usize = 256;
 
 impl Scheduler {
-    /// Records that the node of a store is to leave. `obstacle` is that of the machine in a
-    /// [list](Self::list_machines), or empty.
+    /// Records that the node of a store is to leave. `obstacle` is the reason why it cannot be
+    /// removed now, as [`Self::list_machines`] reports it, or empty.
     pub fn remove_node(
         &mut self,
         store_id: u64,
@@ -83,7 +83,8 @@ impl Scheduler {
         Ok(())
     }
 
-    /// Lets a new node replace the one at the reported address. Returns what has become of that.
+    /// Lets a new node replace the one at the reported address. Returns a message about the outcome
+    /// for the new node.
     pub(super) fn begin_replacement(
         &self,
         records: &mut NodeRecords,
@@ -94,7 +95,8 @@ impl Scheduler {
         let replacement =
             Replacement { name: report.name.clone(), replaced_address: address.clone() };
         let is_repeated = records.replacements.contains(&replacement);
-        // It is also remembered if nobody has the address, because a later node may get it.
+        // The request is recorded even if no node has the address. Otherwise a repeated report
+        // would remove a node that gets the address later.
         if !is_repeated {
             records.replacements.push(replacement);
             let surplus = records.replacements.len().saturating_sub(REPLACEMENTS_MAX);
@@ -215,7 +217,7 @@ fn reported_name(node: &NodeRecord) -> &str {
     node.name.strip_suffix(&format!("-{}", node.store_id)).unwrap_or(&node.name)
 }
 
-/// Whether a store could go on. Another disk at its address means that its own is gone.
+/// Whether a store could serve again: it is not lost, and no other store has taken its address.
 fn may_stay(store: &StoreInfo) -> bool {
     !store.is_lost() && !store.meta.address.is_empty()
 }

@@ -205,7 +205,7 @@ impl LiveEtcd {
         let listed = self.call(Empty {}, async |request| client.user_list(request).await).await;
         let users = match listed {
             Err(status) if status.code() == Code::Unimplemented => return Ok(false),
-            // A gateway hides its users from restricted clients, also while they protect nothing.
+            // A gateway hides its users from restricted clients, even while they protect nothing.
             Err(status) if status.code() == Code::PermissionDenied => {
                 let asked = self.call(Empty {}, async |request| client.auth_status(request).await);
                 let is_disabled = asked.await.is_ok_and(|auth| !auth.enabled);

@@ -1,5 +1,6 @@
-//! The work that no request asks for. A follower leaves trimming and expiring to the writer, but no
-//! invariant depends on that: a step that another gateway has taken already changes nothing.
+//! The work that no request asks for. A forwarding gateway leaves trimming and expiring to the
+//! writer, but no invariant depends on that: a step that another gateway has taken already changes
+//! nothing.
 //!
 //! On an idle log, none of this writes or asks for a timestamp more often than in minutes.
 
@@ -135,7 +136,7 @@ pub async fn keep_revisions(gateway: Gateway, revisions: i64, log: Logger) {
 }
 
 /// Stores the position whenever the record of breaks has changed. A gateway that starts then knows
-/// that those breaks were of other keys, also after the scheduler has merged them into wider ones.
+/// that those breaks were of other keys, even after the scheduler has merged them into wider ones.
 async fn store_positions(tail: &Tail, log: &Logger) {
     let mut status = Status::new("storing the position in history", log);
     let mut stored_revision = 0;

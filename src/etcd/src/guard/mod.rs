@@ -2,7 +2,7 @@
 //!
 //! A command passes its transactional keys to a [`Guard`] before it writes them. If they are under
 //! a registered prefix without a running gateway, the write is an *edit*, and a break in history
-//! covers it. So gateways wait for its end, and repair what it has left, also if it is interrupted.
+//! covers it. So gateways wait for its end, and repair what it has left, even if it is interrupted.
 //! Data that are restored after a deletion are older than that break, so their revision is raised.
 
 mod prefixes;

@@ -132,7 +132,7 @@ impl<F: Read + Seek> EtcdFile<F> {
     pub fn next_key(&mut self) -> io::Result<Option<KeyValue>> {
         let Some(version) = Version::next_newest(&mut self.versions)? else { return Ok(None) };
         let mut kv: KeyValue = decode(read_at(&mut self.file, version.offset, version.bytes)?)?;
-        // etcd keeps a key for ever whose lease is missing.
+        // If a key's lease is missing, etcd keeps the key for ever.
         if !self.leases.contains_key(&kv.lease) {
             kv.lease = 0;
         }

@@ -11,7 +11,8 @@ use bytes::Bytes;
 use prost::Message;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 
-/// Each record follows its length, in the low bits of 8 bytes, and is padded to a multiple of 8.
+/// A record has a header of 8 bytes with its length in the low 56 bits, and is padded to a multiple
+/// of 8 bytes.
 const LENGTH_MASK: u64 = (1 << 56) - 1;
 const ALIGNMENT: u64 = 8;
 const METADATA_RECORD: i64 = 1;
@@ -66,7 +67,8 @@ pub(super) struct Log {
     pub(super) metadata: Metadata,
     /// The index of the last entry that may change data, or 0.
     pub(super) last_write: u64,
-    /// Whether etcd has ever led this log. It has not after `etcdutl snapshot restore`.
+    /// Whether the log has a normal entry, which every elected leader appends. False for a
+    /// directory that `etcdutl snapshot restore` has made and in which no leader was elected yet.
     pub(super) has_run: bool,
     pub(super) member_changes: Vec<MemberChange>,
 }

@@ -13,7 +13,7 @@ use super::RecordSource;
 use super::records::RecordError;
 use crate::space::Space;
 
-/// The sampled keys of one part. With so many, a part has rarely twice its intended size.
+/// The sampled keys of one part. With this many, a part rarely has twice its intended size.
 const SAMPLES_PER_PART: usize = 32;
 
 /// The records of a load, read a second time.

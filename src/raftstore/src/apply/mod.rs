@@ -29,7 +29,7 @@
 //!
 //! An entry that would read from the disk waits, while other regions go on (`parking`).
 //!
-//! Each entry also raises the region's [`crate::summary`], and is noted for continuous backups
+//! Each entry also updates the region's [`crate::summary`], and is noted for continuous backups
 //! ([`crate::raw_changes`]), before it is written.
 //!
 //! The applier does not delete compacted log entries: only the store loop knows which records are

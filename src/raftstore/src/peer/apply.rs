@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_handed_over_without_gaps_also_behind_a_snapshot() {
+    fn entries_are_handed_over_without_gaps_even_behind_a_snapshot() {
         let state = ApplyState::initial(LogIndex(5), Term(5));
         let mut progress = ApplyProgress::registered(&state);
         progress.hand_over(&entries(6, 8));

@@ -8,7 +8,7 @@ use super::{Context, Peer};
 use crate::msg::RegionHeartbeat;
 use crate::status::RegionStatus;
 
-/// A voter that lacks committed entries and takes none for so long is reported as down.
+/// A voter that lacks committed entries and takes none for this long is reported as down.
 const STALLED_SECONDS_MIN: u64 = 30;
 
 /// The peers of a region that need attention.

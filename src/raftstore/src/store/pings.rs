@@ -13,7 +13,7 @@ use crate::support::SupportId;
 use crate::support::wire::Ping;
 
 impl Store {
-    /// Plans the pings of this tick, and has leaders act on the stores whose standing has changed.
+    /// Plans the pings of this tick, and has leaders react to the stores whose support has changed.
     pub(super) fn tick_pings(&mut self) {
         let tick = self.env.clock.count();
         let changed = self.env.support.tick(tick, &self.env.liveness, &self.env.config);
@@ -46,7 +46,7 @@ impl Store {
         pings.into_iter().map(|(to, ping)| ping.into_message(from, to)).collect()
     }
 
-    /// A message from `store` has arrived.
+    /// Records that a message from `store` has arrived.
     pub(super) fn on_store_contact(&mut self, store: StoreId) {
         self.env.is_unreached = false;
         let promise = promise(self.env.reports.of(store.get()).lease(), &self.env.config);

@@ -16,7 +16,7 @@ const REVIEWS_PER_TICK_MAX: u64 = 512;
 /// Reports that are requested all at once are spread over this many ticks.
 const REPORT_SPREAD_TICKS: u64 = 20;
 
-/// For so many peers that wait, heartbeats become rarer by one `heartbeat_ticks`.
+/// The number of waiting peers that lengthens the heartbeat interval by one `heartbeat_ticks`.
 const WAITING_PEERS_PER_INTERVAL: u32 = 512;
 
 /// If many peers wait, some store is probably overloaded, and their heartbeats would keep it so.
@@ -26,7 +26,7 @@ fn heartbeat_ticks(waiting_peers: u32, config: &Config) -> u32 {
     config.heartbeat_ticks.saturating_mul(intervals).min(config.election_timeout_ticks / 2)
 }
 
-/// For so many active peers, followers defer committed entries for one more tick.
+/// The number of active peers that makes followers defer committed entries for one more tick.
 const ACTIVE_PEERS_PER_DEFERRAL_TICK: usize = 32;
 
 /// The more regions share the writes, the longer each takes to gather a batch for the applier.

@@ -46,11 +46,11 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const PLAN_PAUSE: Duration = Duration::from_millis(100);
 /// How long a store that stops waits for the scheduler to register that.
 const REGISTER_STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// One of so many failed attempts is logged.
+/// One in this many failed attempts is logged.
 const ATTEMPTS_PER_LOG_LINE: u32 = 25;
 
-/// The pause after so many attempts. The first ones are short, because processes that are started
-/// together wait for each other for milliseconds only.
+/// The pause after `attempts` attempts. The first pauses are short, because processes that are
+/// started together wait for each other for milliseconds only.
 pub(super) fn pause(attempts: u32, longest: Duration) -> Duration {
     Duration::from_millis(4 * u64::from(attempts)).min(longest)
 }

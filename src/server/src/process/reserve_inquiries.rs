@@ -24,7 +24,7 @@ const SEARCH_DELAY: Duration = Duration::from_millis(50);
 /// A search asks every region, so the pause after it is this many times as long.
 const SEARCH_PAUSE_FACTOR: u32 = 4;
 const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Only so many deleted keys of a transaction are measured.
+/// At most this many deleted keys of a transaction are measured.
 const MEASURED_KEYS_MAX: usize = 256;
 
 /// Never returns.

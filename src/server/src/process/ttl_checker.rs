@@ -30,7 +30,7 @@ use super::upkeep::{RANKING_TIME, Upkeep};
 use crate::diagnostics::{DiagnosticsService, request_header};
 use crate::wall_clock::unix_now;
 
-/// The longest pause between two rounds is so many times the shortest.
+/// The longest pause between two rounds is this many times the shortest.
 const PAUSE_RANGE: u32 = 16;
 
 pub(super) struct TtlChecker {

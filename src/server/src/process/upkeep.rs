@@ -25,7 +25,7 @@ pub(super) struct Upkeep {
 
 /// The regions that a store leads, at one time.
 pub(super) struct Ranking {
-    /// Those that are due for a scan, the worst first.
+    /// The regions that are due for a scan, the worst first.
     pub(super) due: Vec<RegionStatus>,
     /// Whether any has garbage, or will have without a further write.
     pub(super) expects_garbage: bool,

@@ -36,7 +36,7 @@ impl Probes {
         }
     }
 
-    /// Counts an interval in which so many `reads` have run.
+    /// Counts an interval in which this number of `reads` has run.
     fn end_interval(&mut self, reads: u64) {
         if self.tasks.iter().all(JoinHandle::is_finished) {
             *self = Probes::default();

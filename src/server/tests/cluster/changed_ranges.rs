@@ -44,7 +44,7 @@ async fn await_commits(client: &Client, after: u64, expected: &[WatchRange]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_regions_with_commits_are_named_also_by_new_leaders() {
+async fn only_regions_with_commits_are_named_even_by_new_leaders() {
     let (mut cluster, client) = cluster_with_regions(3, false).await;
     commit(&client, 3).await;
     let before = client.timestamp().await.unwrap();

@@ -34,7 +34,7 @@ fn scan(context: Option<Context>) -> RawScanRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_of_tikv_gets_every_row_also_for_a_compressed_request() {
+async fn a_client_of_tikv_gets_every_row_even_for_a_compressed_request() {
     let cluster = large_cluster().await;
     for encoding in [None, Some(CompressionEncoding::Gzip)] {
         let found = cluster

@@ -88,7 +88,7 @@ async fn transact(cluster: &Cluster, rows: &[(Bytes, Bytes)]) -> String {
     commit.await
 }
 
-/// Waits until each of these stores has so many commit records.
+/// Waits until each of these stores has `expected` commit records.
 async fn committed_on(cluster: &Cluster, stores: &[u64], expected: usize) {
     let count = |store| {
         let snapshot = cluster.engine(store).snapshot();

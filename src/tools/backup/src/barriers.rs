@@ -1,4 +1,5 @@
-//! Calls for the barriers of garbage collection, in which restores and followers keep their state.
+//! Calls for the barriers of garbage collection, in which restores and backup processes keep their
+//! state.
 
 use admin::barriers::unfinished_restores;
 use proto::flotillapb::GcResponse;

@@ -1,4 +1,4 @@
-//! How saves, followers and restores read the scheduler's record of breaks in history.
+//! How saves, backup processes and restores read the scheduler's record of breaks in history.
 
 use admin::text;
 use bytes::Bytes;
@@ -28,7 +28,7 @@ pub(crate) fn loss_after(
     after(history, position, prefix).into_iter().find(|one| one.cause().is_loss())
 }
 
-/// Whether a follower needs a new base after this break.
+/// Whether a backup process needs a new base after this break.
 pub(crate) fn ends_chains(one: &HistoryBreak) -> bool {
     one.cause().rewrites_past() && one.cause() != Cause::DestroyedRange
 }

@@ -13,7 +13,7 @@ use proto::kvrpcpb::RawChangesQuery;
 
 use crate::format::{KeyRange, Section};
 
-/// The source of a save or a follower, or the target of a restore.
+/// The source of a save or a backup process, or the target of a restore.
 #[async_trait(?Send)]
 pub trait Cluster {
     /// The cluster's id.
@@ -96,7 +96,7 @@ pub struct RawChangesRequest {
 /// The transactional data at one timestamp.
 #[async_trait(?Send)]
 pub trait Snapshot {
-    /// Keeps renewing a barrier of this name at the snapshot, also while the caller blocks. The
+    /// Keeps renewing a barrier of this name at the snapshot, even while the caller blocks. The
     /// barrier expires soon after the snapshot is dropped.
     async fn hold(&mut self, name: String) -> client::Result<()>;
 

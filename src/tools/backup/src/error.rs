@@ -26,7 +26,7 @@ pub enum Error {
     /// A file of the backup is missing or damaged, or the files do not have the moment.
     #[error("{0}")]
     Unreadable(String),
-    /// Another follower has locked the directory.
+    /// Another backup process has locked the directory.
     #[error("{0}: another follower is writing there")]
     DirectoryInUse(String),
     /// The cluster has only a part of some backup.

@@ -58,29 +58,29 @@ pub enum Notice<'a> {
 
     /// The moments from this timestamp until the next base cannot be restored.
     NotCovered(u64),
-    /// A follower begins to save a base.
+    /// A backup process begins to save a base.
     SavingBase,
-    /// A follower begins to read the commits above this timestamp as a backlog.
+    /// A backup process begins to read the commits above this timestamp as a backlog.
     ReadingBacklog(u64),
-    /// A follower has got this far with a base or a backlog.
+    /// A backup process has got this far with a base or a backlog.
     Copying(CopyProgress),
-    /// A follower goes on with the base or the backlog of an earlier one.
+    /// A backup process goes on with the base or the backlog of an earlier one.
     CopyResumed(CopyProgress),
-    /// A follower cannot finish its base, and will begin another.
+    /// A backup process cannot finish its base, and will begin another.
     BaseGivenUp(&'a ChainEnd),
-    /// A follower has saved this base.
+    /// A backup process has saved this base.
     BaseSaved(&'a Path, &'a Summary),
-    /// A follower's files have no restorable moment, because of this gap.
+    /// A backup process's files have no restorable moment, because of this gap.
     InGap(&'a Gap),
-    /// A follower has removed this file.
+    /// A backup process has removed this file.
     Removed(&'a Path, Removal),
-    /// A follower watches the commits above this timestamp.
+    /// A backup process watches the commits above this timestamp.
     Following(u64),
-    /// A follower cannot continue its chain, and will save a new base.
+    /// A backup process cannot continue its chain, and will save a new base.
     ChainEnded(&'a ChainEnd),
-    /// A follower will try again after this error.
+    /// A backup process will try again after this error.
     Retrying(&'a Error),
-    /// Old files of a follower cannot be checked, merged or removed.
+    /// Old files of a backup process cannot be checked, merged or removed.
     TidyingFailed(&'a Error),
 }
 
@@ -177,7 +177,7 @@ impl fmt::Display for Notice<'_> {
     }
 }
 
-/// How far a follower has got with a base or a backlog.
+/// How far a backup process has got with a base or a backlog.
 #[derive(Clone, Copy, Debug)]
 pub struct CopyProgress {
     pub(crate) is_base: bool,
@@ -227,7 +227,7 @@ impl fmt::Display for Loss {
     }
 }
 
-/// Why a follower cannot continue its chain.
+/// Why a backup process cannot continue its chain.
 #[derive(Debug, thiserror::Error)]
 pub enum ChainEnd {
     /// Garbage collection has passed the end of the chain.
@@ -242,7 +242,7 @@ pub enum ChainEnd {
     /// The cluster does not know the backup.
     #[error("the backup was ended, or the cluster was recovered from older copies")]
     NotRegistered,
-    /// The barrier of a follower before version 0.1.2 has expired, or was ended by a break.
+    /// The barrier of a backup process before version 0.1.2 has expired, or was ended by a break.
     #[error("the barrier of the last follower was gone")]
     BarrierLost,
     /// A range was to be destroyed, but has too many keys to scan them into one file.
@@ -263,7 +263,7 @@ impl ChainEnd {
     }
 }
 
-/// Why a follower has removed a file.
+/// Why a backup process has removed a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Removal {
     /// No kept moment needs it.
@@ -272,7 +272,7 @@ pub enum Removal {
     Merged,
     /// It is a base whose moments are cheap to restore without it.
     Redundant,
-    /// An earlier follower has not finished it.
+    /// An earlier backup process has not finished it.
     Unfinished,
 }
 

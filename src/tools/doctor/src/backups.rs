@@ -1,5 +1,5 @@
 //! How far the continuous backups are behind their cluster, by the scheduler's registrations.
-//! Followers before version 0.1.2 tell it in the names of their barriers instead.
+//! Backup processes before version 0.1.2 tell it in the names of their barriers instead.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,13 +18,13 @@ use crate::finding::quoted;
 pub struct BackupLag {
     /// The id of the backup, which is a timestamp from its creation.
     pub id: u64,
-    /// Its directory; empty if the caller may not know it, or the follower has not told it.
+    /// Its directory; empty if the caller may not know it, or the backup process has not told it.
     pub location: String,
     /// The timestamp of the last moment that can be restored; 0 if there is none.
     pub restorable: u64,
     /// The age of that moment, or else of the backup.
     pub age_ms: u64,
-    /// Whether its follower was stopped on purpose.
+    /// Whether its backup process was stopped on purpose.
     pub is_stopped: bool,
     /// The arguments of `flotilla` that end the backup.
     pub(crate) end_command: String,
@@ -79,7 +79,8 @@ pub(crate) fn backup_lags(cluster: &Cluster) -> Vec<BackupLag> {
     let mut by_id: BTreeMap<u64, BackupLag> = BTreeMap::new();
     let barriers = cluster.gc.iter().flat_map(|gc| &gc.barriers).flat_map(|all| &all.barriers);
     for lag in barriers.filter_map(|barrier| BackupLag::of_barrier(barrier, now)) {
-        // A later barrier of the same follower is that of a file which is still being written.
+        // A later barrier of the same backup process is that of a file which is still being
+        // written.
         if by_id.get(&lag.id).is_none_or(|known| lag.restorable < known.restorable) {
             by_id.insert(lag.id, lag);
         }

@@ -3,15 +3,15 @@
 //!
 //! [`store`], [`scheduler`] and [`gateway`] have the same parts: `Options`, which are read from a
 //! table of settings, and `run`, which serves until a future resolves. They handle no signals and
-//! create no logger, so a [`node`] can run all three. [`shutdown`] has what a process needs
-//! once. [`etcd_flags`] lets a node stand in for etcd. [`old_servers`] ends a server that
-//! finds itself beside much older ones.
+//! create no logger, so a [`node`] can run all three. [`shutdown`] handles the signals, once per
+//! process. [`etcd_flags`] lets a node stand in for etcd. [`old_servers`] ends a server that starts
+//! beside servers older than the previous release.
 //!
 //! A [`playground`] is a whole cluster of child processes, with [`certificates`] if it uses TLS.
 //!
-//! Nothing here prints. This crate is optimized less than the servers, so it must not instantiate
-//! generic or `async` code through which their requests pass: a server's entry point hands over to
-//! a plain function or a boxed future of its own crate.
+//! Nothing here prints. This crate is compiled at a lower optimization level than the servers, so
+//! it must not instantiate generic or `async` code through which their requests pass: a server's
+//! entry point hands over to a plain function or a boxed future of its own crate.
 //!
 //! The tests with real processes are in `tests/processes`.
 

@@ -178,7 +178,8 @@ impl Rpc for ResolveLockRequest {
     }
 }
 
-/// A start timestamp, and a commit timestamp or zero.
+/// Validates a start timestamp and a commit timestamp, each given with the name of its field. A
+/// commit timestamp of zero means a rollback.
 fn outcome(
     start: (&str, u64),
     commit: (&str, u64),

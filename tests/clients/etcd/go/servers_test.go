@@ -77,7 +77,7 @@ var sharedCluster = sync.OnceValue(func() *cluster {
 	return c
 })
 
-// newPrefix returns a prefix that is unused, also if a test is repeated.
+// newPrefix returns a prefix that is unused, even if a test is repeated.
 func newPrefix(t *testing.T) string {
 	return fmt.Sprintf("%s-%d/", t.Name(), time.Now().UnixNano())
 }

@@ -6,7 +6,7 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Counts {
     pub(super) requests: u64,
-    /// Those that got past validation.
+    /// The requests that got past validation.
     pub(super) served: u64,
 }
 

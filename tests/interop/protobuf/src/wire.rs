@@ -36,7 +36,7 @@ pub enum Fields {
 }
 
 impl Descriptors {
-    /// Those of the product.
+    /// The descriptors of the product's messages.
     ///
     /// # Panics
     /// When they cannot be decoded.

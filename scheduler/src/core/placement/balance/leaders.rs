@@ -11,7 +11,7 @@ use crate::core::operator::OperatorPlan;
 
 /// The leaders that one round considers, on all stores together.
 const ROUND_LEADERS: usize = 1024;
-/// No further round of a tick begins once so many leaders were considered.
+/// No further round of a tick begins once this many leaders were considered.
 const SEARCH_LEADERS: usize = 3 * ROUND_LEADERS / 2;
 
 /// For pairs of stores, a region whose leader could move from the first to the second.

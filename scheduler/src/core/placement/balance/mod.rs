@@ -132,7 +132,7 @@ impl ClusterView<'_> {
 }
 
 impl<'a> ClusterView<'a> {
-    /// Those regions of a slice that have no operator.
+    /// The regions of a slice that have no operator.
     fn free_regions(&self, slice: Vec<RegionId>) -> impl Iterator<Item = &'a RegionInfo> {
         let free = slice.into_iter().filter(|&region| self.operators.of_region(region).is_none());
         free.filter_map(|region| self.tree.by_id(region))

@@ -1,4 +1,5 @@
-//! The measured times by which a follower finds that it is nearer to the log than the writer.
+//! The measured times by which a forwarding gateway finds that it is nearer to the log than the
+//! writer.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -28,7 +29,7 @@ impl<const N: usize> RoundTrips<N> {
     }
 }
 
-/// How far the writer is from a follower, and from the log.
+/// How far the writer is from a forwarding gateway, and from the log.
 #[derive(Default)]
 pub(crate) struct WriterDistances {
     pub(crate) pings: Pings,

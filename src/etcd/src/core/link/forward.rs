@@ -1,4 +1,4 @@
-//! The calls that a follower has forwarded over one link.
+//! The calls that a forwarding gateway has forwarded over one link.
 //!
 //! A write without a response may have taken effect, so it times out and is never sent again. A
 //! *vital* call, which renews or reads leases, is safe to repeat, and does not wait for a writer
@@ -20,7 +20,8 @@ use crate::api::link::to_writer::Kind;
 use crate::api::link::{Call, CallResponse, ToWriter, call};
 use crate::core::error::{Error, Result};
 
-/// Limits the memory that the writes of one follower, with their results, take at the writer.
+/// Limits the memory that the writes of one forwarding gateway, with their results, take at the
+/// writer.
 const WINDOW_BYTES: u32 = 64 << 20;
 /// A gateway that still writes this long after its link has failed has not just stopped.
 const LASTING_FAILURE: Duration = Duration::from_secs(5);

@@ -1,9 +1,11 @@
-//! The links from the other gateways, the *followers*, to the writer. No invariant depends on them.
+//! The links from the other gateways, the *forwarding gateways*, to the writer. No invariant
+//! depends on them.
 //!
-//! Each record names the address of its gateway. A follower connects there (`log::follow`),
-//! forwards its calls (`forward`), and gets the writer's records pushed before their responses
-//! (`routing::serve`). A link has two *channels*, each with its own connection, so that pings and
-//! renewals never wait behind large values. `wire` translates to the messages of `gateway.proto`.
+//! Each record names the address of its gateway. A forwarding gateway connects there
+//! (`log::follow`), forwards its calls (`forward`), and gets the writer's records pushed before
+//! their responses (`routing::serve`). A link has two *channels*, each with its own connection, so
+//! that pings and renewals never wait behind large values. `wire` translates to the messages of
+//! `gateway.proto`.
 //!
 //! Nobody is elected. A gateway becomes the writer by writing a record: because its link is down,
 //! or because it is clearly nearer to the log than the writer (`routing::takeover`).
@@ -28,7 +30,7 @@ use self::forward::{Link, State};
 use crate::api::link::{FromWriter, ToWriter};
 use crate::core::observed::Observed;
 
-/// A follower reads more than this weight of records from the cluster.
+/// A forwarding gateway reads more than this weight of records from the cluster.
 pub(crate) const PUSH_WEIGHT_MAX: u64 = 32 << 20;
 
 /// The messages of a channel. An error is the last item, and says why the channel has ended.

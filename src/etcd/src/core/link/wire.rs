@@ -122,7 +122,8 @@ pub(crate) fn failure(error: Error) -> Outcome {
         Error::Limit(_) | Error::TooManyChanges { .. } => Outcome::Error(error.to_string()),
         Error::Stopped => Outcome::Error(Error::Timeout.to_string()),
         error if client_errors().any(|known| known == error) => Outcome::Error(error.to_string()),
-        // The request has had no effect, and the follower may not share the writer's trouble.
+        // The request has had no effect, and the forwarding gateway may not share the writer's
+        // trouble.
         _ => Outcome::Declined(Empty {}),
     }
 }

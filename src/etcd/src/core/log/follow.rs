@@ -1,4 +1,5 @@
-//! Keeps a follower's links connected, watches them for silence, and takes the pushed records.
+//! Keeps a forwarding gateway's links connected, watches them for silence, and takes the pushed
+//! records.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -253,7 +254,7 @@ impl<'a> Session<'a> {
     }
 
     /// Adds to the view what follows it. Later records wait while the gap is read from the cluster,
-    /// or the follower of a busy writer would never get into step.
+    /// or a gateway that forwards to a busy writer would never get into step.
     fn take_early_records(&mut self) {
         let newest_weight = self.early.back().map_or(0, |(_, record)| record.head.log_weight);
         while let Some((previous, record)) = self.early.pop_front() {

@@ -1,4 +1,5 @@
-//! The writer's end of a channel: executes the calls of a follower, and pushes records to it.
+//! The writer's end of a channel: executes the calls of a forwarding gateway, and pushes records to
+//! it.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -23,13 +24,15 @@ use crate::core::state::meter::{CallMemory, ResultMemory};
 use crate::core::state::record::Head;
 use crate::core::write::queue::IfReplaced;
 
-/// A writer that has not reached the log for this long tells its followers to try by themselves.
+/// A writer that has not reached the log for this long tells its forwarding gateways to try by
+/// themselves.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// This many requests are taken before the responses have their turn.
 const REQUESTS_AT_ONCE: usize = 1024;
 
 impl Gateway {
-    /// Asks the followers to go on without this gateway, and waits until they have their responses.
+    /// Asks the forwarding gateways to go on without this gateway, and waits until they have their
+    /// responses.
     pub async fn release_followers(&self) {
         self.tail.links.is_leaving.store(true, Relaxed);
         self.tail.links.incoming.wait_until(|channels| *channels == 0).await;
@@ -65,7 +68,7 @@ impl Gateway {
         let rights = Rights { prefix: call.key_prefix, ..Rights::of(Role::Client) };
         let caller = &Identity { rights, login: call.login.unwrap_or_default() };
         let memory: CallMemory = call.result_bytes.map(|bytes| Arc::new(Reserved(bytes)) as _);
-        // A follower of a later version executes by itself what this one does not know.
+        // A forwarding gateway of a later version executes by itself what this one does not know.
         Ok(match call.kind.ok_or(Error::NotWriter)? {
             call::Kind::TimeToLive(request) => {
                 Outcome::TimeToLive(Box::pin(self.time_to_live_here(request, caller)).await?)
@@ -79,7 +82,7 @@ impl Gateway {
     }
 }
 
-/// The bytes that a follower has reserved for a result.
+/// The bytes that a forwarding gateway has reserved for a result.
 struct Reserved(u64);
 
 impl ResultMemory for Reserved {
@@ -92,8 +95,8 @@ impl ResultMemory for Reserved {
     }
 }
 
-/// Serves a channel until its requests end. The follower has checked the rights of its clients, so
-/// its own `rights` must allow it to write all data of the prefix.
+/// Serves a channel until its requests end. The forwarding gateway has checked the rights of its
+/// clients, so its own `rights` must allow it to write all data of the prefix.
 pub async fn serve_channel(
     gateway: &Gateway,
     rights: &Rights,
@@ -131,7 +134,7 @@ struct ServedChannel<'a> {
     is_greeted: bool,
     calls: FuturesUnordered<BoxFuture<'a, CallResponse>>,
     cancellations: BTreeMap<u64, AbortHandle>,
-    /// The last head of which the follower was told, if it wants records.
+    /// The last head of which the forwarding gateway was told, if it wants records.
     pushed: Option<Head>,
     unsent: FromWriter,
 }
@@ -210,7 +213,7 @@ impl<'a> ServedChannel<'a> {
         }
         let start = previous;
         for record in view.records_after(&start) {
-            // The first record of a successor tells the follower where to go.
+            // The first record of a successor tells the forwarding gateway where to go.
             if record.head.writer == tail.writer || previous.writer == tail.writer {
                 self.unsent.records.push(wire::pushed(&previous, record));
             }

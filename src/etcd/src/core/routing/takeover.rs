@@ -1,8 +1,8 @@
 //! Moves the writer's role to the gateway beside the store that leads the end of the log.
 //!
-//! A follower takes over if it reaches the log in less than half of the writer's time, and of its
-//! own time to the writer. The second condition keeps a writer that is only busy. Load only
-//! lengthens a call, so the fastest calls are compared. That needs no knowledge of machines or
+//! A forwarding gateway takes over if it reaches the log in less than half of the writer's time,
+//! and of its own time to the writer. The second condition keeps a writer that is only busy. Load
+//! only lengthens a call, so the fastest calls are compared. That needs no knowledge of machines or
 //! zones.
 
 use std::sync::atomic::Ordering::Relaxed;

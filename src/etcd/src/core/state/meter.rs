@@ -18,14 +18,14 @@ use crate::core::store::{Page, Row, Space, Transaction};
 
 /// The memory that one request has for its result.
 pub trait ResultMemory: Send + Sync {
-    /// Makes the memory cover a result of `bytes`, unless that needs a wait. It never shrinks.
+    /// Grows the reservation to `bytes`; it never shrinks. Returns false if that would need a wait.
     fn try_cover(&self, bytes: usize) -> bool;
 
     /// Releases the memory, and waits until it covers a result of `bytes`.
     fn wait_for(&self, bytes: usize) -> BoxFuture<'_, ()>;
 }
 
-/// The gateway's own requests have small results, and no memory for them.
+/// `None` for the gateway's own requests, whose results are small and not counted.
 pub(crate) type CallMemory = Option<Arc<dyn ResultMemory>>;
 
 /// Waits before the next attempt of a request that has found no room for `needed` bytes. The
@@ -91,7 +91,7 @@ impl Meter {
         }
     }
 
-    /// Fails if no response may have this size.
+    /// Fails if `bytes` exceeds the limit for one result.
     pub(crate) fn check_size(&self, bytes: usize) -> Result {
         if bytes <= self.result_bytes_max {
             return Ok(());

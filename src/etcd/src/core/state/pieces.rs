@@ -1,7 +1,7 @@
 //! The pieces of a blob that exceeds one value of a store.
 //!
 //! Each piece has the key and the revisions of its version, the id of the whole blob, and a part of
-//! the value. So a repair can tell whose it is, also when the other pieces are lost.
+//! the value. So a repair can tell whose it is, even when the other pieces are lost.
 
 use std::collections::BTreeMap;
 

@@ -168,7 +168,7 @@ impl StoredKv {
 pub(crate) struct StoredEvent {
     #[prost(bool, tag = 1)]
     pub(crate) is_delete: bool,
-    /// That of a deletion has only the key and `mod_revision`.
+    /// For a deletion, this has only the key and `mod_revision`.
     #[prost(message, required, tag = 2)]
     pub(crate) kv: StoredKv,
     #[prost(message, optional, tag = 3)]

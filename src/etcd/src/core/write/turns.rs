@@ -182,7 +182,7 @@ impl Turns {
         has_rival: bool,
         now: Duration,
     ) -> Decision {
-        // A request counts also if its turn was over before this gateway has looked.
+        // A request counts even if its turn was over before this gateway has looked.
         if let Some(age) = slots.age_of_foreign_request(writer, id) {
             self.contested_until = self.contested_until.max(now + CONTEST_TIME.saturating_sub(age));
         }

@@ -1,4 +1,4 @@
-//! `backup follow`: starts a follower, and runs it until a signal.
+//! `backup follow`: starts a backup process, and runs it until a signal.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -35,7 +35,8 @@ pub(super) async fn run(
         Options { prefix, keep: args.keep, location: location(&args.directory), piece_bytes: None };
 
     let mut stop = pin!(shutdown::requested(false));
-    // While the follower is blocked in a call to its storage, only another task sees the signal.
+    // While the backup process is blocked in a call to its storage, only another task sees the
+    // signal.
     let mut listener = JoinSet::new();
     let files = Arc::clone(&host.files);
     listener.spawn(async move { shutdown::requested(false).await.map(|_| files.stop_waiting()) });

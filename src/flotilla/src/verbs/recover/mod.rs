@@ -1,5 +1,5 @@
 //! `recover plan|apply|show`: the command line of [`admin::recover::majority`]. Without a
-//! subcommand, `nodes` takes all steps.
+//! subcommand, the module `nodes` runs the whole recovery.
 
 mod nodes;
 mod print;

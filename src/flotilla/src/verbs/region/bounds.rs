@@ -10,7 +10,7 @@ use crate::verbs::format;
 
 /// Stands for the [`sentinel`].
 const END: &str = "(end)";
-/// A row shows so many bytes of both ends of a long boundary: neighbours often share its start.
+/// A row shows this many bytes of both ends of a long boundary: neighbours often share its start.
 const PART_BYTES: usize = 20;
 
 /// A boundary on a line of its own.

@@ -27,8 +27,8 @@ use crate::kv::txn::TxnRunner;
 use crate::process::pace::{Pace, Search, run_search};
 use crate::process::upkeep::{RANKING_TIME, Upkeep};
 
-/// Check all regions every so many rounds, even if the safe point has not moved: this store may
-/// lead others now.
+/// All regions are checked once in this many rounds, even if the safe point has not moved: this
+/// store may lead other regions now.
 const CHECK_ROUNDS: u32 = 5;
 
 pub(super) struct Collector {

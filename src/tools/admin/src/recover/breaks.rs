@@ -20,7 +20,7 @@ const TTL_SECONDS: u64 = 600;
 /// The start and the end of a range of user keys; an empty end is unbounded.
 type Range = (Bytes, Bytes);
 
-/// Must succeed before a store executes the plan.
+/// Opens the breaks of a plan. This must succeed before a store executes the plan.
 pub(super) async fn open(cluster: &dyn Cluster, plan: &RecoveryPlan) -> Result<(), Error> {
     for one in breaks_of(plan) {
         cluster.change_history(HistoryRequest { open: Some(one), ..Default::default() }).await?;
@@ -52,8 +52,9 @@ fn recovery(name: String, (start_key, end_key): Range) -> OpenBreak {
     OpenBreak { name, cause, start_key, end_key, ttl_seconds: TTL_SECONDS, ..Default::default() }
 }
 
-/// The raw keys of a region lie between its boundaries, and so do the encodings of its
-/// transactional keys, if it can have any.
+/// The ranges of a region's raw keys and, if it can have any, of its transactional keys. They
+/// differ, because boundaries are compared with raw keys as they are, but with transactional keys
+/// in their encoded form.
 fn user_ranges(region: &RecoveredRange) -> Vec<Range> {
     let mut ranges = vec![(region.start_key.clone(), region.end_key.clone())];
     let start = first_key_from(&region.start_key);
@@ -82,7 +83,8 @@ fn disjoint(mut ranges: Vec<Range>) -> Vec<Range> {
     united
 }
 
-/// Fills the narrowest gaps between sorted ranges, until [`BREAKS_MAX`] ranges are left.
+/// Fills the narrowest gaps between sorted ranges, until at most [`BREAKS_MAX`] ranges are left. A
+/// gap counts as narrower if its bounds have a longer common prefix.
 fn joined(mut ranges: Vec<Range>) -> Vec<Range> {
     let mut gaps: Vec<Range> =
         ranges.windows(2).map(|pair| (pair[0].1.clone(), pair[1].0.clone())).collect();

@@ -1,8 +1,8 @@
 //! The catalogue of a continuous backup: its chains and why they have ended, the wall times of its
 //! timestamps, and the time that retention does not count.
 //!
-//! The file is one line with a checksum, followed by JSON. It changes rarely, and only the follower
-//! writes it. Data can be restored without it.
+//! The file is one line with a checksum, followed by JSON. It changes rarely, and only the backup
+//! process writes it. Data can be restored without it.
 
 use client::core::txn::physical_ms;
 use serde::{Deserialize, Serialize};
@@ -60,8 +60,8 @@ pub(crate) struct End {
     pub(crate) is_loss: bool,
 }
 
-/// Time within a chain that the follower has not covered: the cluster, the follower or the storage
-/// was down, no moment was restorable, or a clock has stepped.
+/// Time within a chain that the backup process has not covered: the cluster, the backup process or
+/// the storage was down, no moment was restorable, or a clock has stepped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Outage {
     /// The timestamp by which it was over.

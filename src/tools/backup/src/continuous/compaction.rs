@@ -43,7 +43,7 @@ pub(super) struct Compaction<'a> {
     pub(super) keep_ms: u64,
     /// The size at which a piece ends; `None` chooses it by the size of the data.
     pub(super) piece_bytes: Option<u64>,
-    /// Is set when the follower ends.
+    /// Is set when the backup process ends.
     pub(super) is_cancelled: &'a AtomicBool,
 }
 
@@ -81,7 +81,8 @@ impl Compaction<'_> {
         self.remove_where(chain, Removal::Expired, |part| part.up_to < base.up_to)
     }
 
-    /// Fails if the last moment lacks a file, so that the follower does not go on with this chain.
+    /// Fails if the last moment lacks a file, so that the backup process does not go on with this
+    /// chain.
     fn add_newest_base(&self, chain: &mut Directory) -> Result {
         let base = chain.plan(self.last)?.base;
         chain.open_base(base)?;
@@ -151,7 +152,7 @@ impl Compaction<'_> {
 
     fn merge_past_intervals(&self, chain: &mut Directory, interval_ms: u64) -> Result {
         let interval = |timestamp| physical_ms(timestamp) / interval_ms;
-        // A follower that was killed after a merge has left its inputs.
+        // A backup process that was killed after a merge has left its inputs.
         let needed = chain.fewest_changes();
         let is_left_over = |part: Part| !part.is_base() && needed.binary_search(&part).is_err();
         self.remove_where(chain, Removal::Merged, is_left_over)?;

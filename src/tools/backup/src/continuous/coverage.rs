@@ -64,7 +64,8 @@ impl Directory {
         }
     }
 
-    /// Whether the follower of this moment has covered raw data, as all since version 0.1.2 do.
+    /// Whether the backup process of this moment has covered raw data, as all since version 0.1.2
+    /// do.
     pub(crate) fn follows_raw_data_at(&self, at: u64) -> Result<bool> {
         match self.parts().find(|part| part.contains(at)) {
             Some(part) => Ok(self.open_changes(part)?.covers_raw_data()),

@@ -62,7 +62,7 @@ pub(crate) struct Plan {
 impl Directory {
     pub(crate) fn read(files: &Arc<dyn Files>, path: &Path) -> Result<Directory> {
         let directory = Directory::read_once(files, path)?;
-        // The follower may have just removed the listed revision of the catalogue.
+        // The backup process may have just removed the listed revision of the catalogue.
         let lacks_revision = directory.records.revision.is_some() && !directory.has_catalogue;
         if lacks_revision { Directory::read_once(files, path) } else { Ok(directory) }
     }
@@ -81,7 +81,7 @@ impl Directory {
             checkpoints: Vec::new(),
             revisions: Vec::new(),
         };
-        // The follower writes the catalogue, a file and the head in this order.
+        // The backup process writes the catalogue, a file and the head in this order.
         directory.head = directory.records.read_head(&**files, path)?;
         directory.list()?;
         let catalogue = directory.records.read_catalogue(
@@ -120,7 +120,7 @@ impl Directory {
         Ok((directory.head.is_some() || !directory.sizes.is_empty()).then_some(directory))
     }
 
-    /// Repeats `work` with a new listing while it fails because a follower replaces files.
+    /// Repeats `work` with a new listing while it fails because a backup process replaces files.
     pub(crate) fn retrying<T>(&mut self, mut work: impl FnMut(&Self) -> Result<T>) -> Result<T> {
         loop {
             match work(self) {
@@ -146,8 +146,8 @@ impl Directory {
         Ok(())
     }
 
-    /// Creates a directory, and locks it against other followers until the result is dropped.
-    /// Removes the unfinished files of earlier ones.
+    /// Creates a directory, and locks it against other backup processes until the result is
+    /// dropped. Removes the unfinished files of earlier ones.
     pub(super) fn lock(host: &Host, path: &Path) -> Result<Box<dyn Send>> {
         let files = &*host.files;
         if matches!(files.kind(path), Ok(Kind::File(_) | Kind::Other)) {
@@ -165,14 +165,14 @@ impl Directory {
                 host.notice(Notice::Removed(&partial, Removal::Unfinished));
             }
         }
-        // An earlier follower may have died before the name of its last file was durable. This one
-        // relies on that file when it moves its barrier.
+        // An earlier backup process may have died before the name of its last file was durable.
+        // This one relies on that file when it moves its barrier.
         files.sync_directory(path).map_err(Error::io(path))?;
         Ok(lock)
     }
 
     /// Leaves out the files that are newer than the head. A listing that is taken while the
-    /// follower writes may have such a file, but lack the one before it.
+    /// backup process writes may have such a file, but lack the one before it.
     pub(super) fn ignore_files_behind_head(&mut self) {
         if let Some(head) = self.head {
             self.sizes.retain(|part, _| part.up_to <= head.last);

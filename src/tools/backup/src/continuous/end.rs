@@ -26,7 +26,7 @@ pub async fn end(cluster: &dyn Cluster, host: &Host, backup: &Path) -> Result<u6
             names.push(of_backup(id));
         }
     }
-    // A follower before version 0.1.2 has left barriers in place of a registration.
+    // A backup process before version 0.1.2 has left barriers in place of a registration.
     for barrier in all_barriers {
         if FollowerBarrier::parse(&barrier.name).is_some_and(|earlier| earlier.id == id) {
             names.push(barrier.name);

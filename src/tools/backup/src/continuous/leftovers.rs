@@ -1,8 +1,8 @@
 //! The files of a directory that belong to no moment: those of a bulk copy that is unfinished, and
 //! those that nothing needs any more.
 //!
-//! While a base or a backlog is copied, the follower writes the files that follow it. They are
-//! *hidden* from all readers until its manifest exists. The name of the newest checkpoint tells
+//! While a base or a backlog is copied, the backup process writes the files that follow it. They
+//! are *hidden* from all readers until its manifest exists. The name of the newest checkpoint tells
 //! them from files behind one that was lost.
 
 use std::collections::BTreeMap;
@@ -59,7 +59,7 @@ impl Directory {
         self.sync()
     }
 
-    /// Removes the pieces of `owner` that a follower has written after its last checkpoint.
+    /// Removes the pieces of `owner` that a backup process has written after its last checkpoint.
     pub(super) fn remove_pieces_except(
         &self,
         owner: Part,
@@ -77,7 +77,7 @@ impl Directory {
         small_file::read(&*self.files, &self.path_of_name(Name::Checkpoint(*newest)))
     }
 
-    /// `position` is the end of the follower's last file.
+    /// `position` is the end of the backup process's last file.
     pub(super) fn write_checkpoint(
         &mut self,
         position: u64,

@@ -10,7 +10,8 @@
 //!   of a chain are *restorable*.
 //! - The *catalogue* says what the files do not: why chains have ended, and how their timestamps
 //!   relate to real time ([`catalogue`]).
-//! - The *follower* is the process that writes all of them ([`follow`]).
+//! - The *backup process* writes all of them ([`follow`]). Types and messages call it the
+//!   *follower*.
 //!
 //! Invariants:
 //! 1. A base or a file of changes never changes once it has its name. A file that a kept moment

@@ -1,8 +1,8 @@
 //! Decides which moments of a continuous backup are old enough to be removed.
 //!
-//! The age of a moment is the time that the follower has *covered* since. Time between chains and
-//! the outages in the catalogue do not count, and no clock is read. So neither a cluster that was
-//! down nor a wrong clock makes a backup old.
+//! The age of a moment is the time that the backup process has *covered* since. Time between chains
+//! and the outages in the catalogue do not count, and no clock is read. So neither a cluster that
+//! was down nor a wrong clock makes a backup old.
 
 use std::ops::RangeInclusive;
 

@@ -1,7 +1,8 @@
 //! Translates between timestamps and wall time.
 //!
 //! Usually the physical part of a timestamp is the wall time. But timestamps never go back, so they
-//! stay ahead for long after a clock that was ahead. The follower records where the two differ.
+//! stay ahead for long after a clock that was ahead. The backup process records where the two
+//! differ.
 
 use serde::{Deserialize, Serialize};
 

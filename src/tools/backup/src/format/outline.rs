@@ -49,7 +49,7 @@ pub struct Gap {
 /// Why a backup has a gap. The numbers are those in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum GapCause {
-    /// Versions were destroyed before the follower had read them.
+    /// Versions were destroyed before the backup process had read them.
     DestroyedRange = 0,
     /// The cluster had a part of a backup or of an import.
     UnfinishedRestore = 1,

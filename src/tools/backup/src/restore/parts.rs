@@ -53,7 +53,7 @@ impl<'a> Turns<'a> {
         self.parts.blocks_for_all_stores(AHEAD_BYTES_MAX).max(CONCURRENT_BLOCKS)
     }
 
-    /// Waits until the block that ends so many keys into the backup may be written.
+    /// Waits until the block that ends `keys` keys into the backup may be written.
     pub(super) async fn take(&self, keys: u64) -> SemaphorePermit<'_> {
         let part = self.parts.number_at(keys);
         self.of_parts[part % PARALLEL_PARTS_MAX].acquire().await.expect("no semaphore is closed")

@@ -1,4 +1,4 @@
-//! Reads the blocks of a moment, also while a follower replaces its files.
+//! Reads the blocks of a moment, even while a backup process replaces its files.
 //!
 //! A removed file of a disk stays readable, but an object does not. The moment is then opened
 //! again from the files that replace it, and read on behind the last key.

@@ -70,7 +70,7 @@ pub struct Verified {
     /// The logs of gateways that have keys in the backup.
     pub(crate) gateway_logs: BTreeSet<GatewayLog>,
     pub(crate) parts: Parts,
-    /// The files stay open, because a save or a follower may replace them.
+    /// The files stay open, because a save or a backup process may replace them.
     moment: Moment,
     directory: Option<Directory>,
 }

@@ -63,7 +63,7 @@ impl Parts {
         wanted.min(bytes_max / self.block_bytes_max.max(1)) as usize
     }
 
-    /// The number of the part whose block ends so many keys into the backup.
+    /// The number of the part whose block ends `keys` keys into the backup.
     pub(crate) fn number_at(&self, keys: u64) -> usize {
         self.starts.partition_point(|start| start.keys_before < keys)
     }

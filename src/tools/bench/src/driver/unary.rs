@@ -20,7 +20,7 @@ use super::{Driver, SCAN_ROWS};
 use crate::cluster::{Cluster, Leader};
 use crate::error::{Result, failed};
 
-/// A call that regions keep refusing fails after so many attempts.
+/// A call that regions keep refusing fails after this many attempts.
 const ATTEMPTS_MAX: u32 = 20;
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 

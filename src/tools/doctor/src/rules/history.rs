@@ -22,7 +22,7 @@ pub(super) fn unfinished_restore(cluster: &Cluster) -> Option<Finding> {
     })
 }
 
-/// A follower that was stopped on purpose may pause for the life time of versions.
+/// A backup process that was stopped on purpose may pause for the life time of versions.
 pub(super) fn stale_backup(cluster: &Cluster, stuck_ms: u64) -> Option<Finding> {
     let pause_ms = cluster.gc.as_ref().map_or(u64::MAX, |gc| gc.life_ms);
     let mut stale = backup_lags(cluster);

@@ -28,7 +28,7 @@ type Outcome = Result<(), scheduler::server::Error>;
 pub(super) struct OwnScheduler {
     node: Arc<Node>,
     log: Logger,
-    /// The engine in its directory, also after a removal; `None` if the node has no scheduler.
+    /// The engine in its directory, even after a removal; `None` if the node has no scheduler.
     engine: Option<Arc<dyn Engine>>,
     /// The directory is opened before the node decides how it starts.
     opened: Option<Environment>,

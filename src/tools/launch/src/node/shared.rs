@@ -70,7 +70,7 @@ impl Node {
         let _ = self.phase.subscribe().wait_for(has_cluster).await;
     }
 
-    /// Serves those whom the cluster serves, also after a restart without a scheduler's answer.
+    /// Serves those whom the cluster serves, even after a restart without a scheduler's answer.
     pub(super) fn follow_opening(&self, opening: Opening) -> Result<(), Error> {
         let awaits_restore = opening == Opening::AwaitsRestore;
         self.state.change(|state| state.awaits_restore = awaits_restore)?;

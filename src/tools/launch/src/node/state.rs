@@ -40,7 +40,7 @@ pub(super) struct State {
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 pub(super) struct Founding {
     pub(super) purpose: Purpose,
-    /// The first regions wait for so many nodes.
+    /// The first regions wait for this many nodes.
     pub(super) nodes: u32,
     /// Whether the scheduler has its identity. Without its directory, it is then not founded again.
     pub(super) is_done: bool,

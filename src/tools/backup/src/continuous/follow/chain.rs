@@ -1,4 +1,4 @@
-//! The chain that the follower extends, with what it has read for the next file.
+//! The chain that the backup process extends, with what it has read for the next file.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! What a follower saves so that its successor repeats little: the cursors of the raw data, and the
-//! state of a bulk copy.
+//! What a backup process saves so that its successor repeats little: the cursors of the raw data,
+//! and the state of a bulk copy.
 //!
 //! No restorable moment depends on a checkpoint. Without one, the raw data are read again, and an
 //! unfinished backlog counts as a lost file. An older one only repeats more.

@@ -1,4 +1,4 @@
-//! The commits that the follower has read and not yet written.
+//! The commits that the backup process has read and not yet written.
 
 use bytes::Bytes;
 use client::Change;

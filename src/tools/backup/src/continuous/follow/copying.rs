@@ -1,4 +1,4 @@
-//! How the follower begins a bulk copy, takes it up after a restart, and finishes it.
+//! How the backup process begins a bulk copy, takes it up after a restart, and finishes it.
 //!
 //! A copy begins with a checkpoint, before any file behind it. Until it is finished, the head stays
 //! as it is, the catalogue lacks it, and the backup's barrier holds the versions that the copy

@@ -1,4 +1,4 @@
-//! Decides what the breaks in history mean for a period that the follower has read.
+//! Decides what the breaks in history mean for a period that the backup process has read.
 //!
 //! - A *destroyed range* takes along the versions that were not read yet. The range is scanned
 //!   again as of the end of the break, and the moments since the last read before it are a gap.
@@ -26,7 +26,7 @@ const USUAL_LEAD_MS: u64 = 5_000;
 /// The timestamp of something that has not happened yet. It is later than every moment.
 const NOT_YET: u64 = u64::MAX;
 
-/// When the follower has read the data of a period.
+/// When the backup process has read the data of a period.
 pub(super) struct Readings<'a> {
     pub(super) period: Period,
     pub(super) prefix: &'a Bytes,

@@ -1,4 +1,4 @@
-//! The follower: saves a base, and then writes the changes of every few seconds into a file.
+//! The backup process: saves a base, and then writes the changes of every few seconds into a file.
 //!
 //! Each period takes four steps:
 //! 1. Read the commits and the changed raw keys (`commits`, `raw`, `chain`).
@@ -51,10 +51,10 @@ use crate::notice::{ChainEnd, Notice};
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after the cluster has refused a base, for example during a recovery.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
-/// The time for the last file, once the follower is told to stop.
+/// The time for the last file, once the backup process is told to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a follower keeps.
+/// What a backup process keeps.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     /// The prefix of the keys; empty for all.
@@ -68,7 +68,7 @@ pub struct Options {
     pub piece_bytes: Option<u64>,
 }
 
-/// How a follower has left its backup.
+/// How a backup process has left its backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stopped {
     /// A last file reaches until this timestamp.
@@ -157,7 +157,7 @@ impl<'a> Follower<'a> {
     }
 
     /// Writes a last file, whose barrier expires with the versions that it would hold. So garbage
-    /// collection is not held back, and a follower that starts by then continues the chain.
+    /// collection is not held back, and a backup process that starts by then continues the chain.
     pub async fn stop(mut self) -> Stopped {
         let host = self.host;
         match host.until(host.clock.now() + STOP_TIMEOUT, self.write_last_file()).await {
@@ -435,7 +435,7 @@ impl<'a> Follower<'a> {
     }
 }
 
-/// How long the follower waits before it tries again; `None` if that would not help.
+/// How long the backup process waits before it tries again; `None` if that would not help.
 fn pause_after(error: &Error) -> Option<Duration> {
     match error {
         _ if error.is_retryable() => Some(RETRY_PAUSE),

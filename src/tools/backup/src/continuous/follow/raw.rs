@@ -1,8 +1,8 @@
-//! The changes of raw data that the follower has read and not yet written.
+//! The changes of raw data that the backup process has read and not yet written.
 //!
-//! Raw data have no versions. The follower reads the changed keys in *passes* ([`RawFeed`]), and
-//! gives them a timestamp from after the read. So no moment has a value from its future, and none
-//! has a value from before the start of its last complete pass.
+//! Raw data have no versions. The backup process reads the changed keys in *passes* ([`RawFeed`]),
+//! and gives them a timestamp from after the read. So no moment has a value from its future, and
+//! none has a value from before the start of its last complete pass.
 //!
 //! The raw data of a base are read at any time until it is finished. So no pass counts before that.
 
@@ -27,7 +27,7 @@ pub(super) struct Pass {
     pub(super) has_cleared: bool,
 }
 
-/// When a pass began, by the follower's clock and by the cluster's.
+/// When a pass began, by the backup process's clock and by the cluster's.
 struct PassStart {
     monotonic: Duration,
     timestamp: u64,

@@ -1,4 +1,5 @@
-//! What the follower tells the scheduler: how far its backup reaches, and which versions it needs.
+//! What the backup process tells the scheduler: how far its backup reaches, and which versions it
+//! needs.
 
 use client::core::txn::physical_ms;
 use proto::barriers::{FollowerBarrier, of_backup};
@@ -9,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::error::Result;
 use crate::notice::ChainEnd;
 
-/// A follower that has reported within this time is taken for running.
+/// A backup process that has reported within this time is taken for running.
 const RUNNING_MS: u64 = 30_000;
 
 pub(super) struct Registration<'a> {
@@ -32,13 +33,13 @@ impl<'a> Registration<'a> {
     }
 
     /// Holds the versions from `position` on. The scheduler ignores the report if it does not know
-    /// that the follower has got there, which [`Registration::check`] then shows.
+    /// that the backup process has got there, which [`Registration::check`] then shows.
     pub(super) async fn report(&self, position: u64) -> Result<HistoryResponse> {
         self.send(position, Some(position)).await
     }
 
     /// Sends a report that holds the versions from `held` on. If `continues` is given, the
-    /// scheduler accepts it only if it knows that the follower has read that far.
+    /// scheduler accepts it only if it knows that the backup process has read that far.
     async fn send(&self, held: u64, continues: Option<u64>) -> Result<HistoryResponse> {
         let reported = self.cluster.timestamp().await?;
         let report = BackupReport {
@@ -81,7 +82,8 @@ impl<'a> Registration<'a> {
             && barriers.all(|barrier| barrier.name != of_backup(self.own.id)))
     }
 
-    /// The barriers in which a follower before version 0.1.2 has kept the state of this backup.
+    /// The barriers in which a backup process before version 0.1.2 has kept the state of this
+    /// backup.
     pub(super) async fn earlier_barriers(&self) -> Result<Vec<FollowerBarrier>> {
         let all = self.cluster.gc(None).await?.barriers.unwrap_or_default().barriers;
         let of_followers = all.iter().filter_map(|barrier| FollowerBarrier::parse(&barrier.name));

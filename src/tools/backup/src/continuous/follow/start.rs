@@ -1,4 +1,5 @@
-//! How a follower gets a chain: it continues the last one of its directory, or prepares a new one.
+//! How a backup process gets a chain: it continues the last one of its directory, or prepares a new
+//! one.
 
 use admin::text;
 use client::core::txn::physical_ms;
@@ -36,7 +37,7 @@ impl<'a> Follower<'a> {
         let history = self.read_history().await?;
         let earlier_barriers = self.registration.earlier_barriers().await?;
         let own = &self.registration.own;
-        // A follower before version 0.1.2 has left a barrier in place of a registration.
+        // A backup process before version 0.1.2 has left a barrier in place of a registration.
         let is_upgrade =
             earlier_barriers.contains(&FollowerBarrier::new(own.id, position, &own.prefix));
         let has_expired = self.registration.has_expired(position).await?;
@@ -108,7 +109,7 @@ impl<'a> Follower<'a> {
         position: u64,
         end_by_registration: Option<ChainEnd>,
     ) -> Result<Option<ChainEnd>> {
-        // Exactly the followers that cover raw data register their backups.
+        // Exactly the backup processes that cover raw data register their backups.
         let follows_raw_data = unless_damaged(self.directory.follows_raw_data_at(position))?;
         let was_registered = follows_raw_data.unwrap_or(false);
         if let Some(found) = ending_break(history, position, &self.prefix()) {
@@ -178,7 +179,7 @@ impl<'a> Follower<'a> {
         Ok(RawFeed::new(self.cluster, self.prefix()).split_at(region_starts))
     }
 
-    /// Registers the backup, and then removes the barriers of an earlier version's follower.
+    /// Registers the backup, and then removes the barriers of an earlier version's backup process.
     pub(super) async fn register(&mut self, position: u64) -> Result {
         self.registration.begin(position).await?;
         for barrier in self.registration.earlier_barriers().await? {

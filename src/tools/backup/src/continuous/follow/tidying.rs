@@ -1,8 +1,8 @@
-//! Runs retention and compaction now and then, beside the follower.
+//! Runs retention and compaction now and then, beside the backup process.
 //!
-//! A run only removes moments that the catalogue has given up. It tells the follower which further
-//! ones have expired, and the next run removes those. While a bulk copy is unfinished, a run
-//! removes only the files that nothing needs.
+//! A run only removes moments that the catalogue has given up. It tells the backup process which
+//! further ones have expired, and the next run removes those. While a bulk copy is unfinished, a
+//! run removes only the files that nothing needs.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -40,7 +40,7 @@ struct Run {
     keep: Option<Duration>,
     piece_bytes: Option<u64>,
     is_during_copy: bool,
-    /// The last moment of an earlier follower, whose files are still to be checked.
+    /// The last moment of an earlier backup process, whose files are still to be checked.
     unchecked: Option<u64>,
     is_cancelled: Arc<AtomicBool>,
 }
@@ -129,7 +129,7 @@ impl Tidying {
     }
 }
 
-/// A run must not go on when the follower has given up the lock of the directory.
+/// A run must not go on when the backup process has given up the lock of the directory.
 impl Drop for Tidying {
     fn drop(&mut self) {
         self.next.is_cancelled.store(true, Ordering::Relaxed);

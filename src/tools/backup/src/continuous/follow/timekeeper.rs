@@ -1,5 +1,5 @@
 //! Decides what the catalogue says about time: the wall time of timestamps, and the outages that
-//! retention does not count. It trusts only the follower's monotonic clock.
+//! retention does not count. It trusts only the backup process's monotonic clock.
 
 use std::time::Duration;
 
@@ -30,8 +30,8 @@ pub(super) struct Timekeeper {
     step: Option<Step>,
 }
 
-/// The follower's clock has stepped ahead, and was not believed. If the scheduler follows later, as
-/// it does after its machine has slept, that clock was right all along.
+/// The backup process's clock has stepped ahead, and was not believed. If the scheduler follows
+/// later, as it does after its machine has slept, that clock was right all along.
 #[derive(Clone, Copy)]
 struct Step {
     /// The time of timestamps at the last reading before it.
@@ -56,7 +56,7 @@ impl Timekeeper {
     }
 
     /// Reads the clocks, right after the scheduler has answered. If its wall clock and that of the
-    /// follower disagree, the one is believed that has not stepped.
+    /// backup process disagree, the one is believed that has not stepped.
     pub(super) fn observe(
         &mut self,
         clock: &dyn Clock,
@@ -84,13 +84,14 @@ impl Timekeeper {
             if has_scheduler_followed {
                 step.is_confirmed = true;
             } else if !step.is_confirmed {
-                // The follower's clock has gone back, so its step was wrong.
+                // The backup process's clock has gone back, so its step was wrong.
                 self.step = None;
             }
         }
     }
 
-    /// Begins or extends a [`Step`] with a reading of the follower's clock that was not believed.
+    /// Begins or extends a [`Step`] with a reading of the backup process's clock that was not
+    /// believed.
     fn on_own_clock_ahead(&mut self, own: Reading) {
         if let Some(step) = &mut self.step {
             step.last_ms = own.timestamp_ms;
@@ -157,7 +158,7 @@ mod tests {
     const NOON: u64 = 1_800_000_000_000;
     const HOUR: u64 = 3_600_000;
 
-    /// The follower's clocks at some milliseconds after noon.
+    /// The backup process's clocks at some milliseconds after noon.
     struct Own {
         ms: u64,
         ahead_ms: u64,
@@ -177,7 +178,7 @@ mod tests {
         }
     }
 
-    /// Runs a follower. Its clock and the scheduler's are an hour ahead from these times on.
+    /// Runs a backup process. Its clock and the scheduler's are an hour ahead from these times on.
     fn follow(catalogue: &mut Catalogue, times: Range<u64>, own_from: u64, scheduler_from: u64) {
         let own = |ms| Own { ms, ahead_ms: if ms >= own_from { HOUR } else { 0 } };
         let mut timekeeper = Timekeeper::new(&own(times.start), NOON << LOGICAL_BITS);

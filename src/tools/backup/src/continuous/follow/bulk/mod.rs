@@ -1,5 +1,5 @@
-//! A *bulk copy* reads a base or a backlog into pieces, while the follower goes on with the files
-//! behind it.
+//! A *bulk copy* reads a base or a backlog into pieces, while the backup process goes on with the
+//! files behind it.
 //!
 //! # Vocabulary
 //! A *backlog* is a period with more commits than a watch holds in memory. A backup needs no commit

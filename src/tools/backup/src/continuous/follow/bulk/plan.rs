@@ -17,7 +17,7 @@ use crate::format::{KeyRange, Outline, Section};
 
 /// The most tasks of one section.
 const TASKS_MAX: usize = 64;
-/// However few data they have, there is a task for this many regions.
+/// However little data they have, there is a task for this many regions.
 const REGIONS_PER_TASK: usize = 16;
 /// The tasks that are searched for a first raw key at once.
 const SEARCHES_MAX: usize = 16;

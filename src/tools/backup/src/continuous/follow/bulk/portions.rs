@@ -103,7 +103,7 @@ impl Copier<'_> {
     /// Reads a task until a piece is full. If the cluster fails, the piece ends with what was read.
     /// After any other error, the task has to be read again.
     pub(super) async fn copy_piece(&self, mut task: Task) -> Result<Copied> {
-        // No other piece has this number, whatever became of earlier followers.
+        // No other piece has this number, whatever became of earlier backup processes.
         let number = self.cluster.timestamp().await?;
         let writer = PieceWriter::new(&self.host.files, &self.directory, self.period, number);
         let mut sink =
@@ -157,8 +157,8 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Reads one page, past all locks. The follower's watch has passed the end of the period, so no
-    /// lock that is left can commit within it.
+    /// Reads one page, past all locks. The backup process's watch has passed the end of the period,
+    /// so no lock that is left can commit within it.
     async fn read_commits(&self, portion: &Portion, after: u64) -> client::Result<ChangesResponse> {
         let mut passed = BTreeSet::new();
         loop {

@@ -202,7 +202,7 @@ impl Lease {
         };
         Ok((is_new || is_own(self.objects.read(previous + 1).await?))
             && is_own(self.objects.read(previous).await?)
-            // A follower of an earlier release does not see this lease.
+            // A backup process of an earlier release does not see this lease.
             && self.objects.read(OF_EARLIER_RELEASE).await?.is_none())
     }
 
