@@ -1,4 +1,4 @@
-# `docker build .` compiles Flotilla; `--target prebuilt` takes the binary of `make package`. See docs/operate/containers.md.
+# `docker build .` compiles Flotilla; `--target prebuilt` takes the binary of `make package`. See docs/use/installing.md.
 ARG BASE_IMAGE=debian:bookworm-slim
 ARG RUST_IMAGE=rust:1-bookworm
 

@@ -1,4 +1,4 @@
-# Three schedulers, three stores, a gateway and a client: `docker compose up`. See docs/operate/containers.md.
+# Three schedulers, three stores, a gateway and a client: `docker compose up`. See docs/use/installing.md.
 
 x-flotilla: &flotilla
   build:
