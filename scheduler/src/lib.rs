@@ -17,7 +17,7 @@
 //! part do not break this. The first regions are planned once. A key that had a region always has
 //! one.
 //!
-//! **Placement.** Operators repair, move, split and merge regions: `docs/internals/placement.md`.
+//! **Placement.** Operators repair, move, split and merge regions: `docs/internals/scheduler.md`.
 //!
 //! **Not implemented.** Follower reads are not balanced, only the load on leaders is.
 //!
