@@ -18,7 +18,7 @@ from harness import IS_LONG, environment
 from toolchains import CACHE, require, run
 
 MODULE = "go.etcd.io/etcd/tests/v3"
-# docs/use/etcd.md says why these cannot pass.
+# docs/reference/etcd-differences.md says why these cannot pass.
 EXCLUDED = ["TestAlarm", "TestAuthority"]
 SHORT = ["TestAuthTxn", "TestAuthPrefixPerm", "TestAuthLeaseRevoke", "TestAuthJWTOnly", "TestWatch"]
 # These tests of `e2e` concern members, snapshots, restores, TLS and authentication.
