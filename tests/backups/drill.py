@@ -14,8 +14,9 @@ import socket
 import time
 from pathlib import Path
 
-from commands import Process, wait_until
+from commands import Process
 from harness import FLOTILLA, Case
+from polling import wait_until
 from toolchains import CHECKOUT, kubernetes_programs
 from writers import Writer, etcdctl, read, read_etcd, timestamp, write_etcd, write_raw, write_transactional
 

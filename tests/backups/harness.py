@@ -12,8 +12,9 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from commands import Process, wait_until
+from commands import Process
 from flotilla_cluster import Cluster
+from polling import wait_until
 from relay import Relay
 from seaweed import BUCKET, S3Server, clean_environment
 

@@ -8,8 +8,8 @@ import ssl
 import time
 from collections import Counter
 
-from commands import wait_until
 from harness import OUTAGE_SECONDS, Case
+from polling import wait_until
 from s3_vendors import LOCKED_BUCKET
 from seaweed import SECRET_KEY, running_seaweed
 from toolchains import require, run

@@ -13,6 +13,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from flotilla_cluster import Cluster
+from polling import wait_until
 from processes import CLIENT_SECONDS_MAX, Failure, cpu_seconds, last_lines
 from seaweed import BUCKET, Seaweed, clean_environment
 
@@ -41,6 +42,9 @@ class Command:
     def failure(self, what: str) -> Failure:
         return Failure(f"`{self.name}` {what}:\n{last_lines(self.stderr.read_text())}")
 
+    def timeout(self, message: str) -> Failure:
+        return self.failure(f"is too slow ({message})")
+
     def wait(self) -> int:
         """Returns the peak of the resident memory in MiB."""
         _, status, usage = os.wait4(self.child.pid, 0)
@@ -58,12 +62,12 @@ class Command:
         self.child.wait()
 
     def wait_until_idle(self) -> None:
-        for _ in range(CLIENT_SECONDS_MAX // IDLE_SECONDS):
+        def is_idle() -> bool:
             before = cpu_seconds([self.child.pid])
             time.sleep(IDLE_SECONDS)
-            if cpu_seconds([self.child.pid]) - before < IDLE_SHARE * IDLE_SECONDS:
-                return
-        raise self.failure("stays busy")
+            return cpu_seconds([self.child.pid]) - before < IDLE_SHARE * IDLE_SECONDS
+
+        wait_until("it is idle", is_idle, seconds=CLIENT_SECONDS_MAX, interval=0, failure=self.timeout)
 
 
 class Trial:
@@ -125,11 +129,12 @@ class Trial:
             self.wait_for_moment(follower, self.timestamp())
 
     def wait_for_moment(self, follower: Command, timestamp: int) -> None:
-        deadline = time.monotonic() + CLIENT_SECONDS_MAX
-        while self.last_moment() < timestamp:
-            if follower.child.poll() is not None or time.monotonic() > deadline:
-                raise follower.failure("has not caught up")
-            time.sleep(0.2)
+        def has_caught_up() -> bool:
+            if follower.child.poll() is not None:
+                raise follower.failure("has ended")
+            return self.last_moment() >= timestamp
+
+        wait_until("it has caught up", has_caught_up, seconds=CLIENT_SECONDS_MAX, failure=follower.timeout)
 
     def lag_seconds(self) -> float:
         return (self.timestamp() - self.last_moment()) / SECOND

@@ -1,21 +1,32 @@
-"""Empty clusters of Flotilla and etcd with three replicas by default, which sync every write."""
+"""Empty clusters of Flotilla and etcd with three replicas by default, which sync every write.
+
+This file also has the waits for such clusters. A wait that times out raises `Failure`.
+"""
 
 from __future__ import annotations
 
 import http.client
 import json
+import os
 import socket
 import subprocess
-import time
+import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import TypeVar
 
+sys.path += [str(Path(__file__).resolve().parents[2] / path) for path in ["src/test-cluster", "tests/support"]]
+import polling
+from playground import WITH_DISK_RESERVE, Playground
 from processes import Failure, last_lines, running
 
 REPLICAS = 3
 READY_SECONDS_MAX = 60
+SETTLE_SECONDS_MAX = 180
+
+Result = TypeVar("Result")
 
 
 @dataclass(frozen=True)
@@ -27,35 +38,51 @@ class Cluster:
     stores: Mapping[int, str] = field(default_factory=dict)
 
 
-def wait_for(find: Callable[[], str | None], servers: Sequence[subprocess.Popen[str]], log: Path) -> str:
+def wait_until(what: str, condition: Callable[[], bool]) -> None:
+    polling.wait_until(what, condition, seconds=SETTLE_SECONDS_MAX, failure=Failure)
+
+
+def wait_for_start(find: Callable[[], Result | None], servers: Sequence[subprocess.Popen[str]], log: Path) -> Result:
     """Calls `find` until it has a result, and fails if a server ends before."""
-    deadline = time.monotonic() + READY_SECONDS_MAX
-    while (found := find()) is None:
-        if time.monotonic() > deadline or any(server.poll() is not None for server in servers):
-            raise Failure(f"{log.stem} did not start:\n{last_lines(log.read_text(errors='replace'))}")
-        time.sleep(0.05)
-    return found
+
+    def failure(reason: str) -> Failure:
+        return Failure(f"{log.stem} did not start ({reason}):\n{last_lines(log.read_text(errors='replace'))}")
+
+    def attempt() -> Result | None:
+        if any(server.poll() is not None for server in servers):
+            raise failure("a process has ended")
+        return find()
+
+    return polling.wait_until("it is ready", attempt, seconds=READY_SECONDS_MAX, interval=0.05, failure=failure)
+
+
+def until_it_succeeds(request: Callable[[], None]) -> None:
+    """Repeats a request to a server that is starting. The interval is short, because the start is timed."""
+    errors = (OSError, http.client.HTTPException, Failure)
+    try:
+        polling.retry(request, errors, seconds=READY_SECONDS_MAX, interval=0.005)
+    except errors as error:
+        raise Failure(f"a server did not start: {error}") from error
 
 
 @contextmanager
 def flotilla(
-    binary: Path, work: Path, stores: int = REPLICAS, flags: Sequence[str] = (), variables: Sequence[str] = ()
+    binary: Path,
+    work: Path,
+    stores: int = REPLICAS,
+    flags: Sequence[str] = (),
+    variables: Mapping[str, str] | None = None,
 ) -> Iterator[Cluster]:
-    """Stores and a scheduler. The playground gets the `flags`, and the environment `variables` as NAME=VALUE."""
-    ready_file, log = work / "ready.json", work / "flotilla.log"
-
-    def read_ready_file() -> str | None:
-        text = ready_file.read_text() if ready_file.exists() else ""
-        return text if text.rstrip().endswith("}") else None
-
-    # With its own state directory, this is not the playground that the user's commands find.
-    command = ["env", f"XDG_STATE_HOME={work}", *variables, str(binary), "playground", f"--stores={stores}", "--port=0"]
-    command += [f"--data-dir={work}/data", f"--ready-file={ready_file}", *flags]
-    with log.open("w") as output, running(command, output) as playground:
-        ready = json.loads(wait_for(read_ready_file, [playground], log))
-        servers = {int(process["pid"]): process for process in ready["processes"]}
+    """Stores and a scheduler, with their data in a folder of `work`. The playground gets `flags` and `variables`."""
+    environment = {**os.environ, "TMPDIR": str(work), "XDG_STATE_HOME": str(work), **(variables or {})}
+    try:
+        playground = Playground(WITH_DISK_RESERVE, *flags, stores=stores, binary=binary, environment=environment)
+    except RuntimeError as error:
+        raise Failure(str(error)) from error
+    with playground:
+        servers = {int(process["pid"]): process for process in playground.report["processes"]}
         addresses = {pid: server["address"] for pid, server in servers.items() if server["name"].startswith("store")}
-        yield Cluster(",".join(ready["endpoints"]), list(servers), addresses)
+        yield Cluster(",".join(playground.endpoints), list(servers), addresses)
 
 
 def free_addresses(count: int) -> list[str]:
@@ -97,5 +124,5 @@ def etcd(binary: Path, work: Path, all_members: bool, count: int = REPLICAS) -> 
             members.append(stack.enter_context(running(command, output)))
             # After SIGTERM, a leader spends seconds on a transfer to members that have stopped.
             stack.callback(members[-1].kill)
-        leader = wait_for(lambda: etcd_leader(clients), members, log)
+        leader = wait_for_start(lambda: etcd_leader(clients), members, log)
         yield Cluster(",".join(clients) if all_members else leader, [member.pid for member in members])

@@ -9,7 +9,7 @@ import tempfile
 from pathlib import Path
 
 import page_cache
-from clusters import wait_for
+from clusters import wait_for_start
 from growth_figures import Figures, Row, surviving_percent
 from growth_trial import GETS, Records, Trial, new_trial
 from processes import Failure, last_lines, run_client, running
@@ -51,7 +51,7 @@ def fill_files(trial: Trial) -> None:
 
 
 def measure_uncached(options: argparse.Namespace, system: str) -> Figures:
-    data_files = "*/member/snap/db" if system == "etcd" else "data/store-*/db/*.sst"
+    data_files = "*/member/snap/db" if system == "etcd" else "*/store-*/db/*.sst"
     with new_trial(options, system, records(options), flags=SMALL_CACHE) as trial:
         fill_files(trial)
         with page_cache.evicting(trial.cluster.pids, trial.work, data_files):
@@ -86,7 +86,7 @@ def backup_survivors(trial: Trial, disk: SlowDisk) -> float:
 def wait_beside_uncached_gets(trial: Trial) -> float:
     log = trial.work / "go-ycsb.log"
     with log.open("w") as output, running(trial.ycsb_command({**GETS, "seconds": 0}), output) as endless_load:
-        wait_for(lambda: "started" if "connected" in log.read_text().splitlines() else None, [endless_load], log)
+        wait_for_start(lambda: "connected" in log.read_text().splitlines(), [endless_load], log)
         cached = trial.run(CACHED_GETS)
         if endless_load.poll() is not None:
             raise Failure(f"the uncached gets have failed:\n{last_lines(log.read_text())}")
@@ -119,6 +119,6 @@ def measure_slow_disk(options: argparse.Namespace, system: str) -> Figures:
         run_client(["c++", "-std=c++20", "-O2", "-shared", "-fPIC", str(source), "-o", library, "-ldl"])
         state.truncate(ctypes.sizeof(SlowDisk))
         disk = SlowDisk.from_buffer(mmap.mmap(state.fileno(), 0))
-        variables = [f"LD_PRELOAD={library}", f"SLOW_DISK_STATE={state.name}"]
+        variables = {"LD_PRELOAD": library, "SLOW_DISK_STATE": state.name}
         with new_trial(options, system, records(options), stores=1, flags=SMALL_CACHE, variables=variables) as trial:
             return slow_disk_figures(trial, disk)

@@ -9,8 +9,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+from clusters import wait_until
 from growth_figures import Figures, Row, metric_sum
-from growth_regions import VALUE_BYTES, in_words, split_evenly, wait_until, wait_until_idle
+from growth_regions import VALUE_BYTES, in_words, split_evenly, wait_until_idle
 from growth_trial import PUTS, Records, Trial, http_get, new_trial
 from processes import Failure, last_lines, running, say
 from workloads import YCSB_START
@@ -73,7 +74,7 @@ def under_load(trial: Trial) -> Iterator[None]:
         def has_begun() -> bool:
             return any(map(YCSB_START.search, log.read_text().splitlines())) or load.poll() is not None
 
-        wait_until(has_begun, "the load to begin")
+        wait_until("the load has begun", has_begun)
         time.sleep(1)
         yield
         if load.poll() is not None:
@@ -105,14 +106,14 @@ def measure_fault(trial: Trial, fault: Fault) -> Figures:
         control(fault.begin)
         if not remaining:
             control(fault.end)
-        wait_until(lambda: count_leaders(remaining or addresses) >= len(before), "new leaders")
+        wait_until("new leaders are elected", lambda: count_leaders(remaining or addresses) >= len(before))
         seconds = time.monotonic() - began
         if remaining:
             time.sleep(max(PAUSE_SECONDS - seconds, 0))
             control(fault.end)
         # The returning store catches up meanwhile, which must cause no election.
         time.sleep(trial.options.seconds)
-    wait_until(lambda: count_leaders(addresses) == len(before), "all stores")
+    wait_until("all stores are back", lambda: count_leaders(addresses) == len(before))
     wait_until_idle(trial)
     failed = [store["id"] for store in stores if store["address"] in failing]
     elections = elections_per_lost_leader(before, leaders(trial), failed)

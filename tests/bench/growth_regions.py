@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import argparse
 import json
-import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from clusters import REPLICAS
+from clusters import REPLICAS, wait_until
 from growth_figures import Figures, Load, Row
 from growth_trial import GETS, PUTS, Records, Trial, http_get, new_trial
-from processes import Failure, say
+from processes import say
 
 VALUE_BYTES = 256
 SPLIT_KEYS_MAX = 256
-SETTLE_SECONDS_MAX = 180
 FNV_OFFSET = 0xCBF29CE484222325
 FNV_PRIME = 0x100000001B3
 RESIDENT = "process_resident_memory_bytes"
@@ -59,16 +57,8 @@ def boundaries(system: str, records: int, regions: int) -> list[bytes]:
     return firsts if system == "raw" else list(map(memcomparable, firsts))
 
 
-def wait_until(is_done: Callable[[], bool], what: str) -> None:
-    deadline = time.monotonic() + SETTLE_SECONDS_MAX
-    while not is_done():
-        if time.monotonic() > deadline:
-            raise Failure(f"waited {SETTLE_SECONDS_MAX} s for {what}")
-        time.sleep(0.2)
-
-
 def wait_until_idle(trial: Trial) -> None:
-    wait_until(trial.is_idle, "all regions to become idle")
+    wait_until("all regions are idle", trial.is_idle)
 
 
 def split_region(trial: Trial, keys: Sequence[bytes]) -> None:
@@ -87,7 +77,7 @@ def split_evenly(trial: Trial, regions: int) -> None:
     shares = min(REPLICAS, regions)
     starts = [regions * share // shares for share in range(shares + 1)]
     split_region(trial, [keys[start - 1] for start in starts[1:-1]])
-    wait_until(lambda: len(listed_regions(trial)) == shares, f"{shares} regions")
+    wait_until(f"there are {shares} regions", lambda: len(listed_regions(trial)) == shares)
     # By then the new regions have reported their leaders.
     wait_until_idle(trial)
     for share, region in enumerate(listed_regions(trial)):
@@ -95,7 +85,7 @@ def split_evenly(trial: Trial, regions: int) -> None:
         if region["leader"]["store_id"] != store:
             trial.flotilla("region", "transfer-leader", str(region["id"]), str(store))
         split_region(trial, keys[starts[share] : starts[share + 1] - 1])
-    wait_until(lambda: len(listed_regions(trial)) == regions, f"{regions} regions")
+    wait_until(f"there are {regions} regions", lambda: len(listed_regions(trial)) == regions)
 
 
 def in_words(regions: int) -> str:

@@ -116,7 +116,7 @@ def new_trial(
     records: Records,
     stores: int = clusters.REPLICAS,
     flags: Sequence[str] = (),
-    variables: Sequence[str] = (),
+    variables: Mapping[str, str] | None = None,
 ) -> Iterator[Trial]:
     """An empty cluster whose regions change only by commands. The last three arguments do not apply to etcd."""
     with tempfile.TemporaryDirectory(prefix="flotilla-growth-", dir=options.dir) as name:

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import binaries
+import polling
 from machines import Lab, LabError, Machine, Program, running_lab
 from processes import say
 
@@ -85,15 +86,7 @@ class Cluster(ABC):
 
     def retry(self, step: Callable[[], Result]) -> Result:
         """Repeats a step that fails until the servers are ready for it."""
-        deadline = time.monotonic() + READY_SECONDS_MAX
-        while True:
-            self.check_servers()
-            try:
-                return step()
-            except LabError:
-                if time.monotonic() > deadline:
-                    raise
-            time.sleep(0.2)
+        return polling.retry(step, (LabError,), seconds=READY_SECONDS_MAX, precondition=self.check_servers)
 
     def order_machines(self, leader: Machine, placement: Placement) -> None:
         """Orders the machines around the winner of the first election, which saves moving its leadership."""

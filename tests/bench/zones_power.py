@@ -7,9 +7,11 @@ import random
 import sys
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 import toolchains
 from machines import Program
+from polling import wait_until
 from zones_clusters import SCHEDULER_PORT, Cluster, Flotilla, endpoints, etcd_client
 from zones_figures import RECOVERY_SECONDS_MAX, longest_pause, time_to_first
 
@@ -18,8 +20,10 @@ OBSERVED_SECONDS_MIN = 4
 
 
 def wait_for_recovery(has_recovered: Callable[[], bool], start: float) -> None:
-    while not has_recovered() and time.monotonic() < start + RECOVERY_SECONDS_MAX:
-        time.sleep(0.1)
+    """A cluster that does not recover in time is a result of the measurement, so a timeout is no failure."""
+    seconds_left = start + RECOVERY_SECONDS_MAX - time.monotonic()
+    with suppress(TimeoutError):
+        wait_until("the cluster has recovered", has_recovered, seconds=seconds_left, interval=0.1, failure=TimeoutError)
 
 
 def power_off_first_machine(cluster: Cluster, writers: Sequence[Program]) -> float:

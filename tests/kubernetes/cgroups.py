@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import os
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
+from polling import wait_until
 from toolchains import require
 
 CONTROLLERS = {"blkio", "cpu", "cpuacct", "cpuset", "devices", "freezer", "memory", "pids"}
@@ -47,17 +47,25 @@ def entering(files: list[Path]) -> list[str]:
     return ["sh", "-ec", script, "sh", *map(str, files), "--"]
 
 
+def remove(files: list[Path]) -> None:
+    """Removes the groups that `create` has returned. That fails until the kernel has ended their last process."""
+
+    def remaining() -> list[str]:
+        return [path for file in files for path, _, _ in os.walk(file.parent, topdown=False)]
+
+    def try_to_remove() -> bool:
+        for path in remaining():
+            with contextlib.suppress(OSError):
+                os.rmdir(path)
+        return not remaining()
+
+    wait_until("these control groups have no processes", try_to_remove, seconds=REMOVAL_SECONDS_MAX, details=remaining)
+
+
 @contextlib.contextmanager
 def temporary(name: str) -> Iterator[list[Path]]:
     files = create(name)
     try:
         yield files
     finally:
-        # A group cannot be removed until the kernel has ended its last process.
-        deadline = time.monotonic() + REMOVAL_SECONDS_MAX
-        while left := [path for file in files for path, _, _ in os.walk(file.parent, topdown=False)]:
-            assert time.monotonic() < deadline, f"these control groups still have processes: {left}"
-            for path in left:
-                with contextlib.suppress(OSError):
-                    os.rmdir(path)
-            time.sleep(0.2)
+        remove(files)

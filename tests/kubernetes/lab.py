@@ -11,11 +11,11 @@ import json
 import os
 import secrets
 import subprocess
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import polling
 from machine import BRIDGE, CONTROL_ADDRESS, POD_NETWORK, SERVICE_NETWORK, STORAGE_CLASS, VOLUMES, Machine, ip
 from programs import REPOSITORY, SANDBOX_IMAGE, pack_image
 from toolchains import run
@@ -38,10 +38,7 @@ cluster.local {{
 
 
 def wait_until(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + WAIT_SECONDS_MAX
-    while not condition():
-        assert time.monotonic() < deadline, f"waited in vain until {what}"
-        time.sleep(1)
+    polling.wait_until(what, condition, seconds=WAIT_SECONDS_MAX, interval=1)
 
 
 def attempt(*command: str | Path) -> subprocess.CompletedProcess[str]:

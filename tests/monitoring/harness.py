@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import functools
 import json
 import os
 import pathlib
@@ -10,30 +11,28 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 import tempfile
-import time
 import unittest
 import urllib.error
 import urllib.request
+
+sys.path += [str(pathlib.Path(__file__).resolve().parents[2] / path) for path in ["src/test-cluster", "tests/support"]]
+import playground
+import polling
 
 BINARY = os.environ.get("FLOTILLA_BIN", "flotilla")
 DEADLINE_SECONDS = 120
 # WebDriver's codes of keys.
 TAB, ENTER, ESCAPE, HOME, RIGHT = "\ue004", "\ue007", "\ue00c", "\ue011", "\ue014"
 
+wait_until = functools.partial(polling.wait_until, seconds=DEADLINE_SECONDS, interval=0.05)
+
 
 def require(*tools):
     for tool in tools:
         if not shutil.which(tool):
             raise unittest.SkipTest(f"{tool} is not installed")
-
-
-def wait_for(ready, describe):
-    deadline = time.monotonic() + DEADLINE_SECONDS
-    while not (found := ready()):
-        assert time.monotonic() < deadline, f"timed out: {describe()}"
-        time.sleep(0.05)
-    return found
 
 
 def http(url, body=None, method=None, tls=None):
@@ -89,18 +88,23 @@ class Program(contextlib.ExitStack):
             return re.search(ready, log.read_text())
 
         try:
-            return wait_for(started, log.read_text)
+            return wait_until(f"{command[0]} has started", started, details=log.read_text)
         except BaseException:
             self.close()
             raise
 
 
 class Playground(Program):
-    def __init__(self, *args):
+    def __init__(self, *args, stores=3):
         super().__init__()
-        command = [BINARY, "playground", "--port=0", "--ephemeral", "--ready-file=ready", *args]
-        self.url = self.start(command, r"status page: (\S+)\n")[1]
-        self.report = json.loads((self.dir / "ready").read_text())
+        try:
+            cluster = playground.Playground(playground.WITH_DISK_RESERVE, *args, stores=stores, environment=self.env)
+        except BaseException:
+            self.close()
+            raise
+        self.enter_context(cluster)
+        self.report = cluster.report
+        self.url = self.report["status_page"]
         self.addresses = {p["name"]: p["address"] for p in self.report["processes"]}
         self.env["FLOTILLA_ENDPOINTS"] = ",".join(self.report["endpoints"])
 
@@ -109,7 +113,8 @@ class Playground(Program):
 
     def run(self, *args):
         """Repeats a command until it succeeds: a region may be busy or between two leaders."""
-        wait_for(lambda: self.attempt(*args).returncode == 0, lambda: self.attempt(*args))
+        attempt = functools.partial(self.attempt, *args)
+        wait_until("the command succeeds", lambda: attempt().returncode == 0, details=attempt)
 
     def status(self, url=None, tls=None):
         """Waits until the schedulers have a leader."""
@@ -119,7 +124,7 @@ class Playground(Program):
             with contextlib.suppress(OSError):
                 return json.loads(http(url, tls=tls))
 
-        return wait_for(read, lambda: http(url, tls=tls))
+        return wait_until(f"{url} answers", read, details=lambda: http(url, tls=tls))
 
     def start_gateway(self):
         """Returns the process of a gateway, which ends with the playground at the latest."""
@@ -186,9 +191,8 @@ class Browser(Program):
         return self.evaluate(f"document.querySelector({json.dumps(selector)})?.innerText ?? ''")
 
     def expect(self, selector, pattern):
-        return wait_for(
-            lambda: re.search(pattern, self.text(selector)), lambda: f"{pattern} in {selector}:\n{self.text('body')}"
-        )
+        what = f"{selector} matches {pattern}"
+        return wait_until(what, lambda: re.search(pattern, self.text(selector)), details=lambda: self.text("body"))
 
     def press(self, *keys):
         actions = [{"type": kind, "value": key} for key in keys for kind in ("keyDown", "keyUp")]

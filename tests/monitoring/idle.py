@@ -2,12 +2,13 @@
 Chromium. Exits with 1 if a process uses 1 % of a core or 64 MiB."""
 
 import argparse
+import math
 import os
 import pathlib
 import sys
 import time
 
-from harness import Browser, Playground, boundary, wait_for
+from harness import Browser, Playground, boundary, wait_until
 
 
 def usage(process):
@@ -18,7 +19,7 @@ def usage(process):
 
 
 def wait_for_regions(cluster, wanted):
-    wait_for(lambda: cluster.status()["regions"]["count"] >= wanted, lambda: f"{wanted} regions")
+    wait_until(f"there are {wanted} regions", lambda: cluster.status()["regions"]["count"] >= wanted)
 
 
 def split(cluster, regions):
@@ -27,6 +28,13 @@ def split(cluster, regions):
         wanted = min(have + 64, regions)
         cluster.run("region", "split", *(f"--at={boundary(f'k{n:06}')}" for n in range(have, wanted)))
         wait_for_regions(cluster, wanted)
+
+
+def is_balanced(cluster: Playground) -> bool:
+    """Whether no operator runs, and no region has had an event in the last six seconds."""
+    status = cluster.status()
+    ages_ms = [status["time_ms"] - event["time_ms"] for event in status["events"] if event["region"]]
+    return not status["operator_count"] and all(age_ms >= 6000 for age_ms in ages_ms)
 
 
 parser = argparse.ArgumentParser(description=__doc__)
@@ -39,10 +47,7 @@ with Playground() as cluster, Browser() as page:
     page.open(cluster.url)
     page.expect("#totals", "regions")
     # Leaders are balanced first, then the regions become idle.
-    while (status := cluster.status())["operator_count"] or any(
-        event["region"] and status["time_ms"] - event["time_ms"] < 6000 for event in status["events"]
-    ):
-        time.sleep(1)
+    wait_until("the leaders are balanced", lambda: is_balanced(cluster), seconds=math.inf, interval=1)
     time.sleep(15)
     processes = cluster.report["processes"]
     polls, before = page.evaluate("state.request"), list(map(usage, processes))

@@ -8,7 +8,7 @@ import subprocess
 import unittest
 import urllib.parse
 
-from harness import Playground, Program, http, is_ready, require, wait_for
+from harness import Playground, Program, http, is_ready, require, wait_until
 
 DASHBOARD = pathlib.Path(__file__).parents[2] / "docs/dashboard.json"
 ALERTS = DASHBOARD.with_name("alerts.yml")
@@ -46,7 +46,7 @@ class Metrics(unittest.TestCase):
             self.cluster.run(*command)
 
     def expect(self, query):
-        wait_for(lambda: self.prometheus.values(query) or self.send_requests(), lambda: query)
+        wait_until(f"`{query}` has data", lambda: self.prometheus.values(query) or self.send_requests())
 
     def test_promtool_has_no_complaint(self):
         self.expect("sum(up) == 6")
@@ -120,7 +120,7 @@ class Metrics(unittest.TestCase):
         killed = self.cluster.start_gateway()
         self.expect("flotilla_scheduler_gateways_running == 2")
         for gateway in self.cluster.status()["gateways"]:
-            wait_for(functools.partial(is_ready, gateway["address"]), lambda: "the gateways are ready")
+            wait_until("the gateways are ready", functools.partial(is_ready, gateway["address"]))
         stopped.terminate()
         killed.kill()
         self.expect("flotilla_scheduler_gateways_running == 0 and flotilla_scheduler_gateways_silent == 1")

@@ -8,7 +8,7 @@ import ssl
 import time
 import unittest
 
-from harness import ENTER, ESCAPE, HOME, RIGHT, TAB, Browser, Node, Playground, boundary, http, is_ready, wait_for
+from harness import ENTER, ESCAPE, HOME, RIGHT, TAB, Browser, Node, Playground, boundary, http, is_ready, wait_until
 
 MARKUP = "<img src=x onerror=alert(1)>\"'&amp;" + "w" * 25
 
@@ -31,8 +31,8 @@ class Page(unittest.TestCase):
     def setUpClass(cls):
         cls.page = cls.enterClassContext(Browser())
 
-    def start(self, *args):
-        self.cluster = self.enterContext(Playground(*args))
+    def start(self, *args, stores=3):
+        self.cluster = self.enterContext(Playground(*args, stores=stores))
         self.addCleanup(self.page.open, "about:blank")
         self.cluster.run("balance", "pause")
         self.page.call("/se/log", type="browser")
@@ -46,7 +46,7 @@ class Page(unittest.TestCase):
 
     def expect_event(self, pattern):
         """Also within a group that is folded."""
-        wait_for(lambda: re.search(pattern, self.page.evaluate("events.textContent")), lambda: pattern)
+        wait_until(f"an event matches {pattern}", lambda: re.search(pattern, self.page.evaluate("events.textContent")))
 
     def within_two_seconds(self, attempt):
         """A loaded machine gets more attempts. The scheduler's unit tests check the worst case."""
@@ -74,7 +74,7 @@ class Page(unittest.TestCase):
         first = start("ash")
         join = f"--join={first.address}"
         self.addCleanup(page.open, "about:blank")
-        wait_for(lambda: is_ready(first.address), lambda: "the first node is ready")
+        wait_until("the first node is ready", lambda: is_ready(first.address))
         page.open(f"http://{first.address}/")
         page.expect("#tolerance", "^No machine may fail")
         start("beech", join)
@@ -96,7 +96,11 @@ class Page(unittest.TestCase):
         # The node returns with an empty disk.
         start("cedar", join, address=last.address)
         page.expect("#tolerance", "^Any one machine may fail")
-        wait_for(lambda: f"Store {store}" not in page.text("#stores"), lambda: page.text("#stores"))
+        wait_until(
+            f"store {store} is not listed",
+            lambda: f"Store {store}" not in page.text("#stores"),
+            details=lambda: page.text("#stores"),
+        )
         page.expect("#health", r"^(Healthy|(Store [^·]* is low on space( · )?)+)$")
         self.assertEqual(page.evaluate("[machines.rows.length, stores.children.length]"), [3, 3])
 
@@ -146,11 +150,11 @@ class Page(unittest.TestCase):
             cluster.run("get", "a")
             return not any(empty in page.text("#plots") for empty in ("peak 0/s", "peak –"))
 
-        wait_for(all_plots_have_a_peak, lambda: page.text("#plots"))
+        wait_until("all plots have a peak", all_plots_have_a_peak, details=lambda: page.text("#plots"))
         page.expect("#stores", r"(?s)Memory\s+[1-9][\d.]* MiB.*[1-9][\d.]* \w+ own.*iB free")
 
     def test_axes_and_disk_bars_match_the_numbers(self):
-        _, page = self.start("--stores=1")
+        _, page = self.start(stores=1)
         page.click("#pause")
         page.evaluate("""(() => {
           state.data.history = [0, 150, 75].map((reads, at) =>
@@ -191,19 +195,19 @@ class Page(unittest.TestCase):
           return all("/findings").some((slow) =>
             all("/status").some((quick) => slow.startTime < quick.startTime && quick.responseEnd < slow.responseEnd));
         })()"""
-        wait_for(lambda: page.evaluate(overlap), lambda: "an update while doctor waits")
+        wait_until("the page is updated while doctor waits", lambda: page.evaluate(overlap))
         cluster.run(*page.text("#findings .command").split()[1:])
         self.expect_all_well()
         page.expect("#findings", f"Note: store {store} was lost")
 
     def test_like_events_are_one_line_that_unfolds(self):
-        cluster, page = self.start("--stores=1")
+        cluster, page = self.start(stores=1)
         cluster.run("region", "split", *(f"--at={boundary(f'k{n:02}')}" for n in range(60)))
         page.expect("#events", r"^[\d:]+\s+60 splits")
         self.assertNotIn("split off", page.text("#events"))
         page.click("#events summary")
         polls = page.evaluate("state.request")
-        wait_for(lambda: page.evaluate("state.request") > polls + 1, lambda: "an update")
+        wait_until("the page is updated", lambda: page.evaluate("state.request") > polls + 1)
         self.assertEqual(page.text("#events").count("split off from region"), 5)
         page.expect("#events", "and 55 earlier")
 
@@ -213,7 +217,7 @@ class Page(unittest.TestCase):
         self.page.press(ENTER)
 
     def test_a_key_is_found_as_by_the_command_line(self):
-        cluster, page = self.start("--stores=1", "--schedulers=3", "--regions=100")
+        cluster, page = self.start("--schedulers=3", "--regions=100", stores=1)
         # The raw key is below this boundary, the transactional one above it.
         cluster.run("region", "split", "--at", boundary("a b"))
         page.expect("#totals", "^102 regions")
@@ -238,7 +242,7 @@ class Page(unittest.TestCase):
         self.assertNotIn(r"\xff\xff" * 8, page.evaluate("band.innerHTML"))
 
     def test_an_operator_shows_until_its_move_is_done(self):
-        cluster, page = self.start("--stores=4", "--scheduler-setting=store_down_ms=50000")
+        cluster, page = self.start("--scheduler-setting=store_down_ms=50000", stores=4)
         cluster.run("config", "set", "low_space_percent", 0)
         region = cluster.status()["band"][0]
         names = {cluster.store_id(f"store-{n}"): f"store-{n}" for n in (1, 2, 3, 4)}
@@ -294,7 +298,7 @@ class Page(unittest.TestCase):
         self.assertEqual(page.call("/se/log", type="browser"), [])
 
     def test_a_follower_serves_and_says_when_it_cannot(self):
-        cluster, page = self.start("--schedulers=3", "--stores=1")
+        cluster, page = self.start("--schedulers=3", stores=1)
         members = sorted(cluster.status()["schedulers"], key=lambda member: member["is_leader"])
         names = {address: name for name, address in cluster.addresses.items()}
         follower, *others = [names[member["address"]] for member in members]
@@ -315,7 +319,7 @@ class Page(unittest.TestCase):
 
 class Tls(unittest.TestCase):
     def test_the_page_needs_a_certificate(self):
-        cluster = self.enterContext(Playground("--tls", "--schedulers=3", "--stores=1"))
+        cluster = self.enterContext(Playground("--tls", "--schedulers=3", stores=1))
         certs = cluster.report["certificates"]
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         tls.load_verify_locations(f"{certs}/ca.pem")

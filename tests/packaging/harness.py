@@ -9,9 +9,10 @@ import shutil
 import subprocess
 import tempfile
 import threading
-import time
 from pathlib import Path
 from unittest import SkipTest
+
+from polling import retry
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 WAIT_SECONDS_MAX = 180
@@ -32,14 +33,7 @@ def run(*command, **options):
 
 def eventually(check, *args, **options):
     """Repeats a call of `check` until its assertions hold."""
-    deadline = time.monotonic() + WAIT_SECONDS_MAX
-    while True:
-        try:
-            return check(*args, **options)
-        except AssertionError:
-            if time.monotonic() > deadline:
-                raise
-        time.sleep(0.2)
+    return retry(lambda: check(*args, **options), (AssertionError,), seconds=WAIT_SECONDS_MAX)
 
 
 def clean_up(test, action):

@@ -1,24 +1,15 @@
-"""Commands that run beside a test, and the wait for a condition."""
+"""Commands that run beside a test."""
 
 from __future__ import annotations
 
 import subprocess
 import tempfile
-import time
-from collections.abc import Callable
 from pathlib import Path
 
 from seaweed import SECRET_KEY
 
 # Only a test that fails waits this long.
 STEP_SECONDS_MAX = 120
-
-
-def wait_until(what: str, condition: Callable[[], object], interval: float = 0.2) -> None:
-    deadline = time.monotonic() + STEP_SECONDS_MAX
-    while not condition():
-        assert time.monotonic() < deadline, f"waited in vain until {what}"
-        time.sleep(interval)
 
 
 class Process:

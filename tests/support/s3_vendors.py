@@ -7,11 +7,11 @@ import os
 import shutil
 import subprocess
 import tempfile
-import time
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
 
+from polling import retry
 from seaweed import KEY_ID, SECRET_KEY, START_SECONDS_MAX, S3Server, clean_environment, free_ports
 from toolchains import conda_programs, require, run
 
@@ -68,16 +68,20 @@ class Daemons:
         self.stack.callback(process.kill)
         self.processes.append(process)
 
+    def log_end(self) -> str:
+        return self.log.read_text()[-2000:]
+
+    def check_running(self) -> None:
+        assert all(process.poll() is None for process in self.processes), f"a daemon has ended:\n{self.log_end()}"
+
     def create_locked_bucket(self, server: S3Server) -> None:
-        deadline = time.monotonic() + START_SECONDS_MAX
-        while True:
-            try:
-                server.request("PUT", "", headers={"x-amz-bucket-object-lock-enabled": "true"})
-                break
-            except OSError as error:
-                are_running = all(process.poll() is None for process in self.processes)
-                assert are_running and time.monotonic() < deadline, f"{error}\n{self.log.read_text()[-2000:]}"
-                time.sleep(0.3)
+        def create() -> None:
+            server.request("PUT", "", headers={"x-amz-bucket-object-lock-enabled": "true"})
+
+        try:
+            retry(create, (OSError,), seconds=START_SECONDS_MAX, interval=0.3, precondition=self.check_running)
+        except OSError as error:
+            raise AssertionError(f"{error}\n{self.log_end()}") from error
         server.request("PUT", "", RETENTION, query={"object-lock": ""})
 
 

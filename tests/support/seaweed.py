@@ -19,6 +19,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import quote, urlencode
 
+from polling import wait_until
 from toolchains import conda_programs
 
 BUCKET = "backups"
@@ -117,6 +118,7 @@ class Seaweed(S3Server):
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
+        self.log = directory / "log"
         self.ports = free_ports(len(PORT_FLAGS))
         super().__init__(self.ports[0])
         self.process: subprocess.Popen[bytes] | None = None
@@ -143,15 +145,20 @@ class Seaweed(S3Server):
             f"-s3.localSocket={self.directory}/s3.sock",
             *(f"{flag}={port}" for flag, port in zip(PORT_FLAGS, self.ports)),
         ]
-        log = self.directory / "log"
-        with log.open("a") as file:
+        with self.log.open("a") as file:
             self.process = subprocess.Popen(
                 command, cwd=self.directory, env=clean_environment(), stdout=file, stderr=file
             )
-        deadline = time.monotonic() + START_SECONDS_MAX
-        while not self.accepts_writes():
-            assert self.process.poll() is None and time.monotonic() < deadline, log.read_text()[-2000:]
-            time.sleep(0.3)
+        wait_until(
+            "SeaweedFS accepts writes", self.has_started, seconds=START_SECONDS_MAX, interval=0.3, details=self.log_end
+        )
+
+    def log_end(self) -> str:
+        return self.log.read_text()[-2000:]
+
+    def has_started(self) -> bool:
+        assert self.process and self.process.poll() is None, f"SeaweedFS has ended:\n{self.log_end()}"
+        return self.accepts_writes()
 
     def accepts_writes(self) -> bool:
         with contextlib.suppress(OSError):

@@ -8,8 +8,8 @@ from typing import Any
 from unittest import TestCase
 
 import etcd_api
-from commands import wait_until
 from harness import HTTP_ERRORS, Cluster, Server, new_address, new_binary
+from polling import wait_until
 from previous import binary_of, release_before
 
 # Only the new release can store a value of this size.

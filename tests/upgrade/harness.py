@@ -11,7 +11,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from commands import STEP_SECONDS_MAX, Process, wait_until
+from commands import STEP_SECONDS_MAX, Process
+from polling import wait_until
 from seaweed import clean_environment, free_ports
 
 LOG_CHARACTERS_SHOWN = 2000

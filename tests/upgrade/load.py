@@ -15,8 +15,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import etcd_api
-from commands import Process, wait_until
+from commands import Process
 from harness import HTTP_ERRORS, Cluster, new_address, request, stop
+from polling import wait_until
 
 PAUSE_SECONDS = 0.2
 # Each client must succeed this often after a step. Its first success may be of a request from before the step.

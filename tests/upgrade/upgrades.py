@@ -10,9 +10,10 @@ from contextlib import ExitStack
 from pathlib import Path
 from unittest import TestCase
 
-from commands import STEP_SECONDS_MAX, wait_until
+from commands import STEP_SECONDS_MAX
 from harness import Cluster, Server, new_address, new_binary
 from load import Load
+from polling import wait_until
 from previous import binary_of, release_before, version_of
 
 FINISH_AFTER_SECONDS = 2

@@ -1,5 +1,7 @@
 """Kubernetes' API server and controller manager on loopback, and a client of that API."""
 
+from __future__ import annotations
+
 import contextlib
 import http.client
 import json
@@ -9,10 +11,11 @@ import ssl
 import subprocess
 import tempfile
 import threading
-import time
 from pathlib import Path
+from typing import Any
 
 from harness import STEP_SECONDS_MAX, eventually
+from polling import wait_until
 
 # Each compaction discards the revisions that were old at the previous one.
 COMPACTION_SECONDS = 10
@@ -107,20 +110,22 @@ class ControlPlane(contextlib.ExitStack):
         if not hasattr(self.local, "connection"):
             self.local.connection = self.connect(STEP_SECONDS_MAX)
             self.connections.append(self.local.connection)
-        deadline, failures = time.monotonic() + STEP_SECONDS_MAX, 0
-        while True:
+        failures = []
+
+        def attempt() -> tuple[int, Any, int] | None:
             try:
                 response = self.send(self.local.connection, method, path, body)
                 answer = response.read()
                 if response.status < 500 and response.status != 429:
                     is_json = response.getheader("Content-Type") == "application/json"
-                    return response.status, json.loads(answer) if is_json else answer, failures
+                    return response.status, json.loads(answer) if is_json else answer, len(failures)
             except (OSError, http.client.HTTPException) as error:
                 self.local.connection.close()
                 answer = error
-            assert time.monotonic() < deadline, f"{method} {path}: {answer}"
-            failures += 1
-            time.sleep(0.2)
+            failures.append(answer)
+            return None
+
+        return wait_until(f"{method} {path} is served", attempt, seconds=STEP_SECONDS_MAX, details=lambda: failures[-1])
 
     def call(self, method, path, body=None):
         status, answer, _ = self.request(method, path, body)

@@ -1,15 +1,13 @@
 """A cluster with gateways, and the polling that the tests of this folder share."""
 
 import http.client
-import json
 import os
 import re
 import sys
-import time
 from urllib.parse import urlsplit
 
-from flotilla_cluster import Cluster
-from toolchains import run
+import playground
+from polling import retry
 
 IS_LONG = "--long" in sys.argv
 # Only a test that fails waits this long.
@@ -26,14 +24,7 @@ def environment(**more):
 
 def eventually(check, *args):
     """Repeats a call of `check` until it reaches its server and its assertions hold."""
-    deadline = time.monotonic() + STEP_SECONDS_MAX
-    while True:
-        try:
-            return check(*args)
-        except (AssertionError, OSError):
-            if time.monotonic() > deadline:
-                raise
-        time.sleep(0.2)
+    return retry(lambda: check(*args), (AssertionError, OSError), seconds=STEP_SECONDS_MAX)
 
 
 def metric(gateway, name):
@@ -47,22 +38,13 @@ def metric(gateway, name):
     return int(value)
 
 
-class Playground(Cluster):
+class Playground(playground.Playground):
     """Three stores and two gateways. Leaders move only when a test kills them."""
 
     def __init__(self):
-        super().__init__(args=["--etcd=2"])
-        for motive in ("balance-leader", "balance-hot"):
-            self.flotilla("balance", "pause", motive)
-
-    def flotilla(self, *args):
-        variables = environment(FLOTILLA_ENDPOINTS=",".join(self.endpoints))
-        return run(os.environ["FLOTILLA_BIN"], "--output=json", "--timeout=1m", *args, env=variables)
+        super().__init__("--etcd=2")
+        self.pause_leader_balancing()
 
     def log_leader(self):
         """The name of the store that leads the region to which the gateways commit."""
-        region = json.loads(self.flotilla("region", "of-key", "--txn", LOG_END))
-        stores = json.loads(self.flotilla("store", "ls"))
-        names = [store["labels"]["process"] for store in stores if store["id"] == region["leader_store"]]
-        assert names, f"no leader is known: {region}"
-        return names[0]
+        return self.leading_store(LOG_END, "--txn")
