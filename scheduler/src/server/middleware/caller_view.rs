@@ -25,7 +25,7 @@ fn parse(value: &[u8]) -> AskedKeys {
 /// It must run before the request is forwarded.
 pub(crate) async fn middleware(mut request: Request, next: Next) -> Response {
     let caller = request.extensions().get::<Caller>();
-    // A connection from another member carries the calls of several clients.
+    // The member that has forwarded a call keeps the kinds of keys of its client.
     let Some(caller) = caller.filter(|_| !is_forwarded(request.headers())).cloned() else {
         return next.run(request).await;
     };
@@ -64,7 +64,7 @@ pub(crate) struct CallerView {
 
 impl CallerView {
     pub(crate) fn of(metadata: &MetadataMap) -> CallerView {
-        // A member that forwards adds its own name at the end.
+        // A member of version 0.1.4 that forwards adds its own name at the end.
         let agent = metadata.get("user-agent").and_then(|agent| agent.to_str().ok());
         let library = match agent.unwrap_or_default() {
             agent if agent.starts_with(USER_AGENT) => Library::Flotilla,

@@ -8,32 +8,28 @@
 //! A forwarded request is marked and not forwarded again: a member that does not lead refuses it at
 //! once, and the first member looks up the leader again.
 //!
-//! Each caller gets its own connection to the leader, so that one that does not read its responses
-//! cannot use up the flow control window or the streams of others.
+//! The connections to the leader are those of the relay ([`Upstream`]).
 
-use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use admission::{Caller, CallerId, ConnectionKind, is_grpc};
+use admission::{Caller, is_grpc};
 use axum::body::{Body, HttpBody};
 use axum::extract::{Request, State};
 use axum::http::header::{self, HeaderMap, HeaderName, HeaderValue};
-use axum::http::{StatusCode, Version, request};
+use axum::http::{StatusCode, request};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http_body::Frame;
-use parking_lot::Mutex;
 use proto::ids::StoreId;
+use relay::Upstream;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;
-use tonic::codegen::Service as _;
-use tonic::transport::{Channel, Endpoint};
 
 use crate::server::driver::{Driver, Role};
 use crate::server::error_map::{NOT_LEADER, not_leader};
@@ -44,14 +40,6 @@ pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Largest body of a forwarded unary call, in bytes.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// An idle connection is pinged after this time.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
-/// Time to wait for the reply to a ping before the connection is closed.
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A connection without new calls for this long is dropped when the next one is made. It stays open
-/// until its streams have ended.
-const UNUSED_TIMEOUT: Duration = Duration::from_secs(60);
 /// Marks a forwarded request. The value is the scheme that its client uses.
 const FORWARDED: HeaderName = HeaderName::from_static("flotilla-forwarded");
 
@@ -104,45 +92,11 @@ fn request_kind(path: &str) -> RequestKind {
 /// Forwards requests to the leader.
 pub(crate) struct Forwarder {
     driver: Arc<Driver>,
-    connections: Mutex<BTreeMap<CallerId, LeaderConnection>>,
-}
-
-/// A connection to the last known leader.
-struct LeaderConnection {
-    url: String,
-    channel: Channel,
-    used: Instant,
 }
 
 impl Forwarder {
     pub(crate) fn new(driver: Arc<Driver>) -> Forwarder {
-        Forwarder { driver, connections: Mutex::default() }
-    }
-
-    fn channel(&self, leader: StoreId, caller: &CallerId) -> Option<Channel> {
-        let url = format!("http://{}", self.driver.members.get(leader)?.peer_address);
-        let mut connections = self.connections.lock();
-        let now = Instant::now();
-        if let Some(known) = connections.get_mut(caller).filter(|known| known.url == url) {
-            known.used = now;
-            return Some(known.channel.clone());
-        }
-        connections.retain(|_, known| known.url == url && now < known.used + UNUSED_TIMEOUT);
-        let kind = match caller {
-            CallerId::Server(_) => ConnectionKind::Server,
-            _ => ConnectionKind::Forwarded,
-        };
-        let endpoint = Endpoint::from_shared(url.clone()).ok()?;
-        let endpoint = endpoint
-            .connect_timeout(CONNECT_TIMEOUT)
-            .tcp_nodelay(true)
-            .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-            .keep_alive_while_idle(true);
-        let channel = self.driver.replica.security.connect_lazy(&kind.mark(endpoint));
-        connections
-            .insert(caller.clone(), LeaderConnection { url, channel: channel.clone(), used: now });
-        Some(channel)
+        Forwarder { driver }
     }
 
     /// Sends a request to the leader; `None` if it fails or that member does not lead.
@@ -153,11 +107,12 @@ impl Forwarder {
         body: Body,
     ) -> Option<Response> {
         self.driver.metrics.forwarded.increment();
-        let caller = parts.extensions.get::<Caller>()?.id(parts.uri.path());
-        let mut channel = self.channel(leader, caller)?;
+        let caller = parts.extensions.get::<Caller>()?;
+        let address = self.driver.members.get(leader)?.peer_address;
+        let security = &self.driver.replica.security;
+        let upstream = Upstream::as_server(&address, caller, security).await.ok()?;
         let request = forwarded_request(parts, body);
-        std::future::poll_fn(|context| channel.poll_ready(context)).await.ok()?;
-        let response = channel.call(request.map(tonic::body::Body::new)).await.ok()?;
+        let response = upstream.send(request.map(tonic::body::Body::new)).await.ok()?;
         let response = response.map(Body::new);
         (!is_not_leader(&response)).then_some(response)
     }
@@ -302,7 +257,6 @@ fn forwarded_request(parts: &request::Parts, body: Body) -> Request {
     let mut request = Request::new(body);
     *request.method_mut() = parts.method.clone();
     *request.uri_mut() = parts.uri.clone();
-    *request.version_mut() = Version::HTTP_2;
     *request.headers_mut() = headers;
     request
 }

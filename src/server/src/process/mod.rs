@@ -32,7 +32,6 @@ mod cluster_rules;
 mod connections;
 mod data_dir;
 mod disk_reserve;
-mod forward;
 mod gc;
 mod grpc_server;
 mod incarnations;

@@ -16,7 +16,6 @@ use relay::Relay;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use super::forward::Forward;
 use super::grpc_server::{GRACE_PERIOD, NetworkListener, NetworkServer, Runtimes, close_streams};
 use super::{Hooks, RunError, block_on, no_thread, on_own_thread};
 use crate::config::Config;
@@ -133,7 +132,7 @@ impl StorePort {
 
     pub(super) fn serve(
         self,
-        routes: Forward<Relay>,
+        routes: Relay,
         readiness: Readiness,
         config: &Config,
         log: &slog::Logger,

@@ -25,7 +25,6 @@ use super::cluster_rules::RulesSource;
 use super::connections::{Connections, fatal_error_channel};
 use super::data_dir::{open_engine, open_files};
 use super::disk_reserve::DiskReserve;
-use super::forward::{Forward, Forwarder};
 use super::grpc_server::NetworkListener;
 use super::incarnations::{OwnAddress, StoreIncarnations};
 use super::join::Identified;
@@ -515,7 +514,7 @@ fn behind_relay(
     advertised: &str,
     scheduler: &Arc<SchedulerClient>,
     port: &StorePort,
-) -> Forward<Relay> {
+) -> Relay {
     let local = LocalStore {
         id: identity.store_id.get(),
         address: advertised.to_owned(),
@@ -523,8 +522,7 @@ fn behind_relay(
     };
     let known = scheduler.clone();
     let schedulers = move || known.members.addresses();
-    let relay = Relay::new(routes, Some(local), schedulers, &scheduler.security, &port.acceptor);
-    Forward { routes: relay, forwarder: Forwarder::new(scheduler.clone()) }
+    Relay::new(routes, Some(local), schedulers, &scheduler.security, &port.acceptor)
 }
 
 fn process_info(

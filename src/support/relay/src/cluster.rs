@@ -151,12 +151,28 @@ impl Cluster {
     fn known_address(self: &Arc<Cluster>, store: Option<u64>) -> Option<String> {
         let mut stores = self.stores.lock();
         let address = stores.address(store)?;
+        self.read_stores_if_old(&mut stores);
+        Some(address)
+    }
+
+    pub(crate) async fn is_address_of_store(
+        self: &Arc<Cluster>,
+        address: &str,
+    ) -> client::Result<bool> {
+        if self.has_store_at(address) {
+            self.read_stores_if_old(&mut self.stores.lock());
+            return Ok(true);
+        }
+        Box::pin(self.read_stores()).await?;
+        Ok(self.has_store_at(address))
+    }
+
+    fn read_stores_if_old(self: &Arc<Cluster>, stores: &mut KnownStores) {
         if stores.asked_at.is_none_or(|at| at.elapsed() >= ADDRESSES_AGE_MAX) {
             stores.asked_at = Some(Instant::now());
             let cluster = self.clone();
             tokio::spawn(async move { cluster.read_stores().await });
         }
-        Some(address)
     }
 
     async fn read_stores(&self) -> client::Result<()> {

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | a raw call without a region | the client library routes and executes it | `plain` |
 //! | a call that names another store | it is passed on to that store | `service` |
+//! | a call whose metadata name a store's address | it is passed on to that store | `service` |
 //! | `BatchCommands` through a forwarded port | each command goes to its store | `batches` |
 //! | a call for the scheduler, at a node without one | it is passed on to a scheduler | `service` |
 //! | etcd's API through a scheduler's forwarded port | it is passed on to a gateway | `gateways` |
@@ -31,3 +32,4 @@ mod upstream;
 
 pub use self::plain::checksum::add_to_checksum;
 pub use self::service::{LocalStore, Relay};
+pub use self::upstream::{Failure, Upstream};

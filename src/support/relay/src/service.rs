@@ -4,10 +4,12 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use admission::{Acceptor, Caller, UnaryCall, is_etcd_path, is_grpc, is_scheduler_path};
+use admission::{
+    Acceptor, Caller, FORWARD_KEY, UnaryCall, is_etcd_path, is_grpc, is_scheduler_path,
+};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either};
-use security::{Security, host_port, is_unspecified};
+use security::{Role, Security, host_port, is_unspecified};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -53,6 +55,8 @@ enum Kind {
     /// The request of a unary call for data says where it goes.
     Unary,
     Batches,
+    /// TiKV's clients for Java and Go name a leader that they cannot reach in [`FORWARD_KEY`].
+    ForNamedStore,
     ForScheduler,
     ForGateway,
 }
@@ -99,6 +103,9 @@ impl Relay {
                 Kind::Own
             };
         };
+        if request.headers().get(FORWARD_KEY).is_some_and(|target| !target.is_empty()) {
+            return Kind::ForNamedStore;
+        }
         if request.extensions().get().and_then(Caller::relayed).is_some() {
             return Kind::Own;
         }
@@ -162,6 +169,26 @@ impl Relay {
             return Ok(unary_response(&response));
         }
         Ok(sent?)
+    }
+
+    /// The call is not decoded, so streams work as unary calls do. Neither store counts the commands
+    /// of such a stream against a rate, which is why restricted clients are refused.
+    async fn pass_to_named_store(
+        self,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, Status> {
+        let caller = caller(request.extensions())?;
+        caller.require(Role::Client, "forwarding")?;
+        // Without the key, the target does not pass the call on again.
+        let named = request.headers_mut().remove(FORWARD_KEY).expect("the call names a store");
+        let target = String::from_utf8_lossy(named.as_bytes());
+        let is_store = self.cluster.is_address_of_store(&target).await;
+        if !is_store.map_err(|error| Status::unavailable(error.to_string()))? {
+            let reason = format!("{FORWARD_KEY}: {target:?} is no store of this cluster");
+            return Err(Status::invalid_argument(reason));
+        }
+        let upstream = Upstream::to(&target, &caller, &self.cluster.security).await?;
+        Ok(upstream.send(request).await?)
     }
 
     async fn pass_to_scheduler(self, request: Request<Body>) -> Result<Response<Body>, Status> {
@@ -237,6 +264,7 @@ impl Service<Request<Body>> for Relay {
             Kind::Own => return Either::Left(self.routes.call(request)),
             Kind::Unary => self.clone().unary(request).map(finish).boxed(),
             Kind::Batches => self.clone().batches(request).map(finish).boxed(),
+            Kind::ForNamedStore => self.clone().pass_to_named_store(request).map(finish).boxed(),
             Kind::ForGateway => self.clone().pass_to_gateway(request).map(finish).boxed(),
             Kind::ForScheduler => self.clone().pass_to_scheduler(request).map(finish).boxed(),
         })

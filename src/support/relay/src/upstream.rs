@@ -3,11 +3,13 @@
 //! They belong to the connection of the caller, and end with it. So a caller that does not read its
 //! responses uses up nobody else's flow control window. They use hyper without tonic's channel,
 //! which does not tell whether a failed call has been sent.
+//!
+//! The relay passes calls on to stores and gateways this way, and a scheduler to its leader.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use admission::Caller;
+use admission::{Caller, CallerId, ConnectionKind};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use hyper::client::conn::http2::{Builder, SendRequest};
@@ -19,7 +21,7 @@ use tonic::body::Body;
 use tonic::codegen::StdError;
 use tonic::codegen::http::{HeaderName, HeaderValue, Request, Response, Uri, Version, header};
 
-/// Marks a call that has been passed on.
+/// Marks a call that has been passed on on behalf of its caller.
 pub(crate) const RELAYED: HeaderName = HeaderName::from_static("flotilla-relayed");
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -31,7 +33,7 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 
 /// Why a call has no response. Each text names the target and the cause.
-pub(crate) enum Failure {
+pub enum Failure {
     NotSent(String),
     Undetermined(String),
 }
@@ -49,20 +51,48 @@ impl From<Failure> for Status {
 
 type Connecting = Shared<BoxFuture<'static, Result<SendRequest<Body>, String>>>;
 
+/// Whose rights and limits the target applies to the calls of a connection.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Identity {
+    Caller,
+    ThisServer,
+}
+
 /// The connections of one caller's connection, by address.
 #[derive(Default)]
-struct Connections(Mutex<BTreeMap<String, Connecting>>);
+struct Connections(Mutex<BTreeMap<(String, Identity), Connecting>>);
 
-/// An open connection to a server, on behalf of a caller.
-pub(crate) struct Upstream {
+/// An open connection to a server, for the calls of one caller.
+pub struct Upstream {
     /// The address that calls name as the one which their client has used.
     pub(crate) authority: String,
+    identity: Identity,
     sender: SendRequest<Body>,
 }
 
 impl Upstream {
+    /// Connects on behalf of the caller, whose rights and limits the target applies.
     pub(crate) async fn to(
         address: &str,
+        caller: &Caller,
+        security: &Security,
+    ) -> Result<Upstream, Failure> {
+        Upstream::open_or_reuse(address, Identity::Caller, caller, security).await
+    }
+
+    /// Connects as this server, which has applied the caller's rights and limits itself. The target
+    /// keeps the calls of servers in their own memory, and each client's apart from the others.
+    pub async fn as_server(
+        address: &str,
+        caller: &Caller,
+        security: &Security,
+    ) -> Result<Upstream, Failure> {
+        Upstream::open_or_reuse(address, Identity::ThisServer, caller, security).await
+    }
+
+    async fn open_or_reuse(
+        address: &str,
+        identity: Identity,
         caller: &Caller,
         security: &Security,
     ) -> Result<Upstream, Failure> {
@@ -72,19 +102,26 @@ impl Upstream {
                 Some(connected) => connected.as_ref().is_ok_and(|sender| !sender.is_closed()),
                 None => true,
             });
-            let entry = connections.entry(address.to_owned()).or_insert_with(|| {
-                let security = security.on_behalf_of(caller.principal());
-                connect(address.to_owned(), security).boxed().shared()
+            let entry = connections.entry((address.to_owned(), identity)).or_insert_with(|| {
+                let (security, kind) = match (identity, caller.client_id()) {
+                    (Identity::Caller, _) => {
+                        (security.on_behalf_of(caller.principal()), ConnectionKind::Client)
+                    }
+                    (_, CallerId::Server(_)) => (security.clone(), ConnectionKind::Server),
+                    _ => (security.clone(), ConnectionKind::Forwarded),
+                };
+                connect(address.to_owned(), security, kind).boxed().shared()
             });
             entry.clone()
         };
         match connecting.await {
-            Ok(sender) => Ok(Upstream { authority: address.to_owned(), sender }),
+            Ok(sender) => Ok(Upstream { authority: address.to_owned(), identity, sender }),
             Err(reason) => Err(Failure::NotSent(format!("cannot reach {address}: {reason}"))),
         }
     }
 
-    pub(crate) async fn send(mut self, request: Request<Body>) -> Result<Response<Body>, Failure> {
+    /// Sends a call as it is, and returns as soon as the head of its response has come.
+    pub async fn send(mut self, request: Request<Body>) -> Result<Response<Body>, Failure> {
         let (mut parts, body) = request.into_parts();
         let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
         let uri = Uri::builder().scheme("http").authority(&*self.authority).path_and_query(path);
@@ -93,7 +130,9 @@ impl Upstream {
         parts.extensions.clear();
         parts.headers.remove(header::HOST);
         parts.headers.remove(header::CONTENT_LENGTH);
-        parts.headers.insert(RELAYED, HeaderValue::from_static("1"));
+        if self.identity == Identity::Caller {
+            parts.headers.insert(RELAYED, HeaderValue::from_static("1"));
+        }
         let mut error = match self.sender.try_send_request(Request::from_parts(parts, body)).await {
             Ok(response) => return Ok(response.map(Body::new)),
             Err(error) => error,
@@ -104,20 +143,28 @@ impl Upstream {
     }
 }
 
-async fn connect(address: String, security: Security) -> Result<SendRequest<Body>, String> {
-    match tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(open(&address, &security))).await {
+async fn connect(
+    address: String,
+    security: Security,
+    kind: ConnectionKind,
+) -> Result<SendRequest<Body>, String> {
+    match tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(open(&address, &security, kind))).await {
         Ok(opened) => opened.map_err(|error| error.to_string()),
         Err(_) => Err(format!("no answer within {CONNECT_TIMEOUT:?}")),
     }
 }
 
-async fn open(address: &str, security: &Security) -> Result<SendRequest<Body>, StdError> {
+async fn open(
+    address: &str,
+    security: &Security,
+    kind: ConnectionKind,
+) -> Result<SendRequest<Body>, StdError> {
     let stream = security.open(address).await?;
     let handshake = Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_stream_window_size(kind.window_bytes().unwrap_or(STREAM_WINDOW_BYTES))
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .handshake(TokioIo::new(stream));
     let (mut sender, connection) = handshake.await?;

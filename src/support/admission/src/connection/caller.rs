@@ -181,7 +181,8 @@ impl ConnectionKind {
         kind.unwrap_or(ConnectionKind::Client)
     }
 
-    fn window_bytes(self) -> Option<u32> {
+    /// The window of a stream that marks a connection as being of this kind.
+    pub fn window_bytes(self) -> Option<u32> {
         match self {
             ConnectionKind::Client => None,
             // This window is small, so that a stream that is not read leaves the connection's
