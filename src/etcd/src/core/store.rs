@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::core::txn::LOGICAL_BITS;
 use client::{Pair, ScanOptions};
-use futures::future::{BoxFuture, Either, select};
+use futures::future::BoxFuture;
 use proto::flotillapb::HistoryBreaks;
 
 use super::error::{Error, Result};
@@ -132,43 +132,6 @@ impl Page {
             return None;
         }
         self.pairs.last().map(|(key, _)| successor(key))
-    }
-}
-
-/// A transaction whose reads end with [`Error::Stalled`] after some time.
-pub(crate) struct ReadTimeout {
-    pub(crate) txn: Arc<dyn Transaction>,
-    /// Starts the timer of one read.
-    pub(crate) timer: Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>,
-}
-
-impl ReadTimeout {
-    fn limit<'a, T: 'a>(&self, read: BoxFuture<'a, Result<T>>) -> BoxFuture<'a, Result<T>> {
-        let end = (self.timer)();
-        Box::pin(async move {
-            match select(read, end).await {
-                Either::Left((outcome, _)) => outcome,
-                Either::Right(_) => Err(Error::Stalled),
-            }
-        })
-    }
-}
-
-impl Transaction for ReadTimeout {
-    fn timestamp(&self) -> u64 {
-        self.txn.timestamp()
-    }
-
-    fn get(&self, keys: Vec<Bytes>) -> BoxFuture<'_, Result<Vec<Pair>>> {
-        self.limit(self.txn.get(keys))
-    }
-
-    fn scan(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>> {
-        self.limit(self.txn.scan(options))
-    }
-
-    fn commit(&self, rows: Vec<Row>, space: Space) -> BoxFuture<'_, Result> {
-        self.txn.commit(rows, space)
     }
 }
 

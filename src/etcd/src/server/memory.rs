@@ -46,18 +46,19 @@ impl Budget {
 /// The memory of one result in its caller's share of the pool.
 pub(super) struct PooledResult {
     caller: Caller,
-    reserved: Mutex<Option<Reservation>>,
+    memory: admission::ResultMemory,
 }
 
 impl PooledResult {
     pub(super) fn new(caller: &Caller) -> Arc<PooledResult> {
-        Arc::new(PooledResult { caller: caller.clone(), reserved: Mutex::new(None) })
+        let memory = admission::ResultMemory::new(caller.reservation());
+        Arc::new(PooledResult { caller: caller.clone(), memory })
     }
 
     /// Makes a response that keeps the memory until it is sent.
     pub(super) fn respond<T>(&self, message: T) -> Response<T> {
         let mut response = Response::new(message);
-        if let Some(reserved) = self.reserved.lock().take() {
+        if let Some(reserved) = self.memory.take() {
             keep_until_sent(&mut response, reserved);
         }
         response
@@ -65,22 +66,12 @@ impl PooledResult {
 }
 
 impl ResultMemory for PooledResult {
-    /// A small result never waits. It counts once it is encoded.
     fn try_cover(&self, bytes: usize) -> bool {
-        if bytes < LARGE_BYTES {
-            return true;
-        }
-        let mut reserved = self.reserved.lock();
-        let reserved = reserved.get_or_insert_with(|| self.caller.reservation());
-        reserved.try_grow_result(bytes.next_multiple_of(LARGE_BYTES))
+        self.memory.try_cover(bytes)
     }
 
     fn wait_for(&self, bytes: usize) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            *self.reserved.lock() = None;
-            let granted = self.caller.reserve_result(bytes).await;
-            *self.reserved.lock() = Some(granted);
-        })
+        Box::pin(self.memory.restart_with(self.caller.reserve_result(bytes)))
     }
 }
 

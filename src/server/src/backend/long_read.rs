@@ -1,10 +1,10 @@
 //! A read that goes on after its lease or permit was checked.
 
+use std::ops::Deref;
 use std::sync::Arc;
 
-use admission::{LARGE_BYTES, Reservation};
+use admission::Reservation;
 use engine::Snapshot;
-use parking_lot::Mutex;
 use proto::metapb;
 use raftstore::raw_value::UnixMs;
 use raftstore::{Grant, KeptGrant};
@@ -100,51 +100,26 @@ impl LongRead {
 /// A smaller result needs no more memory than its request has had.
 pub(crate) const COUNTED_RESULT_BYTES_MIN: usize = 4 << 10;
 
-/// The memory of a result while a long read or a command builds it.
-pub(crate) struct ResultMemory {
-    state: Mutex<MemoryState>,
-    /// No larger result gets memory.
-    bytes_max: usize,
-}
-
-struct MemoryState {
-    memory: Reservation,
-    /// The largest size that the result has asked for, whether or not it was granted.
-    wanted_bytes: usize,
-}
+/// The memory of a result while a long read or a command builds it, in the form that `txn` takes.
+pub(crate) struct ResultMemory(admission::ResultMemory);
 
 impl ResultMemory {
     pub(crate) fn new(memory: Reservation, bytes_max: usize) -> ResultMemory {
-        ResultMemory { state: Mutex::new(MemoryState { memory, wanted_bytes: 0 }), bytes_max }
+        let memory = admission::ResultMemory::new(memory);
+        ResultMemory(memory.with_bounds(COUNTED_RESULT_BYTES_MIN, bytes_max))
     }
+}
 
-    pub(crate) fn wanted_bytes(&self) -> usize {
-        self.state.lock().wanted_bytes
-    }
+impl Deref for ResultMemory {
+    type Target = admission::ResultMemory;
 
-    /// Takes the reservation, unless it is empty. The next result begins anew.
-    pub(crate) fn take(&self) -> Option<Reservation> {
-        let MemoryState { memory, wanted_bytes } = &mut *self.state.lock();
-        *wanted_bytes = 0;
-        if memory.is_empty() {
-            return None;
-        }
-        Some(std::mem::replace(memory, memory.another()))
+    fn deref(&self) -> &admission::ResultMemory {
+        &self.0
     }
 }
 
 impl ReplyMemory for ResultMemory {
     fn grow_to(&self, bytes: usize) -> bool {
-        let MemoryState { memory, wanted_bytes } = &mut *self.state.lock();
-        *wanted_bytes = bytes.max(*wanted_bytes);
-        if bytes > self.bytes_max {
-            return false;
-        }
-        match bytes {
-            ..COUNTED_RESULT_BYTES_MIN => true,
-            COUNTED_RESULT_BYTES_MIN..LARGE_BYTES => memory.try_grow_result(bytes),
-            // Rounding up keeps most rows from changing the counters of the pool.
-            _ => memory.try_grow_result(bytes.next_multiple_of(LARGE_BYTES)),
-        }
+        self.try_cover(bytes)
     }
 }

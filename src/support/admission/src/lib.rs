@@ -33,6 +33,7 @@ mod shared_port;
 
 pub use self::account::CallerId;
 pub use self::account::memory::{LARGE_BYTES, MemoryLimits, Reservation};
+pub use self::account::result_memory::ResultMemory;
 pub use self::call::authorize::{Authorize, is_grpc};
 pub use self::call::deadline::Deadline;
 pub use self::call::limit::{FORWARD_KEY, Limit, is_unimplemented};

@@ -8,15 +8,14 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use bytes::Bytes;
-use client::{Pair, ScanOptions};
+use client::Pair;
 use futures::future::{BoxFuture, Either, select};
 use tokio::sync::SemaphorePermit;
 
 use super::tail::Tail;
-use crate::core::error::Result;
-use crate::core::state::view::{Base, View};
-use crate::core::store::{Page, Row, Space, Transaction};
+use crate::core::state::limited_reader::{Read, ReadLimit};
+use crate::core::state::view::View;
+use crate::core::store::Page;
 
 /// The window has room for this many of the largest pages.
 const LARGEST_PAGES: u32 = 8;
@@ -46,32 +45,22 @@ impl Tail {
 
 impl View {
     /// Makes the scans of this view wait for room in the gateway's window.
-    pub(crate) fn windowed(mut self, tail: &Arc<Tail>) -> View {
-        let txn = Arc::new(WindowedScans {
-            txn: Arc::clone(&self.base.txn),
-            tail: Arc::clone(tail),
-            pair_bytes: AtomicU64::new(self.head.bytes / self.head.keys.max(1)),
-        });
-        self.base = Arc::new(Base { txn, applied: self.base.applied });
-        self
+    pub(crate) fn windowed(self, tail: &Arc<Tail>) -> View {
+        let pair_bytes = AtomicU64::new(self.head.bytes / self.head.keys.max(1));
+        self.limited(Arc::new(WindowLimit { tail: Arc::clone(tail), pair_bytes }))
     }
 }
 
-struct WindowedScans {
-    txn: Arc<dyn Transaction>,
+struct WindowLimit {
     tail: Arc<Tail>,
     /// The mean size of a pair in the last page, or before the first page that of all keys.
     pair_bytes: AtomicU64,
 }
 
-impl WindowedScans {
-    fn expected_bytes(&self, options: &ScanOptions) -> u64 {
-        if options.keys_only {
-            return 0;
-        }
-        let pairs = options.limit.unwrap_or(u64::MAX);
+impl WindowLimit {
+    fn expected_bytes(&self, values_max: u64) -> u64 {
         let largest_page_bytes = self.tail.limits.scan_window_bytes / LARGEST_PAGES;
-        pairs.saturating_mul(self.pair_bytes.load(Relaxed)).min(largest_page_bytes.into())
+        values_max.saturating_mul(self.pair_bytes.load(Relaxed)).min(largest_page_bytes.into())
     }
 
     /// Starts a read once the window has room for its response. A small one starts at once.
@@ -87,31 +76,21 @@ impl WindowedScans {
     }
 }
 
-impl Transaction for WindowedScans {
-    fn timestamp(&self) -> u64 {
-        self.txn.timestamp()
+impl ReadLimit for WindowLimit {
+    fn get<'a>(&'a self, read: Read<'a, Vec<Pair>>, known_bytes: usize) -> Read<'a, Vec<Pair>> {
+        match known_bytes {
+            0 => read,
+            bytes => Box::pin(self.in_window(BLOB_FACTOR * bytes as u64, read)),
+        }
     }
 
-    fn get(&self, keys: Vec<Bytes>) -> BoxFuture<'_, Result<Vec<Pair>>> {
-        self.txn.get(keys)
-    }
-
-    fn get_large(&self, keys: Vec<Bytes>, bytes: usize) -> BoxFuture<'_, Result<Vec<Pair>>> {
-        Box::pin(self.in_window(BLOB_FACTOR * bytes as u64, self.txn.get(keys)))
-    }
-
-    fn scan(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>> {
+    fn scan<'a>(&'a self, read: Read<'a, Page>, values_max: u64) -> Read<'a, Page> {
         Box::pin(async move {
-            let expected_bytes = self.expected_bytes(&options);
-            let page = self.in_window(expected_bytes, self.txn.scan(options)).await?;
+            let page = self.in_window(self.expected_bytes(values_max), read).await?;
             if let Some(mean) = page.bytes().checked_div(page.pairs.len()) {
                 self.pair_bytes.store(mean as u64, Relaxed);
             }
             Ok(page)
         })
-    }
-
-    fn commit(&self, rows: Vec<Row>, space: Space) -> BoxFuture<'_, Result> {
-        self.txn.commit(rows, space)
     }
 }

@@ -9,12 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
-use bytes::Bytes;
-use client::{Pair, ScanOptions};
 use futures::future::BoxFuture;
 
+use super::limited_reader::{Read, ReadLimit};
 use crate::core::error::{Error, Result, require};
-use crate::core::store::{Page, Row, Space, Transaction};
+use crate::core::store::Page;
 
 /// The memory that one request has for its result.
 pub trait ResultMemory: Send + Sync {
@@ -69,11 +68,9 @@ impl Meter {
         self.usage = memory.clone().map(unused).map(Arc::new);
     }
 
-    /// Wraps a transaction so that the pages of its scans count too. Returns `None` if this meter
-    /// counts nothing.
-    pub(super) fn count_scans(&self, txn: &Arc<dyn Transaction>) -> Option<Arc<dyn Transaction>> {
-        let usage = self.usage.clone()?;
-        Some(Arc::new(MeteredScans { txn: Arc::clone(txn), usage }))
+    /// Counts the pages of scans too. Returns `None` if this meter counts nothing.
+    pub(super) fn limit_of_pages(&self) -> Option<Arc<dyn ReadLimit>> {
+        Some(self.usage.clone()?)
     }
 
     /// Counts `bytes` more.
@@ -103,34 +100,13 @@ impl Meter {
     }
 }
 
-struct MeteredScans {
-    txn: Arc<dyn Transaction>,
-    usage: Arc<Usage>,
-}
-
-impl Transaction for MeteredScans {
-    fn timestamp(&self) -> u64 {
-        self.txn.timestamp()
-    }
-
-    fn get(&self, keys: Vec<Bytes>) -> BoxFuture<'_, Result<Vec<Pair>>> {
-        self.txn.get(keys)
-    }
-
-    fn get_large(&self, keys: Vec<Bytes>, bytes: usize) -> BoxFuture<'_, Result<Vec<Pair>>> {
-        self.txn.get_large(keys, bytes)
-    }
-
-    fn scan(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>> {
+impl ReadLimit for Usage {
+    fn scan<'a>(&'a self, read: Read<'a, Page>, _: u64) -> Read<'a, Page> {
         Box::pin(async move {
-            let page = self.txn.scan(options).await?;
-            self.usage.page_bytes.store(page.bytes(), Relaxed);
-            self.usage.cover()?;
+            let page = read.await?;
+            self.page_bytes.store(page.bytes(), Relaxed);
+            self.cover()?;
             Ok(page)
         })
-    }
-
-    fn commit(&self, rows: Vec<Row>, space: Space) -> BoxFuture<'_, Result> {
-        self.txn.commit(rows, space)
     }
 }

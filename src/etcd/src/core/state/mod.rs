@@ -12,6 +12,7 @@ pub(super) mod deletion;
 pub(super) mod draft;
 pub(super) mod kept;
 pub(super) mod lease;
+pub(super) mod limited_reader;
 pub(super) mod meter;
 mod offline;
 mod pieces;

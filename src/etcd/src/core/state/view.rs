@@ -16,6 +16,7 @@ use super::blob_cache::BlobCache;
 use super::cache::{Cache, Rows};
 use super::deletion::Deletion;
 use super::kept::KeptLeases;
+use super::limited_reader::{LimitedReader, ReadLimit, ReadTimeout};
 use super::meter::{CallMemory, Meter};
 use super::record::{Head, LogReader, Record, not_of_gateway, position_of, writer_address};
 use super::stored::{BlobId, StoredKv};
@@ -23,7 +24,7 @@ use crate::core::breaks::{CheckedStore, HistoryPosition};
 use crate::core::error::{Error, Result};
 use crate::core::keys::{self, ACCOUNTS, APPLIED, CLAIM_TAG, DELETION, LOG_END, Position};
 use crate::core::limits::Limits;
-use crate::core::store::{ReadTimeout, Row, Transaction, decode};
+use crate::core::store::{Row, Transaction, decode};
 
 const READ_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -141,22 +142,27 @@ impl View {
         Ok(view)
     }
 
-    /// Makes each read of the base end with [`Error::Stalled`] unless the stores answer soon.
-    pub(crate) fn with_read_timeout(mut self, store: &Arc<CheckedStore>) -> View {
-        let store = Arc::clone(store);
-        let timer = Box::new(move || store.sleep(READ_TIMEOUT));
-        let txn = Arc::new(ReadTimeout { txn: Arc::clone(&self.base.txn), timer });
+    /// Makes the reads of the base pass a further limit.
+    pub(crate) fn limited(mut self, limit: Arc<dyn ReadLimit>) -> View {
+        let txn = Arc::new(LimitedReader { txn: Arc::clone(&self.base.txn), limit });
         self.base = Arc::new(Base { txn, applied: self.base.applied });
         self
+    }
+
+    /// Makes each read of the base end with [`Error::Stalled`] unless the stores answer soon.
+    pub(crate) fn with_read_timeout(self, store: &Arc<CheckedStore>) -> View {
+        let store = Arc::clone(store);
+        let timer = Box::new(move || store.sleep(READ_TIMEOUT));
+        self.limited(Arc::new(ReadTimeout(timer)))
     }
 
     /// Counts the results of this view, and the pages of its scans, in the memory of a read.
     pub(crate) fn metered(mut self, memory: &CallMemory) -> View {
         self.meter.start(memory);
-        if let Some(txn) = self.meter.count_scans(&self.base.txn) {
-            self.base = Arc::new(Base { txn, applied: self.base.applied });
+        match self.meter.limit_of_pages() {
+            Some(limit) => self.limited(limit),
+            None => self,
         }
-        self
     }
 
     pub(crate) fn history_position(&self) -> HistoryPosition {

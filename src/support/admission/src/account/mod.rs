@@ -4,6 +4,7 @@
 
 pub(crate) mod memory;
 pub(crate) mod progress;
+pub(crate) mod result_memory;
 mod results;
 pub(crate) mod retries;
 pub(crate) mod traffic;

@@ -32,7 +32,7 @@ pub fn replace_body<R>(response: &mut tonic::Response<R>, body: Body) {
     response.extensions_mut().insert(Arc::new(Mutex::new(body)));
 }
 
-/// Changes the body that a response is going to send, also if [`replace_body`] has set it.
+/// Changes the body that a response is going to send, even if [`replace_body`] has set it.
 pub fn map_sent_body(response: &mut http::Response<Body>, change: impl FnOnce(Body) -> Body) {
     let replace = |body: &mut Body| *body = change(std::mem::take(body));
     match response.extensions().get::<Arc<Mutex<Body>>>() {

@@ -18,7 +18,7 @@ pub fn add_to_checksum(sum: &mut RawChecksumResponse, key: &[u8], value: &[u8]) 
 }
 
 pub(super) async fn of_ranges(
-    execution: &mut Execution<'_>,
+    execution: &Execution<'_>,
     RawChecksumRequest { context, algorithm, ranges }: RawChecksumRequest,
 ) -> Result<RawChecksumResponse, Stop> {
     if algorithm != ChecksumAlgorithm::Crc64Xor as i32 {

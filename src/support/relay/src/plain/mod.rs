@@ -9,7 +9,7 @@ mod writes;
 
 use std::sync::Arc;
 
-use admission::{Caller, LARGE_BYTES, Reservation, UnaryCall};
+use admission::{Caller, ResultMemory, UnaryCall};
 use client::{Class, Client, RawCf};
 use futures::future::BoxFuture;
 use prost::Message;
@@ -36,9 +36,10 @@ macro_rules! method {
     ($function:path) => {
         |cluster, caller, call| {
             Box::pin(async move {
-                let mut execution = Execution { cluster, caller, memory: None };
+                let memory = ResultMemory::new(caller.reservation());
+                let execution = Execution { cluster, caller, memory };
                 loop {
-                    match $function(&mut execution, call.decode()?).await {
+                    match $function(&execution, call.decode()?).await {
                         Ok(response) => return Ok(execution.respond(&response)),
                         Err(stop) => execution.prepare_retry(stop).await?,
                     }
@@ -91,8 +92,7 @@ impl From<client::Error> for Stop {
 struct Execution<'a> {
     cluster: &'a Cluster,
     caller: &'a Caller,
-    /// The memory of a large result.
-    memory: Option<Reservation>,
+    memory: ResultMemory,
 }
 
 impl Execution<'_> {
@@ -115,30 +115,31 @@ impl Execution<'_> {
     }
 
     /// Counts a result that has grown to `bytes` in the caller's memory.
-    fn cover(&mut self, bytes: usize) -> Result<(), Stop> {
+    fn cover(&self, bytes: usize) -> Result<(), Stop> {
         if bytes > RESULT_BYTES_MAX {
             return Err(Stop::Refused(Status::out_of_range(format!(
                 "the result exceeds {} MiB: ask for fewer keys, or set a lower limit",
                 RESULT_BYTES_MAX >> 20
             ))));
         }
-        let is_covered = bytes < LARGE_BYTES
-            || self.memory.get_or_insert_with(|| self.caller.reservation()).try_grow_result(bytes);
-        if is_covered { Ok(()) } else { Err(Stop::NeedsMemory(RESULT_BYTES_MAX.min(2 * bytes))) }
+        if !self.memory.try_cover(bytes) {
+            return Err(Stop::NeedsMemory(RESULT_BYTES_MAX.min(2 * bytes)));
+        }
+        Ok(())
     }
 
-    async fn prepare_retry(&mut self, stop: Stop) -> Result<(), Status> {
-        self.memory = None;
+    async fn prepare_retry(&self, stop: Stop) -> Result<(), Status> {
         match stop {
             Stop::Refused(status) => Err(status),
             Stop::Failed(error) => {
+                drop(self.memory.take());
                 if error.class() == Class::Unreachable {
                     Box::pin(self.cluster.drop_outdated_clients()).await;
                 }
                 Err(status(&error))
             }
             Stop::NeedsMemory(bytes) => {
-                self.memory = Some(self.caller.reserve_result(bytes).await);
+                self.memory.restart_with(self.caller.reserve_result(bytes)).await;
                 Ok(())
             }
         }
@@ -146,7 +147,7 @@ impl Execution<'_> {
 
     fn respond(self, message: &impl Message) -> Response<Body> {
         let mut response = unary_response(message);
-        if let Some(memory) = self.memory {
+        if let Some(memory) = self.memory.take() {
             // Admission keeps this extension until the response is sent.
             response.extensions_mut().insert(Arc::new(memory));
         }

@@ -21,12 +21,12 @@ struct Pairs {
 }
 
 impl Pairs {
-    fn new(execution: &mut Execution<'_>) -> Result<Pairs, Stop> {
+    fn new(execution: &Execution<'_>) -> Result<Pairs, Stop> {
         execution.cover(PAGE_BYTES)?;
         Ok(Pairs { all: Vec::new(), bytes: 0 })
     }
 
-    fn add(&mut self, page: Vec<Pair>, execution: &mut Execution<'_>) -> Result<(), Stop> {
+    fn add(&mut self, page: Vec<Pair>, execution: &Execution<'_>) -> Result<(), Stop> {
         for (key, value) in page {
             self.bytes += size_of::<KvPair>() + key.len() + value.len();
             self.all.push(KvPair { key, value, ..KvPair::default() });
@@ -36,7 +36,7 @@ impl Pairs {
 }
 
 pub(super) async fn get(
-    execution: &mut Execution<'_>,
+    execution: &Execution<'_>,
     RawGetRequest { context, key, cf }: RawGetRequest,
 ) -> Result<RawGetResponse, Stop> {
     let found = execution.client(context, &cf).await?.get(key).await?;
@@ -59,7 +59,7 @@ pub(super) async fn get_ttl(
 }
 
 pub(super) async fn batch_get(
-    execution: &mut Execution<'_>,
+    execution: &Execution<'_>,
     RawBatchGetRequest { context, keys, cf }: RawBatchGetRequest,
 ) -> Result<RawBatchGetResponse, Stop> {
     let client = execution.client(context, &cf).await?;
@@ -71,7 +71,7 @@ pub(super) async fn batch_get(
 }
 
 pub(super) async fn scan(
-    execution: &mut Execution<'_>,
+    execution: &Execution<'_>,
     request: RawScanRequest,
 ) -> Result<RawScanResponse, Stop> {
     if request.with_expiry || request.changes.is_some() {
@@ -84,7 +84,7 @@ pub(super) async fn scan(
 }
 
 pub(super) async fn batch_scan(
-    execution: &mut Execution<'_>,
+    execution: &Execution<'_>,
     request: RawBatchScanRequest,
 ) -> Result<RawBatchScanResponse, Stop> {
     let RawBatchScanRequest { context, ranges, each_limit, key_only, cf, reverse } = request;
