@@ -1,5 +1,4 @@
-//! Settings that can be changed while the cluster runs: a table of names, meanings, defaults and
-//! limits.
+//! Settings that can be changed while the cluster runs. Their values travel and are stored as text.
 //!
 //! Only settings that differ from their defaults are persisted; a default may change with the
 //! version.
@@ -9,7 +8,7 @@ pub(super) mod config;
 
 use proto::flotillapb::{self, ConfigItem};
 use proto::limits::STORE_LABELS_MAX;
-use settings::units;
+use settings::{ConfigError, Declared, Setting, Table, Value, check_min, units};
 
 use self::config::Config;
 use super::error::Error;
@@ -19,107 +18,67 @@ const LABEL_BYTES_MAX: usize = 64;
 const DAY_MS: u64 = 86_400_000;
 /// Without the setting `region_max_bytes`, the scheduler splits regions of twice the usual size.
 const REGION_BYTES_LIMIT: u64 = 128 << 20;
+const REGION_MAX_BYTES_MIN: u64 = 1 << 10;
 
-/// Accepted values of a setting, and its field.
-#[derive(Clone, Copy, Debug)]
-enum SettingKind {
-    Number {
-        min: u64,
-        max: u64,
-        field: fn(&mut Settings) -> &mut u64,
-    },
-    /// A number, or 0 for a setting that is not set.
-    Optional {
-        min: u64,
-        max: u64,
-        field: fn(&mut Settings) -> &mut u64,
-    },
-    Names {
-        max: usize,
-        field: fn(&mut Settings) -> &mut Vec<String>,
-    },
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Setting {
-    name: &'static str,
-    meaning: &'static str,
-    kind: SettingKind,
-}
-
-/// Makes [`Settings`], their defaults and `SETTINGS` from one entry for each setting: its name,
-/// type and default, the values that it accepts, and its meaning.
-macro_rules! cluster_settings {
-    (|$config:ident| $(
-        $name:ident: $type:ty = $default:expr, $kind:ident { $($limits:tt)* }, $meaning:literal;
-    )*) => {
-        /// The settings in force.
-        #[derive(Clone, Debug, PartialEq, Eq)]
-        pub(crate) struct Settings {
-            $(pub(super) $name: $type,)*
-        }
-
-        impl Settings {
-            pub(super) fn defaults($config: &Config) -> Self {
-                Self { $($name: $default,)* }
-            }
-        }
-
-        const SETTINGS: &[Setting] = &[$(Setting {
-            name: stringify!($name),
-            meaning: $meaning,
-            kind: SettingKind::$kind { field: |settings| &mut settings.$name, $($limits)* },
-        },)*];
-    };
-}
-
-cluster_settings! { |config|
-    max_replicas: u64 = 0, Number { min: 0, max: 7 },
-        "peers of each region; 0: three, or as many as there are stores";
-    auto_replicas_max: u64 = 0, Number { min: 0, max: 7 },
-        "without max_replicas, each store has a peer of each region, up to so many; 0: three";
-    location_labels: Vec<String> = vec!["zone".into(), "host".into()],
-        Names { max: STORE_LABELS_MAX },
-        "labels that say where a store is, from the largest unit to the smallest, with commas";
-    isolation_label: Vec<String> = vec!["host".into()], Names { max: 1 },
-        "peers of a region avoid sharing a value of this label; empty: none";
-    store_disconnect_ms: u64 = config.store_down_ms, Number { min: 100, max: DAY_MS },
-        "silence after which a store gets nothing new";
-    max_store_down_ms: u64 = config.max_store_down_ms, Number { min: 100, max: 30 * DAY_MS },
-        "silence after which a store's peers are replaced";
-    second_copy_delay_ms: u64 = 60_000, Number { min: 0, max: DAY_MS },
-        "time that a store must have run to get the second copy of a region without a third";
-    low_space_percent: u64 = 5, Number { min: 0, max: 90 },
-        "peers leave a store with less free space than this";
-    leader_schedule_limit: u64 = 8, Number { min: 0, max: 64 },
-        "leaders moved at once to balance";
-    region_schedule_limit: u64 = 2048, Number { min: 0, max: 2048 },
-        "peers moved at once to balance";
-    replica_schedule_limit: u64 = 2048, Number { min: 0, max: 2048 },
-        "regions repaired at once";
-    merge_schedule_limit: u64 = 4, Number { min: 0, max: 64 },
-        "regions merged at once";
-    store_operator_limit: u64 = 8, Number { min: 1, max: 256 },
-        "peers that come to or leave one store at once";
-    region_max_bytes: u64 = 0, Optional { min: 1 << 10, max: 1 << 40 },
-        "a larger region is split; 0: the stores' own setting counts, up to 128 MiB";
-    merge_max_bytes: u64 = 8 << 20, Number { min: 0, max: 1 << 40 },
-        "a smaller region is merged if its keys are few, too";
-    merge_max_keys: u64 = 80_000, Number { min: 0, max: 1 << 40 },
-        "a region of fewer keys is merged if it is small, too";
-    split_merge_interval_ms: u64 = 600_000, Number { min: 0, max: 30 * DAY_MS },
-        "how long a region is not merged after its split";
-    hot_region_bytes_per_s: u64 = 1 << 20, Number { min: 1, max: 1 << 40 },
-        "work, in written bytes, below which a store is nearly idle and nothing moves for load";
-    prepare_ms: u64 = 30_000, Number { min: 0, max: DAY_MS },
-        "how long a new leading scheduler waits for the regions to report";
-    gc_life_ms: u64 = 600_000, Number { min: 1000, max: 3650 * DAY_MS },
-        "how long overwritten versions stay readable";
-    upgrade_finish_after_ms: u64 = 7 * DAY_MS, Number { min: 0, max: 3650 * DAY_MS },
-        "an upgrade finishes this long after the last old server has gone; 0: only by command";
+settings::declare! {
+    /// The settings in force.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub(crate) struct Settings {
+        /// Peers of each region; 0: three, or as many as there are stores.
+        max_replicas: u64 = 0, max = 7;
+        /// Without max_replicas, each store has a peer of each region, up to so many; 0: three.
+        auto_replicas_max: u64 = 0, max = 7;
+        /// Labels that say where a store is, from the largest unit to the smallest, with commas.
+        location_labels: Vec<String> = vec!["zone".into(), "host".into()];
+        /// Peers of a region avoid sharing a value of this label; empty: none.
+        isolation_label: Vec<String> = vec!["host".into()];
+        /// Silence after which a store gets nothing new.
+        store_disconnect_ms: u64 = Config::default().store_down_ms, min = 100, max = DAY_MS;
+        /// Silence after which a store's peers are replaced.
+        max_store_down_ms: u64 = Config::default().max_store_down_ms, min = 100, max = 30 * DAY_MS;
+        /// Time that a store must have run to get the second copy of a region without a third.
+        second_copy_delay_ms: u64 = 60_000, max = DAY_MS;
+        /// Peers leave a store with less free space than this.
+        low_space_percent: u64 = 5, max = 90;
+        /// Leaders moved at once to balance.
+        leader_schedule_limit: u64 = 8, max = 64;
+        /// Peers moved at once to balance.
+        region_schedule_limit: u64 = 2048, max = 2048;
+        /// Regions repaired at once.
+        replica_schedule_limit: u64 = 2048, max = 2048;
+        /// Regions merged at once.
+        merge_schedule_limit: u64 = 4, max = 64;
+        /// Peers that come to or leave one store at once.
+        store_operator_limit: u64 = 8, min = 1, max = 256;
+        /// A larger region is split; 0: the stores' own setting counts, up to 128 MiB.
+        region_max_bytes: u64 = 0, max = 1 << 40;
+        /// A smaller region is merged if its keys are few, too.
+        merge_max_bytes: u64 = 8 << 20, max = 1 << 40;
+        /// A region of fewer keys is merged if it is small, too.
+        merge_max_keys: u64 = 80_000, max = 1 << 40;
+        /// How long a region is not merged after its split.
+        split_merge_interval_ms: u64 = 600_000, max = 30 * DAY_MS;
+        /// Work, in written bytes, below which a store is nearly idle and nothing moves for load.
+        hot_region_bytes_per_s: u64 = 1 << 20, min = 1, max = 1 << 40;
+        /// How long a new leading scheduler waits for the regions to report.
+        prepare_ms: u64 = 30_000, max = DAY_MS;
+        /// How long overwritten versions stay readable.
+        gc_life_ms: u64 = 600_000, min = 1000, max = 3650 * DAY_MS;
+        /// An upgrade finishes this long after the last old server has gone; 0: only by command.
+        upgrade_finish_after_ms: u64 = 7 * DAY_MS, max = 3650 * DAY_MS;
+    }
 }
 
 impl Settings {
+    /// Two defaults follow the flags of the process.
+    pub(super) fn defaults(config: &Config) -> Self {
+        Settings {
+            store_disconnect_ms: config.store_down_ms,
+            max_store_down_ms: config.max_store_down_ms,
+            ..Settings::default()
+        }
+    }
+
     /// The defaults, changed by the persisted settings. Names that this version does not know are
     /// ignored.
     pub(super) fn restore(config: &Config, set: &flotillapb::Settings) -> Self {
@@ -131,33 +90,32 @@ impl Settings {
     }
 
     /// Changes a setting; nothing changes if the value is rejected.
-    pub(super) fn set(&mut self, name: &str, value: &str) -> Result<(), Error> {
-        let item = find(name)?;
-        let refuse = |reason: String| Err(Error::invalid(item.name, reason));
-        match item.kind {
-            SettingKind::Optional { field, .. } if value.trim() == "0" => *field(self) = 0,
-            SettingKind::Number { min, max, field } | SettingKind::Optional { min, max, field } => {
-                match parse_number(name, value.trim()) {
-                    Ok(number) if (min..=max).contains(&number) => *field(self) = number,
-                    Ok(number) => {
-                        return refuse(format!("{number} is not between {min} and {max}"));
-                    }
-                    Err(expected) => return refuse(format!("{value:?} is not {expected}")),
-                }
-            }
-            SettingKind::Names { max, field } => {
-                let names = value.split(',').map(str::trim).filter(|name| !name.is_empty());
-                let names: Vec<String> = names.map(str::to_owned).collect();
-                if names.len() > max {
-                    return refuse(format!("{} names, more than {max}", names.len()));
-                }
-                if names.iter().any(|name| name.len() > LABEL_BYTES_MAX) {
-                    return refuse(format!("a name of more than {LABEL_BYTES_MAX} bytes"));
-                }
-                *field(self) = names;
-            }
+    pub(super) fn set(&mut self, name: &str, typed: &str) -> Result<(), Error> {
+        let setting = self.find(name)?;
+        let invalid = |reason| Error::invalid(setting.name, reason);
+        let value = parse(&setting, typed).map_err(invalid)?;
+        let change = Table::from_iter([(name.to_owned(), value)]);
+        // The change is checked alone, because a default from a flag may be outside its limits.
+        let alone = Settings::from_table(&change).map_err(invalid)?;
+        alone.check().map_err(|error| invalid(error.reason))?;
+        self.update(&change).map_err(invalid)
+    }
+
+    fn check(&self) -> Result<(), ConfigError> {
+        self.check_limits()?;
+        if self.region_max_bytes != 0 {
+            check_min("region_max_bytes", self.region_max_bytes, REGION_MAX_BYTES_MIN)?;
         }
-        Ok(())
+        check_labels("location_labels", &self.location_labels, STORE_LABELS_MAX)?;
+        check_labels("isolation_label", &self.isolation_label, 1)
+    }
+
+    fn find(&self, name: &str) -> Result<Setting, Error> {
+        let all = self.settings();
+        all.iter().find(|setting| setting.name == name).cloned().ok_or_else(|| {
+            let near = nearest(name, all.iter().map(|setting| setting.name));
+            Error::Refused(format!("there is no setting {name:?}{near}"))
+        })
     }
 
     /// The size above which the scheduler splits a region that its store has not split.
@@ -166,28 +124,20 @@ impl Settings {
     }
 
     pub(super) fn value_of(&self, name: &str) -> Option<String> {
-        find(name).ok().map(|item| self.value(item))
-    }
-
-    fn value(&self, item: &Setting) -> String {
-        let mut copy = self.clone();
-        match item.kind {
-            SettingKind::Number { field, .. } | SettingKind::Optional { field, .. } => {
-                field(&mut copy).to_string()
-            }
-            SettingKind::Names { field, .. } => field(&mut copy).join(","),
-        }
+        self.find(name).ok().as_ref().map(text_of)
     }
 
     pub(super) fn to_proto(&self, config: &Config) -> Vec<ConfigItem> {
-        let defaults = Self::defaults(config);
-        let show = |item: &Setting| ConfigItem {
-            name: item.name.into(),
-            value: self.value(item),
-            default_value: defaults.value(item),
-            meaning: item.meaning.into(),
+        let show = |(setting, default): (Setting, Setting)| {
+            let (initial, rest) = setting.description.split_at(1);
+            ConfigItem {
+                name: setting.name.into(),
+                value: text_of(&setting),
+                default_value: text_of(&default),
+                meaning: initial.to_lowercase() + rest,
+            }
         };
-        SETTINGS.iter().map(show).collect()
+        self.settings().into_iter().zip(Self::defaults(config).settings()).map(show).collect()
     }
 
     /// The settings that differ from their defaults, to be persisted.
@@ -199,6 +149,42 @@ impl Settings {
             item.meaning.clear();
         }
         flotillapb::Settings { items, revision: 0 }
+    }
+}
+
+fn check_labels(field: &'static str, names: &[String], max: usize) -> Result<(), ConfigError> {
+    let refuse = |reason| Err(ConfigError { field, reason });
+    if names.len() > max {
+        return refuse(format!("{} names, more than {max}", names.len()));
+    }
+    if names.iter().any(|name| name.len() > LABEL_BYTES_MAX) {
+        return refuse(format!("a name of more than {LABEL_BYTES_MAX} bytes"));
+    }
+    Ok(())
+}
+
+/// A number in digits, or names with commas.
+fn text_of(setting: &Setting) -> String {
+    match &setting.value {
+        Some(Value::Array(names)) => {
+            names.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",")
+        }
+        Some(Value::Integer(number)) => number.to_string(),
+        // Only a program can give a default that is too large for a table.
+        _ => u64::MAX.to_string(),
+    }
+}
+
+/// Reads text as the kind of value that the setting has. The error says what is expected.
+fn parse(setting: &Setting, typed: &str) -> Result<Value, String> {
+    if setting.value.as_ref().is_some_and(Value::is_array) {
+        let names = typed.split(',').map(str::trim).filter(|name| !name.is_empty());
+        return Ok(Value::Array(names.map(Value::from).collect()));
+    }
+    match parse_number(setting.name, typed.trim()) {
+        // Every setting has a maximum, which then refuses a number that is too large for a table.
+        Ok(number) => Ok(Value::Integer(number.try_into().unwrap_or(i64::MAX))),
+        Err(expected) => Err(format!("{typed:?} is not {expected}")),
     }
 }
 
@@ -215,13 +201,6 @@ fn parse_number(name: &str, typed: &str) -> Result<u64, &'static str> {
     } else {
         Err("a whole number")
     }
-}
-
-fn find(name: &str) -> Result<&'static Setting, Error> {
-    SETTINGS.iter().find(|item| item.name == name).ok_or_else(|| {
-        let near = nearest(name, SETTINGS.iter().map(|item| item.name));
-        Error::Refused(format!("there is no setting {name:?}{near}"))
-    })
 }
 
 /// `: did you mean x?`, or an empty string if no known name is similar.
@@ -272,7 +251,8 @@ mod tests {
         assert_eq!(changed.value_of("region_max_bytes").unwrap(), "268435456");
         assert_eq!(changed.gc_life_ms, 5_400_000);
         assert!(changed.set("max_replicas", "1KiB").is_err());
-        assert!(changed.set("region_max_bytes", "1").is_err());
+        changed.set("region_max_bytes", "0").unwrap();
+        assert_eq!(changed.region_max_bytes, 0);
     }
 
     #[test]
@@ -285,7 +265,12 @@ mod tests {
             "there is no setting \"max_replica\": did you mean max_replicas?"
         );
         assert_eq!(refusal("zzz", "3"), "there is no setting \"zzz\"");
-        assert_eq!(refusal("max_replicas", "8"), "max_replicas: 8 is not between 0 and 7");
+        assert_eq!(refusal("max_replicas", "8"), "max_replicas: must be at most 7");
+        assert_eq!(
+            refusal("max_replicas", &u64::MAX.to_string()),
+            "max_replicas: must be at most 7"
+        );
+        assert_eq!(refusal("region_max_bytes", "1"), "region_max_bytes: must be at least 1024");
         assert_eq!(refusal("max_replicas", "many"), "max_replicas: \"many\" is not a whole number");
         assert_eq!(refusal("isolation_label", "a,b"), "isolation_label: 2 names, more than 1");
         let long = "n".repeat(65);

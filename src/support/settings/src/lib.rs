@@ -46,7 +46,14 @@ pub trait Declared: Default {
 
     /// Reads the struct's settings from `table` and ignores other names. A missing one gets its
     /// default. The error names the setting.
-    fn from_table(table: &Table) -> Result<Self, String>;
+    fn from_table(table: &Table) -> Result<Self, String> {
+        let mut all = Self::default();
+        all.update(table)?;
+        Ok(all)
+    }
+
+    /// Like [`Declared::from_table`], but a missing setting keeps its present value.
+    fn update(&mut self, table: &Table) -> Result<(), String>;
 
     /// Checks every `min` and `max` of the declaration.
     fn check_limits(&self) -> Result<(), ConfigError>;
@@ -97,10 +104,9 @@ macro_rules! declare {
                 },)*]
             }
 
-            fn from_table(table: &$crate::Table) -> Result<Self, String> {
-                let mut all = Self::default();
-                $($crate::read(table, $crate::declare!(@name $field $($name)?), &mut all.$field)?;)*
-                Ok(all)
+            fn update(&mut self, table: &$crate::Table) -> Result<(), String> {
+                $($crate::read(table, $crate::declare!(@name $field $($name)?), &mut self.$field)?;)*
+                Ok(())
             }
 
             fn check_limits(&self) -> Result<(), $crate::ConfigError> {
