@@ -6,13 +6,16 @@
 //!
 //! [`version`] has the cluster's version and its features, and [`upgrade`] says what the versions
 //! of the servers mean for an upgrade. [`coverage`] adds up the stores' answers about changed
-//! ranges, and [`cluster_id`] tells which of two clusters is the earlier one.
+//! ranges, and [`cluster_id`] tells which of two clusters is the earlier one. With the feature
+//! `grpc`, `scheduler_calls` declares the calls that programs of this project make to a scheduler.
 
 #![warn(missing_docs)]
 
 pub mod cluster_id;
 pub mod coverage;
 pub mod key_set;
+#[cfg(feature = "grpc")]
+pub mod scheduler_calls;
 pub mod upgrade;
 pub mod version;
 

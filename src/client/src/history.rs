@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use proto::flotillapb::operations_client::OperationsClient;
+use internal::scheduler_calls::SchedulerCall;
 use proto::flotillapb::{HistoryBreaks, HistoryRequest, HistoryResponse};
 use proto::version::{CLUSTER_VERSION_KEY, VERSION_KEY, Version};
 use tonic::{Code, Request, Status};
 
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::link::RESPONSE_BYTES_MAX;
 use crate::readers::{CALL_TIMEOUT, operation_error};
 use crate::scheduler::{CallError, Scheduler};
 
@@ -28,9 +27,7 @@ impl Scheduler {
             let rpc = |channel| async move {
                 let mut request = Request::new(request.clone());
                 Version::CURRENT.add_to(request.metadata_mut(), VERSION_KEY);
-                let mut client =
-                    OperationsClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
-                let response = client.history(request).await?;
+                let response = HistoryRequest::send(request, channel).await?;
                 *self.cluster_version.lock() =
                     Version::from_metadata(response.metadata(), CLUSTER_VERSION_KEY);
                 Ok(response)

@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use internal::scheduler_calls::rpc;
 use parking_lot::Mutex;
 use proto::barriers::{READER_PREFIX, RENEWED_TTL_SECONDS};
 use proto::flotillapb::gc_request::{Change, SetBarrier};
-use proto::flotillapb::operations_client::OperationsClient;
 use proto::flotillapb::{GcRequest, GcResponse};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -252,9 +252,8 @@ impl Barrier {
 
 /// Asks for the state of garbage collection, and for a change if there is one.
 async fn gc(scheduler: &Scheduler, change: Option<Change>, budget: Duration) -> Result<GcResponse> {
-    let request = &GcRequest { header: scheduler.header(), change, idle: false };
-    let rpc = |channel| async move { OperationsClient::new(channel).gc(request.clone()).await };
-    scheduler.call_within(budget, CALL_TIMEOUT, rpc).await.map_err(operation_error)
+    let call = rpc(GcRequest { change, ..Default::default() }, scheduler.header());
+    scheduler.call_within(budget, CALL_TIMEOUT, call).await.map_err(operation_error)
 }
 
 /// The error of a call to the scheduler's service `Operations`.

@@ -11,9 +11,8 @@ use admission::ConnectionKind;
 use bytes::Bytes;
 use client::scheduler::{CallError, HasHeader, Rpc, Scheduler, get_members};
 use futures::{TryStreamExt, stream};
+use internal::scheduler_calls::{SchedulerCall, rpc};
 use internal::version::VersionReport;
-use proto::flotillapb::bootstrap_client::BootstrapClient;
-use proto::flotillapb::operations_client::OperationsClient;
 use proto::flotillapb::{
     CheckDirectoryRequest, CheckDirectoryResponse, CheckpointReport, ExchangeCheckpointRequest,
     GcRequest, GcResponse, HistoryRequest, InitialRegionsRequest, InitialRegionsResponse,
@@ -32,7 +31,7 @@ use proto::pdpb::{
 use security::{Security, host_port};
 use tokio::runtime::Handle;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Response, Status};
+use tonic::{Request, Response, Status};
 use transport::{Resolve, ResolveError, ResolveFuture};
 use txn::TimeStamp;
 
@@ -141,9 +140,7 @@ impl SchedulerClient {
     }
 
     pub(crate) async fn alloc_id(&self) -> Result<u64, SchedulerError> {
-        let request = AllocIdRequest { header: self.header() };
-        let rpc = |channel| async move { PdClient::new(channel).alloc_id(request).await };
-        match self.call(rpc).await?.id {
+        match self.send(AllocIdRequest::default()).await?.id {
             0 => Err(SchedulerError::Refused("it allocated the id 0".to_owned())),
             id => Ok(id),
         }
@@ -151,18 +148,15 @@ impl SchedulerClient {
 
     /// Registers this store.
     pub(crate) async fn put_store(&self, store: metapb::Store) -> Result<(), SchedulerError> {
-        let request = PutStoreRequest { header: self.header(), store: Some(store) };
-        let rpc = |channel| async move { PdClient::new(channel).put_store(request).await };
-        self.call(rpc).await.map(drop)
+        let request = PutStoreRequest { store: Some(store), ..Default::default() };
+        self.send(request).await.map(drop)
     }
 
     /// The initial regions that have a peer on this store, if they are planned yet.
     pub(crate) async fn initial_regions(&self) -> Result<InitialRegionsResponse, SchedulerError> {
         let store_id = self.store_id.get();
-        let request = InitialRegionsRequest { header: self.header(), store_id };
-        let rpc =
-            |channel| async move { BootstrapClient::new(channel).initial_regions(request).await };
-        self.call(rpc).await
+        let request = InitialRegionsRequest { store_id, ..Default::default() };
+        self.send(request).await
     }
 
     /// Whether this store may start from a data directory that knows these starts.
@@ -170,12 +164,9 @@ impl SchedulerClient {
         &self,
         incarnations: Vec<u64>,
     ) -> Result<CheckDirectoryResponse, SchedulerError> {
-        let header = self.header();
         let store_id = self.store_id.get();
-        let request = CheckDirectoryRequest { header, store_id, incarnations };
-        let rpc =
-            |channel| async move { BootstrapClient::new(channel).check_directory(request).await };
-        self.call(rpc).await
+        let request = CheckDirectoryRequest { store_id, incarnations, ..Default::default() };
+        self.send(request).await
     }
 
     /// Reports this store's checkpoint and version, and returns the current checkpoint.
@@ -186,17 +177,14 @@ impl SchedulerClient {
     ) -> Result<SchedulerCheckpoint, SchedulerError> {
         report.id_max = report.id_max.max(self.split_id_max.load(Ordering::Relaxed));
         let request = ExchangeCheckpointRequest { header: self.header(), report: Some(report) };
-        let rpc = |channel| async move {
-            BootstrapClient::new(channel).exchange_checkpoint(version.attach_to(request)).await
-        };
+        let rpc = |channel| ExchangeCheckpointRequest::send(version.attach_to(request), channel);
         let checkpoint = self.call(rpc).await?.checkpoint;
         checkpoint.ok_or_else(|| SchedulerError::Refused("it sent no checkpoint".to_owned()))
     }
 
     async fn get_store(&self, id: StoreId) -> Result<GetStoreResponse, SchedulerError> {
-        let request = GetStoreRequest { header: self.header(), store_id: id.get() };
-        let rpc = |channel| async move { PdClient::new(channel).get_store(request).await };
-        self.call(rpc).await
+        let request = GetStoreRequest { store_id: id.get(), ..Default::default() };
+        self.send(request).await
     }
 
     /// Whether the last heartbeat of a store has reported any region.
@@ -228,9 +216,8 @@ impl SchedulerClient {
 
     /// All stores but tombstones.
     pub(crate) async fn stores(&self) -> Result<Vec<metapb::Store>, SchedulerError> {
-        let request = GetAllStoresRequest { header: self.header(), exclude_tombstone_stores: true };
-        let rpc = |channel| async move { PdClient::new(channel).get_all_stores(request).await };
-        let response = self.call(rpc).await?;
+        let request = GetAllStoresRequest { exclude_tombstone_stores: true, ..Default::default() };
+        let response = self.send(request).await?;
         Ok(response.stores.into_iter().map(metapb::Store::with_known_address).collect())
     }
 
@@ -239,9 +226,8 @@ impl SchedulerClient {
         &self,
         stats: StoreStats,
     ) -> Result<StoreHeartbeatResponse, SchedulerError> {
-        let request = StoreHeartbeatRequest { header: self.header(), stats: Some(stats) };
-        let rpc = |channel| async move { PdClient::new(channel).store_heartbeat(request).await };
-        self.call(rpc).await
+        let request = StoreHeartbeatRequest { stats: Some(stats), ..Default::default() };
+        self.send(request).await
     }
 
     /// Allocates ids for the new regions of a split of `region` at `keys`.
@@ -252,13 +238,12 @@ impl SchedulerClient {
     ) -> Result<Vec<SplitId>, SchedulerError> {
         let any_boundary = !keys.iter().all(|key| proto::codec::is_boundary(key));
         let request = AskBatchSplitRequest {
-            header: self.header(),
             region: Some(region),
             split_count: u32::try_from(keys.len()).unwrap_or(u32::MAX),
             any_boundary,
+            ..Default::default()
         };
-        let rpc = |channel| async move { PdClient::new(channel).ask_batch_split(request).await };
-        let response = self.call(rpc).await?;
+        let response = self.send(request).await?;
         let peer_ids = response.ids.iter().flat_map(|split| &split.new_peer_ids);
         self.split_id_max.fetch_max(peer_ids.copied().max().unwrap_or(0), Ordering::Relaxed);
         Ok(response.ids)
@@ -269,9 +254,8 @@ impl SchedulerClient {
         &self,
         regions: Vec<metapb::Region>,
     ) -> Result<(), SchedulerError> {
-        let request = ReportBatchSplitRequest { header: self.header(), regions };
-        let rpc = |channel| async move { PdClient::new(channel).report_batch_split(request).await };
-        self.call(rpc).await.map(drop)
+        let request = ReportBatchSplitRequest { regions, ..Default::default() };
+        self.send(request).await.map(drop)
     }
 
     /// Looks up the region that contains a key, and its leader.
@@ -279,9 +263,8 @@ impl SchedulerClient {
         &self,
         region_key: Bytes,
     ) -> Result<GetRegionResponse, SchedulerError> {
-        let request = GetRegionRequest { header: self.header(), region_key, need_buckets: false };
-        let rpc = |channel| async move { PdClient::new(channel).get_region(request).await };
-        self.call(rpc).await
+        let request = GetRegionRequest { region_key, ..Default::default() };
+        self.send(request).await
     }
 
     /// A timestamp greater than all allocated before this call.
@@ -304,25 +287,21 @@ impl SchedulerClient {
         })
     }
 
-    /// Applies a change to the garbage collection state, if given, and returns the state. `idle`:
-    /// this store has no version that a later safe point would remove.
+    /// Changes the state of garbage collection, and returns it.
     pub(crate) async fn gc(
         &self,
-        change: Option<gc_request::Change>,
-        idle: bool,
+        change: gc_request::Change,
     ) -> Result<GcResponse, SchedulerError> {
-        let request = GcRequest { header: self.header(), change, idle };
-        let rpc = |channel| async move { OperationsClient::new(channel).gc(request).await };
-        self.call(rpc).await
+        self.send(GcRequest { change: Some(change), ..Default::default() }).await
     }
 
     /// The state of garbage collection, and the last safe point that an operator has asked for.
-    pub(crate) async fn gc_state(&self, idle: bool) -> Result<(GcResponse, u64), SchedulerError> {
-        let request = GcRequest { header: self.header(), change: None, idle };
+    pub(crate) async fn gc_state(&self) -> Result<(GcResponse, u64), SchedulerError> {
+        let request = GcRequest { header: self.header(), ..Default::default() };
         let mut requested = None;
         let slot = &mut requested;
         let rpc = |channel| async move {
-            let response = OperationsClient::new(channel).gc(request).await?;
+            let response = GcRequest::send(Request::new(request), channel).await?;
             let value = response.metadata().get(internal::REQUESTED_SAFE_POINT_KEY);
             *slot = value.and_then(|value| value.to_str().ok()?.parse().ok());
             Ok(response)
@@ -333,13 +312,18 @@ impl SchedulerClient {
 
     /// Opens or closes a break in history.
     pub(crate) async fn report_break(&self, request: HistoryRequest) -> Result<(), SchedulerError> {
-        let request = HistoryRequest { header: self.header(), ..request };
-        let rpc = |channel| async move { OperationsClient::new(channel).history(request).await };
-        self.call(rpc).await.map(drop)
+        self.send(request).await.map(drop)
     }
 
     pub(crate) fn header(&self) -> Option<RequestHeader> {
         self.members.header()
+    }
+
+    async fn send<Q: SchedulerCall<Response: HasHeader>>(
+        &self,
+        request: Q,
+    ) -> Result<Q::Response, SchedulerError> {
+        self.call(rpc(request, self.header())).await
     }
 
     async fn call<R: HasHeader, F: Rpc<R>>(

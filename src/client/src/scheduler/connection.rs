@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use internal::internalpb;
 use parking_lot::Mutex;
 use proto::flotillapb;
 use proto::pdpb::{self, ResponseHeader};
@@ -175,3 +176,4 @@ has_header! {
     InitialRegionsResponse, ListOperatorsResponse, ListRegionsResponse, ListStoresResponse,
     RecoverSchedulerResponse, RemoveMemberResponse
 }
+has_header! { internalpb: ClusterOpening, Machines, NodeOrders, UpgradeStatus }

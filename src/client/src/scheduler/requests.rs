@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::channel::mpsc;
 use futures::future::BoxFuture;
+use internal::scheduler_calls::{SchedulerCall, rpc};
 use proto::boundary::BOUNDARY_BYTES_MAX;
 use proto::ids::{RegionId, StoreId};
 use proto::metapb::{Peer, Region, Store};
@@ -94,36 +95,29 @@ impl Scheduler {
 
     async fn region_at(&self, key: Bytes, previous: bool) -> Result<RegionAndLeader, String> {
         let request =
-            &GetRegionRequest { header: self.header(), region_key: key, need_buckets: false };
-        let rpc = |channel| async move {
-            match previous {
-                false => pd(channel).get_region(request.clone()).await,
-                true => pd(channel).get_prev_region(request.clone()).await,
-            }
+            GetRegionRequest { header: self.header(), region_key: key, ..Default::default() };
+        let response = if previous {
+            // Two methods take this request, so the table has only the first.
+            let request = &request;
+            self.call(|channel| async move { pd(channel).get_prev_region(request.clone()).await })
+                .await?
+        } else {
+            self.send(request).await?
         };
-        let response = self.call(rpc).await?;
         Ok(response.region.map(|region| (region, response.leader)))
     }
 
     /// A region by its id.
     pub(crate) async fn region_by_id(&self, id: RegionId) -> Result<RegionAndLeader, String> {
-        let request = GetRegionByIdRequest {
-            header: self.header(),
-            region_id: id.get(),
-            need_buckets: false,
-        };
-        let rpc = |channel| async move { pd(channel).get_region_by_id(request).await };
-        let response = self.call(rpc).await?;
+        let request = GetRegionByIdRequest { region_id: id.get(), ..Default::default() };
+        let response = self.send(request).await?;
         Ok(response.region.map(|region| (region, response.leader)))
     }
 
     /// Allocates an id that is unique in the cluster.
     pub(crate) fn alloc_id(&self) -> BoxFuture<'_, Result<u64, String>> {
         Box::pin(async move {
-            let request = AllocIdRequest { header: self.header() };
-            let rpc = |channel| async move { pd(channel).alloc_id(request).await };
-            let response = self.call(rpc).await?;
-            match response.id {
+            match self.send(AllocIdRequest::default()).await?.id {
                 0 => Err("the scheduler returned id 0".to_owned()),
                 id => Ok(id),
             }
@@ -142,9 +136,8 @@ impl Scheduler {
 
     /// The description of a store.
     pub(crate) async fn store(&self, id: StoreId) -> Result<Option<Store>, String> {
-        let request = GetStoreRequest { header: self.header(), store_id: id.get() };
-        let rpc = |channel| async move { pd(channel).get_store(request).await };
-        let response = self.call(rpc).await?;
+        let request = GetStoreRequest { store_id: id.get(), ..Default::default() };
+        let response = self.send(request).await?;
         Ok(response.store.map(Store::with_known_address))
     }
 
@@ -152,9 +145,8 @@ impl Scheduler {
     pub(crate) fn stores(&self) -> BoxFuture<'_, Result<Vec<Store>, String>> {
         Box::pin(async move {
             let request =
-                GetAllStoresRequest { header: self.header(), exclude_tombstone_stores: true };
-            let rpc = |channel| async move { pd(channel).get_all_stores(request).await };
-            let response = self.call(rpc).await?;
+                GetAllStoresRequest { exclude_tombstone_stores: true, ..Default::default() };
+            let response = self.send(request).await?;
             Ok(response.stores.into_iter().map(Store::with_known_address).collect())
         })
     }
@@ -166,14 +158,13 @@ impl Scheduler {
         limit: u32,
     ) -> BoxFuture<'a, Result<RegionsAndLeaders, String>> {
         Box::pin(async move {
-            let request = &ScanRegionsRequest {
-                header: self.header(),
+            let request = ScanRegionsRequest {
                 start_key: wanted.from.clone(),
                 limit: i32::try_from(limit).unwrap_or(i32::MAX),
                 end_key: wanted.to.clone(),
+                ..Default::default()
             };
-            let rpc = |channel| async move { pd(channel).scan_regions(request.clone()).await };
-            Ok(regions_of(self.call(rpc).await?))
+            Ok(regions_of(self.send(request).await?))
         })
     }
 
@@ -211,6 +202,13 @@ impl Scheduler {
                 scheduler.prefer_leader(&members).await;
             }
         }
+    }
+
+    async fn send<Q: SchedulerCall<Response: HasHeader>>(
+        &self,
+        request: Q,
+    ) -> Result<Q::Response, String> {
+        self.call(rpc(request, self.header())).await
     }
 
     async fn call<R: HasHeader, F: Rpc<R>>(&self, rpc: impl Fn(Channel) -> F) -> Result<R, String> {

@@ -105,7 +105,7 @@ impl Network for GrpcNetwork {
     fn connect(&self, address: &str, requests: UnboundedReceiver<ToWriter>) -> ChannelResponses {
         let client = client_of(address, &self.security);
         let opening = async move {
-            // The follower has reserved the memory of each result before it has sent the call.
+            // The forwarding gateway has reserved the memory of each result before the call.
             let opened = client?.max_decoding_message_size(usize::MAX).forward(requests).await?;
             Ok(opened.into_inner())
         };

@@ -68,8 +68,8 @@ const CUT_OFF_LEAVE_TIMEOUT: Duration = Duration::from_millis(300);
 const FOLLOW_PAUSE: Duration = Duration::from_millis(2);
 const LINK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Serves until `shutdown` resolves. The boxes keep the server's code in this crate, because that
-/// of the caller is optimized less.
+/// Serves until `shutdown` resolves. The boxes keep the server's code in this crate, because the
+/// caller's crate has a lower optimization level.
 pub fn serve(
     config: Config,
     port: Port,
@@ -252,7 +252,8 @@ async fn open(
             let schedulers = &config.schedulers;
             let client = Client::connect_with(schedulers, Settings::default(), as_client).await?;
             let registration = Registration::new(&client, own.clone(), config.main_scheme());
-            // A command that begins later is refused, and the break of an earlier one is seen.
+            // The gateway registers first. A restore or import that begins later is then refused,
+            // and the break of an earlier one is seen.
             let heartbeat = Heartbeat::start(registration, log).await?;
             match open_core(&client, &heartbeat.registration, config, limits, at).await {
                 Ok((gateway, work)) => Ok(Opened { client, heartbeat, gateway, work }),

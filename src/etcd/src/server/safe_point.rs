@@ -4,9 +4,9 @@
 //! transactions if it cannot read the safe point, so a restricted client may read it too.
 
 use client::scheduler::REQUEST_TIMEOUT;
+use internal::scheduler_calls::rpc;
 use proto::SAFE_POINT_KEY;
 use proto::pdpb::GetGcSafePointRequest;
-use proto::pdpb::pd_client::PdClient;
 use tonic::{Response, Status};
 
 use super::service::Service;
@@ -19,9 +19,8 @@ pub(super) fn is_read_by(request: &RangeRequest) -> bool {
 impl Service {
     pub(super) async fn read_safe_point(&self) -> Result<Response<RangeResponse>, Status> {
         let scheduler = self.client.scheduler();
-        let request = GetGcSafePointRequest { header: scheduler.header() };
-        let rpc = |channel| async move { PdClient::new(channel).get_gc_safe_point(request).await };
-        let answer = scheduler.call_any(REQUEST_TIMEOUT, rpc).await;
+        let call = rpc(GetGcSafePointRequest::default(), scheduler.header());
+        let answer = scheduler.call_any(REQUEST_TIMEOUT, call).await;
         let safe_point = answer.map_err(|error| Status::unavailable(error.to_string()))?.safe_point;
         let pair = KeyValue {
             key: SAFE_POINT_KEY.into(),

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use admin::Operations;
 use clap::builder::NonEmptyStringValueParser;
 use proto::flotillapb::balance_request::Action;
 use proto::flotillapb::{BalanceRequest, Balancer};
@@ -45,12 +44,12 @@ pub(crate) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
     };
     let admin = context.admin().await?;
     let request = BalanceRequest {
-        header: admin.header(),
         action: action as i32,
         balancer: balancer.unwrap_or_default(),
         pause_ms: time.map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
+        ..Default::default()
     };
-    let balancers = admin.call(Operations::balance, request).await?.balancers;
+    let balancers = admin.call(request).await?.balancers;
     let header = ["balancer", "state", "running", "made", "sees"];
     context.output.records(&header, balancers.iter().map(record).collect())
 }

@@ -1,7 +1,6 @@
 //! `op ls`, `op cancel`, `op history`: the scheduler's operators, each a plan that changes one
 //! region in steps.
 
-use admin::Operations;
 use proto::flotillapb::CancelOperatorRequest;
 
 use super::format;
@@ -31,14 +30,8 @@ pub(crate) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
         Verb::Ls => admin.operators(false, 0).await?.operators,
         Verb::History { limit } => admin.operators(true, limit).await?.operators,
         Verb::Cancel { region: region_id } => {
-            let request = CancelOperatorRequest { header: admin.header(), region_id };
-            vec![
-                admin
-                    .call(Operations::cancel_operator, request)
-                    .await?
-                    .operator
-                    .unwrap_or_default(),
-            ]
+            let request = CancelOperatorRequest { region_id, ..Default::default() };
+            vec![admin.call(request).await?.operator.unwrap_or_default()]
         }
     };
     context

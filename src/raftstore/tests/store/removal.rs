@@ -407,7 +407,7 @@ fn requests_at_a_destroyed_peer_are_answered() {
     cluster.send(1, StoreMsg::RegionFound { asked: ID.into(), holder });
     cluster.settle();
     assert!(write.take().is_some_and(|outcome| outcome.is_err()));
-    assert!(read.take().is_none_or(|outcome| outcome.is_err()));
+    assert!(read.take().is_some_and(|outcome| outcome.is_err()));
     assert!(cluster.lease_read(1, "k").is_none(), "destroying the peer ends its read delegate");
     assert!(cluster.region(1, ID).is_none());
 }

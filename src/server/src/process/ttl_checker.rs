@@ -51,7 +51,7 @@ impl TtlChecker {
             let Some(ranking) = upkeep.rank(unix_now().0, 0).await else { return };
             let ranked_at = Instant::now();
             let mut pace = Pace::new(&self.diagnostics.info.kv.future_expiries);
-            let mut due = ranking.due.iter();
+            let mut due = ranking.iter();
             while ranked_at.elapsed() < RANKING_TIME
                 && let Some(status) = due.next()
             {

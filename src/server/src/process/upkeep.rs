@@ -23,31 +23,22 @@ pub(super) struct Upkeep {
     pub(super) kind: GarbageKind,
 }
 
-/// The regions that a store leads, at one time.
-pub(super) struct Ranking {
-    /// The regions that are due for a scan, the worst first.
-    pub(super) due: Vec<RegionStatus>,
-    /// Whether any has garbage, or will have without a further write.
-    pub(super) expects_garbage: bool,
-}
-
 impl Upkeep {
-    /// Ranks the regions at the time `now`. Garbage from before `thorough_before` is due however
-    /// little it is. Returns `None` if the store has stopped.
-    pub(super) async fn rank(&self, now: u64, thorough_before: u64) -> Option<Ranking> {
+    /// The regions led here that are due for a scan at the time `now`, the worst first. Garbage from
+    /// before `thorough_before` is due however little it is. Returns `None` if the store has
+    /// stopped.
+    pub(super) async fn rank(&self, now: u64, thorough_before: u64) -> Option<Vec<RegionStatus>> {
         let led = led_regions(store_status(&self.router).await?);
-        let mut expects_garbage = false;
         let mut due = Vec::new();
         for status in led.into_values() {
             let Some(summary) = status.summary else { continue };
             let garbage = summary.garbage(self.kind);
-            expects_garbage |= garbage.earliest().is_some();
             if let Some(priority) = self.priority(garbage, &status, now, thorough_before) {
                 due.push((priority, status));
             }
         }
         due.sort_by_key(|(priority, _)| Reverse(*priority));
-        Some(Ranking { due: due.into_iter().map(|(_, status)| status).collect(), expects_garbage })
+        Some(due.into_iter().map(|(_, status)| status).collect())
     }
 
     fn priority(

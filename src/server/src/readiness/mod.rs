@@ -18,7 +18,7 @@ use std::time::Duration;
 use admission::{Readiness, until_first_success};
 use client::scheduler::CallError;
 use client::{Client, Settings};
-use proto::flotillapb::operations_client::OperationsClient;
+use internal::scheduler_calls::rpc;
 use proto::flotillapb::{
     ConfigRequest, ListRegionsRequest, ListStoresRequest, RegionView, StoreLife,
 };
@@ -34,8 +34,6 @@ const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(1);
 const PAGE_REGIONS: u32 = 4096;
 /// Time for the scheduler to list regions or stores.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
-/// A list of regions with long keys may exceed gRPC's default limit.
-const LIST_BYTES_MAX: usize = 256 << 20;
 
 pub(crate) fn readiness(diagnostics: &DiagnosticsService) -> Readiness {
     let surveyed = diagnostics.clone();
@@ -75,9 +73,7 @@ async fn survey(scheduler: &SchedulerClient) -> Result<Survey, Box<dyn Error + S
     let client = Client::connect_with(&addresses, settings, &scheduler.security).await?;
     let header = scheduler.header();
 
-    let list_stores = |channel| async move {
-        OperationsClient::new(channel).list_stores(ListStoresRequest { header, store_id: 0 }).await
-    };
+    let list_stores = rpc(ListStoresRequest::default(), header);
     let mut stores = client.scheduler().call_leader(LIST_TIMEOUT, list_stores).await?.stores;
     let mut lacking = BTreeMap::new();
     if stores.iter().any(|view| view.lacking_copies_count > 0) {
@@ -96,9 +92,7 @@ async fn delays_second_copy(
     client: &Client,
     header: Option<RequestHeader>,
 ) -> Result<bool, CallError> {
-    let read = |channel| async move {
-        OperationsClient::new(channel).config(ConfigRequest { header, set: Vec::new() }).await
-    };
+    let read = rpc(ConfigRequest::default(), header);
     let items = client.scheduler().call_leader(LIST_TIMEOUT, read).await?.items;
     Ok(!items.iter().any(|item| item.name == "second_copy_delay_ms" && item.value == "0"))
 }
@@ -107,14 +101,10 @@ async fn regions_lacking_copies(
     client: &Client,
     header: Option<RequestHeader>,
 ) -> Result<Vec<RegionView>, CallError> {
-    let mut request = ListRegionsRequest { header, limit: PAGE_REGIONS, ..Default::default() };
+    let mut request = ListRegionsRequest { limit: PAGE_REGIONS, ..Default::default() };
     let mut lacking = Vec::new();
     loop {
-        let asked = &request;
-        let list = |channel| async move {
-            let service = OperationsClient::new(channel);
-            service.max_decoding_message_size(LIST_BYTES_MAX).list_regions(asked.clone()).await
-        };
+        let list = rpc(request.clone(), header);
         let page = client.scheduler().call_leader(LIST_TIMEOUT, list).await?.regions;
         let next_key = page.last().and_then(|view| Some(view.region.as_ref()?.end_key.clone()));
         lacking.extend(page.into_iter().filter(|view| view.lacks_copies));

@@ -34,5 +34,5 @@ pub use self::connection::{
     CALL_TIMEOUT, RESPONSE_BYTES_MAX, connect_lazily, describe, is_store, is_store_at,
 };
 pub use self::error::Error;
-pub use self::schedulers::{Admin, Operations, setting};
+pub use self::schedulers::{Admin, setting};
 pub use self::timestamp_arg::TimestampArg;

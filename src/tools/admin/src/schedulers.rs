@@ -8,23 +8,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::scheduler::{CallError, HasHeader, Rpc, Scheduler};
+use internal::scheduler_calls::{SchedulerCall, rpc};
 use proto::flotillapb::add_operator_request::Wish as OperatorRequest;
 use proto::flotillapb::change_store_request::Change as StoreChange;
 use proto::flotillapb::gc_request::Change;
-use proto::flotillapb::operations_client::OperationsClient;
 use proto::flotillapb::{
     AddOperatorRequest, ChangeStoreRequest, ConfigItem, ConfigRequest, GcRequest, GcResponse,
     HistoryRequest, HistoryResponse, ListOperatorsRequest, ListOperatorsResponse,
     ListRegionsRequest, ListStoresRequest, Operator, RegionView, StoreView,
 };
 use proto::metapb::Region;
-use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{AskBatchSplitRequest, GetMembersResponse, RequestHeader, SplitId};
 use security::Security;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Response, Status};
 
-use crate::connection::{CALL_TIMEOUT, RESPONSE_BYTES_MAX};
+use crate::connection::CALL_TIMEOUT;
 use crate::error::Error;
 
 /// The regions that one call lists. It bounds the memory that a list takes in the scheduler.
@@ -42,9 +40,6 @@ pub struct Admin {
     /// The certificates for connections to schedulers and stores.
     pub security: Security,
 }
-
-/// A connection to the leader.
-pub type Operations = OperationsClient<Channel>;
 
 impl Admin {
     /// Gets the cluster id and all scheduler addresses from the first endpoint that answers.
@@ -89,20 +84,14 @@ impl Admin {
         region: Region,
         count: u32,
     ) -> Result<Vec<SplitId>, Error> {
-        let request = &AskBatchSplitRequest {
-            header: self.header(),
-            region: Some(region),
-            split_count: count,
-            any_boundary: false,
-        };
-        let rpc =
-            |channel| async move { PdClient::new(channel).ask_batch_split(request.clone()).await };
-        Ok(self.call_leader(rpc).await?.ids)
+        let request =
+            AskBatchSplitRequest { region: Some(region), split_count: count, ..Default::default() };
+        Ok(self.call(request).await?.ids)
     }
 
     /// Asks for the state of garbage collection, and for a change if there is one.
     pub async fn gc(&self, change: Option<Change>) -> Result<GcResponse, Error> {
-        self.call(Operations::gc, GcRequest { header: self.header(), change, idle: false }).await
+        self.call(GcRequest { change, ..Default::default() }).await
     }
 
     /// Returns the records of breaks, backups and gateways, after the change that the request asks
@@ -117,23 +106,16 @@ impl Admin {
         Admin { timeout, ..self }
     }
 
-    /// Calls a method of the leader, such as `Operations::balance`. Retries while there is no
-    /// leader or it does not answer.
-    pub async fn call<Q: Clone, R: HasHeader>(
+    /// Sends a request to the leader, and sets its header. Retries while there is no leader or it
+    /// does not answer.
+    pub async fn call<Q: SchedulerCall<Response: HasHeader>>(
         &self,
-        method: impl AsyncFn(&mut Operations, Q) -> Result<Response<R>, Status>,
         request: Q,
-    ) -> Result<R, Error> {
-        let method = &method;
-        let request = &request;
-        let rpc = |channel| async move {
-            let mut client = Operations::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
-            method(&mut client, request.clone()).await
-        };
-        Ok(self.call_leader(rpc).await?)
+    ) -> Result<Q::Response, Error> {
+        Ok(self.call_leader(rpc(request, self.header())).await?)
     }
 
-    /// Like [`Admin::call`], for a method of any service.
+    /// Like [`Admin::call`], for any call, and with the cause of a failure.
     pub(crate) async fn call_leader<R: HasHeader, F: Rpc<R>>(
         &self,
         rpc: impl Fn(Channel) -> F,
@@ -143,13 +125,13 @@ impl Admin {
 
     /// Changes the settings in `set`, and returns all settings.
     pub async fn config(&self, set: Vec<ConfigItem>) -> Result<Vec<ConfigItem>, Error> {
-        Ok(self.call(Operations::config, ConfigRequest { header: self.header(), set }).await?.items)
+        Ok(self.call(ConfigRequest { set, ..Default::default() }).await?.items)
     }
 
     /// Lists the store with this id, or all stores if the id is 0.
     pub async fn stores(&self, store_id: u64) -> Result<Vec<StoreView>, Error> {
-        let request = ListStoresRequest { header: self.header(), store_id };
-        Ok(self.call(Operations::list_stores, request).await?.stores)
+        let request = ListStoresRequest { store_id, ..Default::default() };
+        Ok(self.call(request).await?.stores)
     }
 
     /// Changes a store, and returns its new state.
@@ -158,22 +140,21 @@ impl Admin {
         store_id: u64,
         change: StoreChange,
     ) -> Result<StoreView, Error> {
-        let request = ChangeStoreRequest { header: self.header(), store_id, change: Some(change) };
-        Ok(self.call(Operations::change_store, request).await?.store.unwrap_or_default())
+        let request = ChangeStoreRequest { store_id, change: Some(change), ..Default::default() };
+        Ok(self.call(request).await?.store.unwrap_or_default())
     }
 
     /// Lists the regions that match a filter. A range is read in pages, in key order: if regions
     /// merge meanwhile, the list may have both the result and one of its parts.
-    pub async fn regions(&self, filter: ListRegionsRequest) -> Result<Vec<RegionView>, Error> {
-        let mut request = ListRegionsRequest { header: self.header(), ..filter };
+    pub async fn regions(&self, mut request: ListRegionsRequest) -> Result<Vec<RegionView>, Error> {
         let is_range = request.region_id == 0 && !request.by_key && request.store_id == 0;
         if !is_range || request.limit > 0 {
-            return Ok(self.call(Operations::list_regions, request).await?.regions);
+            return Ok(self.call(request).await?.regions);
         }
         request.limit = PAGE_REGIONS;
         let mut all = Vec::new();
         loop {
-            let mut page = self.call(Operations::list_regions, request.clone()).await?.regions;
+            let mut page = self.call(request.clone()).await?.regions;
             let last = page.get(PAGE_REGIONS as usize - 1).and_then(|view| view.region.as_ref());
             let next_key = last.map(|last| last.end_key.clone());
             all.append(&mut page);
@@ -206,14 +187,14 @@ impl Admin {
         history: bool,
         limit: u32,
     ) -> Result<ListOperatorsResponse, Error> {
-        let request = ListOperatorsRequest { header: self.header(), history, limit };
-        self.call(Operations::list_operators, request).await
+        let request = ListOperatorsRequest { history, limit, ..Default::default() };
+        self.call(request).await
     }
 
     /// Requests a change of regions, and returns the operators that carry it out.
     pub async fn add_operator(&self, wish: OperatorRequest) -> Result<Vec<Operator>, Error> {
-        let request = AddOperatorRequest { header: self.header(), wish: Some(wish) };
-        Ok(self.call(Operations::add_operator, request).await?.operators)
+        let request = AddOperatorRequest { wish: Some(wish), ..Default::default() };
+        Ok(self.call(request).await?.operators)
     }
 }
 

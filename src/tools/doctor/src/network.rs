@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use admin::{Admin, Error, Operations, RESPONSE_BYTES_MAX, connect_lazily, describe};
+use admin::{Admin, Error, RESPONSE_BYTES_MAX, connect_lazily, describe};
 use client::{Client, ClusterStatus, MemberStatus, Settings};
 use proto::flotillapb::diagnostics_client::DiagnosticsClient;
 use proto::flotillapb::locks_client::LocksClient;
@@ -123,8 +123,7 @@ impl Session for Connections {
 }
 
 async fn scheduler_view(admin: &Admin) -> Result<SchedulerView, Error> {
-    let stores = ListStoresRequest { header: admin.header(), store_id: 0 };
-    let listed = admin.call(Operations::list_stores, stores).await?;
+    let listed = admin.call(ListStoresRequest::default()).await?;
     let scheduled = admin.operators(false, 0).await?;
     let by_id = |view: StoreView| (view.store.as_ref().map_or(0, |store| store.id), view);
     Ok(SchedulerView {

@@ -14,7 +14,7 @@
 //! another store begins one. Rounds may be repeated or run twice at the same time.
 //!
 //! The safe point advances in steps of one GC life time, so a version lives for one to two life
-//! times. No round starts while no store has garbage.
+//! times. An idle cluster makes these rounds too, but they read no region that has no locks.
 //!
 //! # What holds the safe point back
 //! A transaction that is alive and older than the life time holds the safe point just below its

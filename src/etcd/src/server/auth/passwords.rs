@@ -97,7 +97,7 @@ impl Passwords {
             return Err(AuthError::WrongPassword.into());
         }
         let cost = self.cost;
-        // The failure counts also if the client does not wait for it.
+        // The failure counts even if the client does not wait for it.
         let comparing = move || {
             let is_right = match hash {
                 Some(hash) => bcrypt::verify(password, &String::from_utf8_lossy(&hash)),

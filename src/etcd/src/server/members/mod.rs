@@ -113,7 +113,7 @@ impl Members {
         self.registration.change(known, &edit_all).await
     }
 
-    /// Lists this gateway, also if an earlier one at its address was removed.
+    /// Lists this gateway, even if an earlier one at its address was removed.
     pub(super) async fn enter(&self) -> Result {
         self.change(&|roster, presence| self.enter_into(roster, presence)).await.map(drop)
     }

@@ -5,7 +5,6 @@
 //! under latches and through the region's log. [`Pace`] decides when the next batch begins.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -34,8 +33,6 @@ const CHECK_ROUNDS: u32 = 5;
 pub(super) struct Collector {
     pub(super) diagnostics: DiagnosticsService,
     pub(super) txn_runner: TxnRunner,
-    /// Whether no later safe point would create garbage, as of the last ranking.
-    pub(super) is_idle: AtomicBool,
 }
 
 impl Collector {
@@ -45,11 +42,6 @@ impl Collector {
 
     pub(super) fn failures(&self) -> &GcFailures {
         &self.diagnostics.info.gc_failures
-    }
-
-    /// Whether a later safe point would remove nothing here.
-    pub(super) fn is_idle(&self) -> bool {
-        self.is_idle.load(Ordering::Relaxed)
     }
 
     /// Returns only if the store has stopped.
@@ -70,9 +62,8 @@ impl Collector {
             let Some(ranking) = upkeep.rank(safe_point.get(), thorough_before).await else {
                 return;
             };
-            self.is_idle.store(!ranking.expects_garbage, Ordering::Relaxed);
             let ranked_at = Instant::now();
-            let is_finished = self.collect(&upkeep, &ranking.due, safe_point, log).await;
+            let is_finished = self.collect(&upkeep, &ranking, safe_point, log).await;
             last_finished = task.filter(|_| is_finished);
             if ranked_at.elapsed() >= RANKING_TIME {
                 state.mark_changed();

@@ -71,11 +71,8 @@ impl GcWorker {
         handlers: &KvHandlers,
         log: &slog::Logger,
     ) -> GcWorker {
-        let collector = Collector {
-            diagnostics: diagnostics.clone(),
-            txn_runner: handlers.txn_runner(),
-            is_idle: false.into(),
-        };
+        let collector =
+            Collector { diagnostics: diagnostics.clone(), txn_runner: handlers.txn_runner() };
         let cluster_client = Arc::new(ClusterClient::new(Arc::clone(scheduler), cluster_id));
         let round = Duration::from_millis(config.gc_round_ms);
         let change_notes = handlers.change_notes();
@@ -103,9 +100,8 @@ impl GcWorker {
         loop {
             tokio::time::sleep(self.round).await;
             self.log_corruption(&mut reported);
-            let idle = self.collector.is_idle();
             // Keep the old state if the call fails.
-            if let Ok((response, requested)) = scheduler.gc_state(idle).await {
+            if let Ok((response, requested)) = scheduler.gc_state().await {
                 self.change_notes.follow(&response.followed_prefixes, started.elapsed());
                 let state = parse_state(&response, requested.into());
                 let gc_resolved = &self.collector.diagnostics.info.gc_resolved;

@@ -109,7 +109,7 @@ impl GcWorker {
         let resolved = resolved.get();
         let stuck = stuck.unwrap_or_default();
         let progress = GcProgress { resolved, held_by, at_ms: 0, stuck };
-        let response = scheduler.gc(Some(Change::Progress(progress)), false).await;
+        let response = scheduler.gc(Change::Progress(progress)).await;
         let response = response.map_err(|error| error.to_string())?;
         slog::info!(self.log, "old locks are resolved, the safe point advances";
             "safe_point" => response.safe_point, "held_by" => held_by);

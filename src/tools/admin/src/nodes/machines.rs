@@ -2,85 +2,57 @@
 
 use client::ClusterStatus;
 use client::scheduler::{CallError, HasHeader};
-use internal::internalpb::nodes_client::NodesClient;
 use internal::internalpb::{
     Absence, ClusterOpening, Fault, ListMachinesRequest, MachineView, Machines, NodeOrders,
     NodeReport, OpeningRequest, RemoveNodeRequest,
 };
+use internal::scheduler_calls::{SchedulerCall, rpc};
 use proto::flotillapb::{RemoveMemberRequest, StoreLife};
-use proto::pdpb::ResponseHeader;
 use security::host_port;
-use tonic::transport::Channel;
-use tonic::{Code, Response, Status};
+use tonic::Code;
 
 use crate::clock::Deadline;
 use crate::error::Error;
-use crate::schedulers::{Admin, Operations};
+use crate::schedulers::Admin;
 
 /// A request has room for this many absences. Those of whole servers come first.
 const ABSENCES_MAX: usize = 50_000;
 
-/// A response, and the header that was taken out of it.
-struct Answer<R>(R, Option<ResponseHeader>);
-
-impl<R> HasHeader for Answer<R> {
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.1.as_ref()
-    }
-}
-
-type Nodes = NodesClient<Channel>;
-
 impl Admin {
     /// Returns `None` if the leader is of a release that keeps no records of nodes.
-    async fn call_nodes<Q: Clone, R, F: Future<Output = Result<Response<R>, Status>>>(
+    async fn call_nodes<Q: SchedulerCall<Response: HasHeader>>(
         &self,
-        method: impl Fn(Nodes, Q) -> F,
         request: Q,
-        header_of: fn(&mut R) -> Option<ResponseHeader>,
-    ) -> Result<Option<R>, Error> {
-        let rpc = |channel| {
-            let call = method(Nodes::new(channel), request.clone());
-            async move {
-                let mut response = call.await?.into_inner();
-                let header = header_of(&mut response);
-                Ok(Response::new(Answer(response, header)))
-            }
-        };
-        match self.call_leader(rpc).await {
+    ) -> Result<Option<Q::Response>, Error> {
+        match self.call_leader(rpc(request, self.header())).await {
             Err(CallError::Status(_, status)) if status.code() == Code::Unimplemented => Ok(None),
-            answer => Ok(Some(answer?.0)),
+            answer => Ok(Some(answer?)),
         }
     }
 
     /// Sends the report of a node. Returns `None` if the leader is too old to take it.
     pub async fn report_node(&self, report: NodeReport) -> Result<Option<NodeOrders>, Error> {
-        let report = NodeReport { header: self.header(), ..report };
-        let method = |mut nodes: Nodes, report| async move { nodes.report(report).await };
-        self.call_nodes(method, report, |orders| orders.header.take()).await
+        self.call_nodes(report).await
     }
 
     /// Tells whom the cluster serves, and with `ends_restore` opens it after a restore.
     pub async fn opening(&self, ends_restore: bool) -> Result<ClusterOpening, Error> {
-        let request = OpeningRequest { header: self.header(), ends_restore };
-        let method = |mut nodes: Nodes, request| async move { nodes.opening(request).await };
-        let opening = self.call_nodes(method, request, |opening| opening.header.take()).await?;
+        let request = OpeningRequest { ends_restore, ..Default::default() };
+        let opening = self.call_nodes(request).await?;
         Ok(opening.unwrap_or(ClusterOpening { has_regions: true, ..ClusterOpening::default() }))
     }
 
     /// Lists the machines, and whether each may fail. Returns `None` if the leader is too old.
     pub async fn machines(&self, absences: Vec<Absence>) -> Result<Option<Machines>, Error> {
-        let request = ListMachinesRequest { header: self.header(), absences };
-        let method = |mut nodes: Nodes, request| async move { nodes.list(request).await };
-        self.call_nodes(method, request, |machines| machines.header.take()).await
+        let request = ListMachinesRequest { absences, ..Default::default() };
+        self.call_nodes(request).await
     }
 
     /// Records that the machine of a store is to leave, unless that is unsafe. The scheduler then
     /// moves its data and its vote, and removes it.
     pub async fn remove_node(&self, store_id: u64, absences: Vec<Absence>) -> Result<(), Error> {
-        let request = RemoveNodeRequest { header: self.header(), store_id, absences };
-        let method = |mut nodes: Nodes, request| async move { nodes.remove(request).await };
-        let answer = self.call_nodes(method, request, |opening| opening.header.take()).await?;
+        let request = RemoveNodeRequest { store_id, absences, ..Default::default() };
+        let answer = self.call_nodes(request).await?;
         answer.map(drop).ok_or_else(too_old)
     }
 
@@ -118,8 +90,8 @@ impl Admin {
 
     /// Asks the group of schedulers to remove a member.
     pub async fn remove_member(&self, member_id: u64) -> Result<(), Error> {
-        let request = RemoveMemberRequest { header: self.header(), member_id };
-        self.call(Operations::remove_member, request).await.map(drop)
+        let request = RemoveMemberRequest { member_id, ..Default::default() };
+        self.call(request).await.map(drop)
     }
 
     /// Waits until the group no longer lists a member.

@@ -8,6 +8,7 @@ use internal::version::{ClusterVersion, UNREPORTED, Version};
 use proto::flotillapb::change_store_request::{Change, Exclude};
 use proto::flotillapb::gc_request::Change::HistoryBreak;
 use proto::flotillapb::majority_recovery_client::MajorityRecoveryClient;
+use proto::flotillapb::operations_client::OperationsClient;
 use proto::flotillapb::store_inventory_client::StoreInventoryClient;
 use proto::flotillapb::{
     ExecuteRecoveryRequest, FenceRequest, HistoryRequest, HistoryResponse, InventoryRequest,
@@ -22,7 +23,7 @@ use tonic::transport::Channel;
 use super::cluster::{Cluster, SchedulerAnswer, StoreAnswer};
 use crate::connection::{RESPONSE_BYTES_MAX, connect_lazily, is_store_at, within};
 use crate::error::Error;
-use crate::schedulers::{Admin, Operations};
+use crate::schedulers::Admin;
 
 /// Time for a surviving store to answer. It reads the logs of all its regions for that.
 const SURVIVOR_TIMEOUT: Duration = Duration::from_secs(30);
@@ -68,7 +69,12 @@ impl Cluster for Admin {
                      {offered}"
                 )));
             }
-            Ok(self.call(Operations::recover_scheduler, request).await?.was_recovered)
+            // This request has no header, because the schedulers are of another cluster yet.
+            let request = &request;
+            let rpc = |channel| async move {
+                OperationsClient::new(channel).recover_scheduler(request.clone()).await
+            };
+            Ok(self.call_leader(rpc).await?.was_recovered)
         })
     }
 

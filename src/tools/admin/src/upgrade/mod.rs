@@ -2,11 +2,10 @@
 
 mod survey;
 
-use client::scheduler::{CallError, HasHeader};
+use client::scheduler::CallError;
 use internal::internalpb::upgrade_client::UpgradeClient;
 use internal::internalpb::{UpgradeRequest, UpgradeStatus};
 use internal::upgrade::Stage;
-use proto::pdpb::ResponseHeader;
 use tonic::Code;
 
 pub use self::survey::too_old_servers;
@@ -20,29 +19,20 @@ enum Call {
     Finish,
 }
 
-struct Answer(UpgradeStatus);
-
-impl HasHeader for Answer {
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.0.header.as_ref()
-    }
-}
-
 async fn ask(admin: &Admin, call: Call) -> Result<UpgradeStatus, Error> {
     let rpc = |channel| async move {
         let request = UpgradeRequest { header: admin.header() };
         let mut client = UpgradeClient::new(channel);
-        let response = match call {
+        match call {
             Call::Status => client.status(request).await,
             Call::Finish => client.finish(request).await,
-        };
-        Ok(response?.map(Answer))
+        }
     };
     match admin.call_leader(rpc).await {
         Err(CallError::Status(_, status)) if status.code() == Code::Unimplemented => {
             Box::pin(survey::status(admin)).await
         }
-        outcome => Ok(outcome?.0),
+        outcome => Ok(outcome?),
     }
 }
 

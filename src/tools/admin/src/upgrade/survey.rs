@@ -8,7 +8,6 @@ use internal::version::{PREVIOUS_RELEASE, Version};
 use proto::escape::show;
 use proto::flotillapb::diagnostics_client::DiagnosticsClient;
 use proto::flotillapb::{HistoryRequest, StoreStatusRequest};
-use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{GetAllStoresRequest, Member};
 use security::host_port;
 use tokio::time::timeout;
@@ -85,9 +84,8 @@ async fn ask_scheduler(admin: &Admin, member: Member) -> ServerVersion {
 
 /// The stores, with the versions that they had when they last registered.
 async fn recorded_stores(admin: &Admin) -> Result<Vec<ServerVersion>, Error> {
-    let request = GetAllStoresRequest { header: admin.header(), exclude_tombstone_stores: true };
-    let rpc = |channel| async move { PdClient::new(channel).get_all_stores(request).await };
-    let stores = admin.call_leader(rpc).await?.stores.into_iter();
+    let request = GetAllStoresRequest { exclude_tombstone_stores: true, ..Default::default() };
+    let stores = admin.call(request).await?.stores.into_iter();
     let servers = stores.map(|store| ServerVersion {
         role: Role::Store.into(),
         name: store.id.to_string(),

@@ -1,0 +1,105 @@
+//! The unary calls of the scheduler, each declared once by its request.
+//!
+//! The client library, the stores and the command line all make their calls from this table. They
+//! differ only in how often they try, which the module `scheduler` of the client explains.
+
+use proto::flotillapb::bootstrap_client::BootstrapClient;
+use proto::flotillapb::operations_client::OperationsClient;
+use proto::pdpb::RequestHeader;
+use proto::pdpb::pd_client::PdClient;
+use tonic::codegen::BoxFuture;
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
+
+use crate::internalpb::nodes_client::NodesClient;
+
+/// A list of regions with long keys exceeds gRPC's default limit.
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
+
+/// A call that is under way.
+pub type Pending<R> = BoxFuture<Response<R>, Status>;
+
+/// The request of a unary call.
+pub trait SchedulerCall: Clone + Send + Sync {
+    /// The message that answers it.
+    type Response;
+
+    /// Replaces the header of the request.
+    fn with_header(self, header: Option<RequestHeader>) -> Self;
+
+    /// Makes the call, with the metadata of the request.
+    fn send(request: Request<Self>, channel: Channel) -> Pending<Self::Response>;
+}
+
+/// Returns a function that sends a copy of the request, with this header, for each attempt.
+pub fn rpc<Q: SchedulerCall>(
+    request: Q,
+    header: Option<RequestHeader>,
+) -> impl Fn(Channel) -> Pending<Q::Response> + Send + Sync {
+    let request = request.with_header(header);
+    move |channel| Q::send(Request::new(request.clone()), channel)
+}
+
+macro_rules! calls {
+    ($client:ident in $package:path: $($method:ident($request:ident) -> $response:ident;)+) => {
+        $(const _: () = {
+            use $package as package;
+
+            impl SchedulerCall for package::$request {
+                type Response = package::$response;
+
+                fn with_header(mut self, header: Option<RequestHeader>) -> Self {
+                    self.header = header;
+                    self
+                }
+
+                fn send(request: Request<Self>, channel: Channel) -> Pending<Self::Response> {
+                    let client = $client::new(channel);
+                    let mut client = client.max_decoding_message_size(RESPONSE_BYTES_MAX);
+                    Box::pin(async move { client.$method(request).await })
+                }
+            }
+        };)+
+    };
+}
+
+calls! { PdClient in proto::pdpb:
+    alloc_id(AllocIdRequest) -> AllocIdResponse;
+    ask_batch_split(AskBatchSplitRequest) -> AskBatchSplitResponse;
+    get_all_stores(GetAllStoresRequest) -> GetAllStoresResponse;
+    get_gc_safe_point(GetGcSafePointRequest) -> GetGcSafePointResponse;
+    get_region(GetRegionRequest) -> GetRegionResponse;
+    get_region_by_id(GetRegionByIdRequest) -> GetRegionResponse;
+    get_store(GetStoreRequest) -> GetStoreResponse;
+    put_store(PutStoreRequest) -> PutStoreResponse;
+    report_batch_split(ReportBatchSplitRequest) -> ReportBatchSplitResponse;
+    scan_regions(ScanRegionsRequest) -> ScanRegionsResponse;
+    store_heartbeat(StoreHeartbeatRequest) -> StoreHeartbeatResponse;
+}
+
+calls! { BootstrapClient in proto::flotillapb:
+    check_directory(CheckDirectoryRequest) -> CheckDirectoryResponse;
+    exchange_checkpoint(ExchangeCheckpointRequest) -> ExchangeCheckpointResponse;
+    initial_regions(InitialRegionsRequest) -> InitialRegionsResponse;
+}
+
+calls! { OperationsClient in proto::flotillapb:
+    add_operator(AddOperatorRequest) -> AddOperatorResponse;
+    balance(BalanceRequest) -> BalanceResponse;
+    cancel_operator(CancelOperatorRequest) -> CancelOperatorResponse;
+    change_store(ChangeStoreRequest) -> ChangeStoreResponse;
+    config(ConfigRequest) -> ConfigResponse;
+    gc(GcRequest) -> GcResponse;
+    history(HistoryRequest) -> HistoryResponse;
+    list_operators(ListOperatorsRequest) -> ListOperatorsResponse;
+    list_regions(ListRegionsRequest) -> ListRegionsResponse;
+    list_stores(ListStoresRequest) -> ListStoresResponse;
+    remove_member(RemoveMemberRequest) -> RemoveMemberResponse;
+}
+
+calls! { NodesClient in crate::internalpb:
+    list(ListMachinesRequest) -> Machines;
+    opening(OpeningRequest) -> ClusterOpening;
+    remove(RemoveNodeRequest) -> ClusterOpening;
+    report(NodeReport) -> NodeOrders;
+}
