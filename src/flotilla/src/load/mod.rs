@@ -1,9 +1,9 @@
 //! `load`: writes many records from a file or stdin, or generated ones.
 //!
-//! One thread reads and parses the input. Each record goes to one of several writers, chosen by the
-//! hash of its key; the writers send batches concurrently. So records with the same key are written
-//! in the order of the input, and the last one wins. All queues are bounded. Batches are retried
-//! until `--timeout` (here 60 s by default), for example while a leader is elected.
+//! One thread reads and parses the input, a bounded window ahead. The records of a window are
+//! sorted into batches (`window`), which are sent concurrently (`writer`). Records with the same
+//! key are written in the order of the input, and the last one wins. Batches are retried until
+//! `--timeout` (here 60 s by default), for example while a leader is elected.
 //!
 //! The reader decodes the text, splits it into records with the crate `input`, and checks their
 //! size, so that an invalid one is reported with its line.
@@ -15,6 +15,7 @@ mod generate;
 mod placement;
 mod progress;
 mod source;
+mod window;
 mod writer;
 
 use input::records;
@@ -98,11 +99,15 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     };
     let writers = args.concurrency.into();
     let batch_records = args.batch as usize;
-    let limits = writer::Limits { writers, batch_records };
-    let writers =
-        writer::Writers::start(&db, context.space(None), &context.guard, &limits, &progress);
+    let writer = writer::Writer {
+        db,
+        space: context.space(None),
+        guard: context.guard.clone(),
+        limits: window::Limits { writers, batch_records },
+        progress: progress.clone(),
+    };
     let source = args.input.name();
-    let loading = writers.feed(records, prefix, args.skip_bad, source.to_owned());
+    let loading = writer.feed(records, prefix, args.skip_bad, source.to_owned());
     let outcome = tokio::select! {
         outcome = loading => outcome,
         _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted),
