@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import re
 import subprocess
 import threading
@@ -27,6 +28,9 @@ VALUE_BYTES = 1000
 PREFIXES = ["data/0/", "data/1/", "data/2/"]
 KINDS: list[list[str]] = [[], ["--txn"]]
 REQUESTS = 10_000
+# A quiet store begins its compactions within this time. Stores that write less than this to files are at rest.
+REST_SECONDS = 25
+REST_BYTES_MAX = 8 * MIB
 # Only a run that fails waits this long.
 STEP_SECONDS_MAX = 3600
 
@@ -96,12 +100,38 @@ class Trial:
     def timestamp(self) -> int:
         return int(self.cluster.json("tso")["timestamp"])
 
+    def costs_so_far(self) -> dict[Process, Cost]:
+        return {process: cost_so_far(process.child.pid) for process in self.processes()}
+
+    def costs_after_compactions(self) -> dict[Process, Cost]:
+        """Waits until the stores have stopped rewriting their files, and returns the costs up to that moment.
+
+        A small store puts most compactions off until it is quiet, and a large one cannot. Without this wait, only the
+        large run would pay for them, and partly in a later step.
+        """
+        written_bytes = -math.inf
+        costs = self.costs_so_far()
+        rest_began = time.monotonic()
+
+        def have_rested() -> bool:
+            nonlocal written_bytes, costs, rest_began
+            written_now = self.metric("engine_(?:raw|default|write)_file_bytes")
+            if written_now > written_bytes + REST_BYTES_MAX:
+                written_bytes = written_now
+                costs = self.costs_so_far()
+                rest_began = time.monotonic()
+            return time.monotonic() - rest_began >= REST_SECONDS
+
+        self.wait_until("the compactions have ended", have_rested)
+        return costs
+
     @contextmanager
-    def measuring(self, name: str, units: Callable[[], float]) -> Iterator[None]:
+    def measuring(self, name: str, units: Callable[[], float], with_compactions: bool = False) -> Iterator[None]:
         """Records what the processes that run at the end of the block have used during it."""
-        before = {process: cost_so_far(process.child.pid) for process in self.processes()}
+        before = self.costs_so_far()
         yield
-        used = [cost_so_far(process.child.pid) - before.get(process, Cost()) for process in self.processes()]
+        after = self.costs_after_compactions() if with_compactions else self.costs_so_far()
+        used = [cost - before.get(process, Cost()) for process, cost in after.items()]
         self.record(name, sum(used, Cost()).per(units()))
 
     def record(self, name: str, cost: Cost) -> None:
@@ -138,12 +168,12 @@ class Trial:
         return [store for store in self.cluster.json("store", "ls") if store["address"] in addresses]
 
     def metric(self, name: str) -> float:
-        """The sum over the running stores."""
+        """The sum of the counters that match `name`, over the running stores."""
         total = 0.0
         for store in self.servers():
             if store.role == "store":
                 with request(store.address, "/metrics") as page:
-                    values = re.findall(rf"(?m)^flotilla_{name}(?:_total)?(?:{{.*}})? (\S+)$", page.read().decode())
+                    values = re.findall(rf"(?m)^flotilla_{name}_total(?:{{.*}})? (\S+)$", page.read().decode())
                 total += sum(map(float, values))
         return total
 
@@ -159,7 +189,7 @@ class Trial:
 
     def load(self) -> None:
         rows = [f"--generate={self.rows_per_prefix}", f"--value-bytes={VALUE_BYTES}"]
-        with self.measuring("a loaded MB", lambda: self.data_bytes / 1e6):
+        with self.measuring("a loaded MB", lambda: self.data_bytes / 1e6, with_compactions=True):
             for kind in KINDS:
                 for prefix in PREFIXES:
                     self.long_command("load", *rows, f"--key-prefix={prefix}", *kind)
@@ -213,7 +243,11 @@ class Trial:
     @contextmanager
     def measuring_snapshots(self, name: str) -> Iterator[None]:
         before = self.metric("snapshot_bytes_received")
-        with self.measuring(name, lambda: (self.metric("snapshot_bytes_received") - before) / 1e6):
+
+        def received_megabytes() -> float:
+            return (self.metric("snapshot_bytes_received") - before) / 1e6
+
+        with self.measuring(name, received_megabytes, with_compactions=True):
             yield
 
     def grow(self) -> None:
