@@ -65,6 +65,25 @@ async fn a_follower_forwards_all_requests_to_the_leader() {
     assert!(refused.header.unwrap().error.unwrap().message.contains("cluster 5"));
 }
 
+/// Otherwise each would take a second file descriptor there, and a share of the leader's memory.
+#[tokio::test]
+async fn the_connections_of_a_client_share_one_to_the_leader() {
+    const CONNECTIONS: usize = 100;
+    let group = Group::start(3).await;
+    let header = group.header().await;
+    let follower = group.followers().await[0];
+    let before = group.connections_from(follower);
+    let mut clients: Vec<_> = (0..CONNECTIONS).map(|_| group.pd(follower)).collect();
+    for client in &mut clients {
+        assert!(
+            client.alloc_id(pdpb::AllocIdRequest { header }).await.unwrap().into_inner().id > 0
+        );
+    }
+    // Members also connect for their own calls.
+    let made = group.connections_from(follower) - before;
+    assert!(made < CONNECTIONS / 2, "{made} connections");
+}
+
 #[tokio::test]
 async fn a_stream_through_a_follower_works_and_ends_with_the_leader() {
     let mut group = Group::start(3).await;

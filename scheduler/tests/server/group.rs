@@ -2,7 +2,7 @@
 
 use std::net::TcpListener as StdListener;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use engine::mem::MemEngine;
@@ -80,6 +80,7 @@ struct Proxy {
     to: usize,
     port: u16,
     open: watch::Sender<bool>,
+    accepted: Arc<AtomicUsize>,
 }
 
 /// All members, numbered from 0.
@@ -275,6 +276,12 @@ impl Group {
         format!("127.0.0.1:{}", self.members[at].port)
     }
 
+    /// The connections that a member has ever made to the others.
+    pub(crate) fn connections_from(&self, at: usize) -> usize {
+        let outgoing = self.proxies.iter().filter(|proxy| proxy.from == at);
+        outgoing.map(|proxy| proxy.accepted.load(Ordering::Relaxed)).sum()
+    }
+
     pub(crate) fn channel(&self, at: usize) -> Channel {
         let endpoint = Endpoint::from_shared(format!("http://{}", self.address(at))).unwrap();
         endpoint.connect_timeout(Duration::from_secs(1)).connect_lazy()
@@ -401,12 +408,15 @@ async fn proxy(from: usize, to: usize, target: u16) -> Proxy {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let (open, watch) = watch::channel(true);
+    let accepted = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&accepted);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
+            counter.fetch_add(1, Ordering::Relaxed);
             tokio::spawn(forward(stream, target, watch.clone()));
         }
     });
-    Proxy { from, to, port, open }
+    Proxy { from, to, port, open, accepted }
 }
 
 async fn forward(mut near: TcpStream, target: u16, mut open: watch::Receiver<bool>) {

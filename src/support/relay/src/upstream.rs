@@ -1,6 +1,6 @@
 //! The connections on which calls are passed on.
 //!
-//! They belong to the connection of the caller, and end with it. So a caller that does not read its
+//! They belong to one caller, and end when it has gone. So a caller that does not read its
 //! responses uses up nobody else's flow control window. They use hyper without tonic's channel,
 //! which does not tell whether a failed call has been sent.
 //!
@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use admission::{Caller, CallerId, ConnectionKind};
-use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
+use futures::{FutureExt, TryFutureExt};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
@@ -52,15 +52,15 @@ impl From<Failure> for Status {
 type Connecting = Shared<BoxFuture<'static, Result<SendRequest<Body>, String>>>;
 
 /// Whose rights and limits the target applies to the calls of a connection.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Identity {
     Caller,
     ThisServer,
 }
 
-/// The connections of one caller's connection, by address.
+/// The connections for one caller, by address.
 #[derive(Default)]
-struct Connections(Mutex<BTreeMap<(String, Identity), Connecting>>);
+struct Connections(Mutex<BTreeMap<String, Connecting>>);
 
 /// An open connection to a server, for the calls of one caller.
 pub struct Upstream {
@@ -97,12 +97,17 @@ impl Upstream {
         security: &Security,
     ) -> Result<Upstream, Failure> {
         let connecting = {
-            let mut connections = caller.attachment::<Connections>().0.lock();
-            connections.retain(|_, connecting| match connecting.peek() {
-                Some(connected) => connected.as_ref().is_ok_and(|sender| !sender.is_closed()),
+            let connections: &Connections = match identity {
+                Identity::Caller => caller.attachment(),
+                // The target takes each of these connections for a caller, with a share of its own.
+                Identity::ThisServer => caller.shared_attachment(),
+            };
+            let mut connections = connections.0.lock();
+            connections.retain(|_, connecting| match outcome_so_far(connecting) {
+                Some(connected) => connected.is_ok_and(|sender| !sender.is_closed()),
                 None => true,
             });
-            let entry = connections.entry((address.to_owned(), identity)).or_insert_with(|| {
+            let entry = connections.entry(address.to_owned()).or_insert_with(|| {
                 let (security, kind) = match (identity, caller.client_id()) {
                     (Identity::Caller, _) => {
                         (security.on_behalf_of(caller.principal()), ConnectionKind::Client)
@@ -110,7 +115,10 @@ impl Upstream {
                     (_, CallerId::Server(_)) => (security.clone(), ConnectionKind::Server),
                     _ => (security.clone(), ConnectionKind::Forwarded),
                 };
-                connect(address.to_owned(), security, kind).boxed().shared()
+                // The attempt goes on if this call is cancelled. Otherwise it would use up its time
+                // unpolled, and fail the next call.
+                let attempt = tokio::spawn(connect(address.to_owned(), security, kind));
+                attempt.unwrap_or_else(|ended| Err(ended.to_string())).boxed().shared()
             });
             entry.clone()
         };
@@ -141,6 +149,11 @@ impl Upstream {
         let reason = format!("the call to {} has failed: {}", self.authority, error.into_error());
         Err(if unsent.is_some() { Failure::NotSent(reason) } else { Failure::Undetermined(reason) })
     }
+}
+
+/// An attempt may have ended after the last call has stopped waiting for it.
+fn outcome_so_far(connecting: &Connecting) -> Option<Result<SendRequest<Body>, String>> {
+    connecting.clone().now_or_never()
 }
 
 async fn connect(

@@ -9,12 +9,13 @@ mod results;
 pub(crate) mod retries;
 pub(crate) mod traffic;
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use metrics::Metric;
@@ -144,6 +145,7 @@ impl Accounts {
             calls: 0.into(),
             rate: Rate::default(),
             reader_writes: Rate::default(),
+            attachment: Attachment::default(),
             shared: self.shared.clone(),
         });
         open.insert(id, account.clone());
@@ -190,6 +192,17 @@ impl Accounts {
     }
 }
 
+/// State that a service keeps with a connection or an account. A process uses one type for it.
+#[derive(Default)]
+pub(crate) struct Attachment(OnceLock<Box<dyn Any + Send + Sync>>);
+
+impl Attachment {
+    pub(crate) fn get<T: Any + Default + Send + Sync>(&self) -> &T {
+        let attached = self.0.get_or_init(|| Box::new(T::default()));
+        attached.downcast_ref().expect("all attachments have one type")
+    }
+}
+
 pub(crate) struct Account {
     pub(crate) id: CallerId,
     pub(crate) limits: CallerLimits,
@@ -202,6 +215,7 @@ pub(crate) struct Account {
     pub(crate) calls: AtomicUsize,
     rate: Rate,
     reader_writes: Rate,
+    pub(crate) attachment: Attachment,
     pub(crate) shared: Arc<Shared>,
 }
 

@@ -14,7 +14,7 @@ use super::link_body::LinkBody;
 use super::messages::limit_body;
 use super::response::ResponseBody;
 use super::schema::{Framing, Method, Schema};
-use crate::account::{Account, CallerId};
+use crate::account::Account;
 use crate::connection::caller::{Caller, ConnectionKind};
 use crate::refusals::Exceeded;
 
@@ -22,11 +22,6 @@ use crate::refusals::Exceeded;
 pub const FORWARD_KEY: &str = "tikv-forwarded-host";
 
 impl Caller {
-    /// Whose limits apply to a call of this path.
-    pub fn id(&self, path: &str) -> &CallerId {
-        &self.account(path).id
-    }
-
     /// Servers of earlier versions do not mark their connections, so the path counts too.
     fn account(&self, path: &str) -> &Arc<Account> {
         let of_server = self.0.server_account.as_ref().filter(|_| is_for_servers(path));

@@ -28,7 +28,7 @@ use super::{Connection, handshake};
 use crate::account::memory::MemoryLimits;
 use crate::account::progress::CHECK_INTERVAL;
 use crate::account::traffic::Traffic;
-use crate::account::{Account, Accounts, CallerId};
+use crate::account::{Account, Accounts, Attachment, CallerId};
 use crate::clock_watch::ClockWatch;
 use crate::open_files::OpenFiles;
 use crate::refusals::{Exceeded, Refusals};
@@ -331,7 +331,7 @@ impl Acceptor {
             server_account,
             flags: 0.into(),
             reads_safe_point: false.into(),
-            attachment: OnceLock::new(),
+            attachment: Attachment::default(),
         })))
     }
 

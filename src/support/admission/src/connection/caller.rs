@@ -7,8 +7,8 @@
 use std::any::Any;
 use std::fmt::{self, Display};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use security::{CertificateInfo, Principal, Rights, Role};
 use tonic::Status;
@@ -16,7 +16,7 @@ use tonic::transport::Endpoint;
 
 use crate::account::memory::Reservation;
 use crate::account::traffic::Traffic;
-use crate::account::{Account, CallerId};
+use crate::account::{Account, Attachment, CallerId};
 use crate::refusals::Refusals;
 
 /// The other end of a connection. Every request carries it as an extension.
@@ -37,7 +37,7 @@ pub(crate) struct CallerInfo {
     pub(crate) flags: AtomicU8,
     /// Whether the connection has read the safe point at a node, as TiKV's client for Go does.
     pub(crate) reads_safe_point: AtomicBool,
-    pub(crate) attachment: OnceLock<Box<dyn Any + Send + Sync>>,
+    pub(crate) attachment: Attachment,
 }
 
 impl Caller {
@@ -85,8 +85,12 @@ impl Caller {
 
     /// State that lives as long as the connection. A process uses only one type for it.
     pub fn attachment<T: Any + Default + Send + Sync>(&self) -> &T {
-        let attached = self.0.attachment.get_or_init(|| Box::new(T::default()));
-        attached.downcast_ref().expect("all attachments have one type")
+        self.0.attachment.get()
+    }
+
+    /// Like [`Caller::attachment`], but all connections with this [`Caller::client_id`] share it.
+    pub fn shared_attachment<T: Any + Default + Send + Sync>(&self) -> &T {
+        self.0.traffic.account.attachment.get()
     }
 
     /// Whose limits apply to the calls that any client may make.
