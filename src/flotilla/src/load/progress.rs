@@ -13,46 +13,63 @@ use crate::progress::bar;
 pub(super) struct Progress {
     bar: ProgressBar,
     counters: Arc<Counters>,
-    /// The bar shows records written; otherwise bytes read.
-    counts_records: bool,
+    /// It is never drawn, and counts the bytes that were read. Without it, the bar shows records.
+    input: Option<ProgressBar>,
 }
 
 #[derive(Default)]
 struct Counters {
+    /// The records that were read, valid or not.
+    read: AtomicU64,
     records: AtomicU64,
     bytes: AtomicU64,
     skipped: AtomicU64,
 }
 
 impl Progress {
-    /// Progress by bytes read; without a known length only a spinner.
+    /// Progress by bytes of the input; without a known length only a spinner.
     pub(super) fn for_input(length: Option<u64>) -> Progress {
         let template = match length {
             Some(_) => "{bar:32} {percent:>3}%  {msg}  {binary_bytes_per_sec}  {eta} left",
             None => "{spinner} {msg}  {elapsed}",
         };
-        Progress { bar: bar(length, template), counters: Arc::default(), counts_records: false }
+        Progress {
+            bar: bar(length, template),
+            counters: Arc::default(),
+            input: Some(ProgressBar::hidden()),
+        }
     }
 
     /// Progress by records written.
     pub(super) fn for_records(count: u64) -> Progress {
         let bar = bar(Some(count), "{bar:32} {percent:>3}%  {msg}  {per_sec}  {eta} left");
-        Progress { bar, counters: Arc::default(), counts_records: true }
+        Progress { bar, counters: Arc::default(), input: None }
     }
 
     /// Wraps the input to count the bytes read.
     pub(super) fn reader<R: Read>(&self, input: R) -> impl Read + use<R> {
-        self.bar.wrap_read(input)
+        self.input.clone().unwrap_or_else(ProgressBar::hidden).wrap_read(input)
+    }
+
+    /// Adds a record that was read, and is not written yet.
+    pub(super) fn read_record(&self) {
+        self.counters.read.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Adds acknowledged records.
     pub(super) fn written(&self, records: u64, bytes: u64) {
         let total = self.counters.records.fetch_add(records, Ordering::Relaxed) + records;
         self.counters.bytes.fetch_add(bytes, Ordering::Relaxed);
-        if self.counts_records {
-            self.bar.set_position(total);
-        }
+        self.bar.set_position(self.position(total));
         self.bar.set_message(format!("{} records", HumanCount(total)));
+    }
+
+    /// The input is read far ahead, so of its bytes only the part of the finished records counts.
+    fn position(&self, written: u64) -> u64 {
+        let Some(input) = &self.input else { return written };
+        let finished = written + self.counters.skipped.load(Ordering::Relaxed);
+        let read = self.counters.read.load(Ordering::Relaxed).max(1);
+        (input.position() as f64 * finished as f64 / read as f64) as u64
     }
 
     /// Adds an invalid record that was skipped.
@@ -92,5 +109,22 @@ impl Progress {
             },
             HumanCount(rate),
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bar_follows_the_writes_and_not_the_reader() {
+        let progress = Progress::for_input(Some(400));
+        progress.reader(&[0; 400][..]).read_to_end(&mut Vec::new()).unwrap();
+        (0..4).for_each(|_| progress.read_record());
+        progress.written(1, 90);
+        assert_eq!(progress.bar.position(), 100);
+        progress.skipped();
+        progress.written(2, 180);
+        assert_eq!(progress.bar.position(), 400);
     }
 }

@@ -49,6 +49,8 @@ impl Writer {
         let (sender, mut queue) = mpsc::unbounded_channel();
         let space = self.space;
         let progress = self.progress.clone();
+        let counter = self.progress.clone();
+        let records = Box::new(records.inspect(move |_| counter.read_record()));
         let reading = tokio::task::spawn_blocking(move || {
             read_all(records, &sender, &prefix, space, |error| match error {
                 RecordError::Bad { .. } if skip_bad => {
