@@ -171,8 +171,8 @@ impl Relay {
         Ok(sent?)
     }
 
-    /// The call is not decoded, so streams work as unary calls do. Neither store counts the commands
-    /// of such a stream against a rate, which is why restricted clients are refused.
+    /// The call is not decoded, so streams work as unary calls do. Neither store counts the
+    /// commands of such a stream against a rate, which is why restricted clients are refused.
     async fn pass_to_named_store(
         self,
         mut request: Request<Body>,
