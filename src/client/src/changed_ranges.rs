@@ -24,8 +24,8 @@ use proto::kvrpcpb::Context;
 use tonic::Code;
 
 use crate::client::Client;
+use crate::connections::Driver;
 use crate::core::Instant;
-use crate::driver::Driver;
 use crate::link::{RESPONSE_BYTES_MAX, identify};
 use crate::watch_range::WatchRange;
 
@@ -160,7 +160,7 @@ impl ChangedRanges {
                 }
                 return;
             } else {
-                self.send(requests, self.driver.stores.known_ids(), question);
+                self.send(requests, self.driver.transport.stores.known_ids(), question);
                 next_repeat = self.driver.now() + REPEAT_INTERVAL;
             }
         }
@@ -168,7 +168,7 @@ impl ChangedRanges {
 
     /// The stores of the cluster. The list is renewed in the background, unless there is none yet.
     async fn all_stores(&mut self) -> Vec<StoreId> {
-        let stores = &self.driver.stores;
+        let stores = &self.driver.transport.stores;
         let known = stores.known_ids();
         if known.is_empty() {
             return stores.ids().await;
@@ -228,7 +228,7 @@ async fn probe(driver: Arc<Driver>, store: StoreId, request: ChangedRangesReques
     let mut pause = PROBE_PAUSE_MIN;
     loop {
         driver.sleep_until(driver.now() + pause).await;
-        if !driver.stores.known_ids().contains(&store)
+        if !driver.transport.stores.known_ids().contains(&store)
             || call(Arc::clone(&driver), store, request.clone()).await.is_ok()
         {
             return;
@@ -239,12 +239,12 @@ async fn probe(driver: Arc<Driver>, store: StoreId, request: ChangedRangesReques
 
 async fn call(driver: Arc<Driver>, store: StoreId, mut request: ChangedRangesRequest) -> Outcome {
     request.context =
-        Some(Context { cluster_id: driver.scheduler.cluster_id(), ..Context::default() });
+        Some(Context { cluster_id: driver.transport.scheduler.cluster_id(), ..Context::default() });
     let send = async |channel| {
         let client = ChangesClient::with_interceptor(channel, identify);
         client.max_decoding_message_size(RESPONSE_BYTES_MAX).changed_ranges(request).await
     };
-    let answer = async { driver.stores.link(store).await.ok()?.call(send).await };
+    let answer = async { driver.transport.stores.link(store).await.ok()?.call(send).await };
     let answer = tokio::time::timeout(WAIT_MAX, answer).await.ok().flatten();
     match answer.ok_or(Failure::Unavailable)?.map(tonic::Response::into_inner) {
         Ok(answer) if answer.region_error.is_some() => Err(Failure::Unavailable),

@@ -11,9 +11,9 @@ use proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use proto::metapb::{Peer, Region};
 use security::Security;
 
+use crate::connections::{Connections, Driver};
 use crate::core::txn::physical_ms;
 use crate::core::{Mutation, Pair, Reply, Request, Settings, WriteMode};
-use crate::driver::Driver;
 use crate::error::{Error, Result};
 use crate::scheduler::Scheduler;
 
@@ -40,7 +40,7 @@ impl Client {
     ) -> Result<Client> {
         let scheduler = Arc::new(Scheduler::connect(endpoints, security).await?);
         tokio::spawn(Scheduler::follow_members(Arc::downgrade(&scheduler)));
-        let driver = Arc::new(Driver::new(scheduler, settings));
+        let driver = Arc::new(Driver::new(Connections::new(scheduler), settings));
         Ok(Client { driver, settings })
     }
 
@@ -63,19 +63,20 @@ impl Client {
     /// family. That holds for all calls but `append`, and only in the default write mode.
     #[doc(hidden)]
     pub fn in_column_family(&self, cf: RawCf) -> Client {
-        let mut driver = Driver::new(Arc::clone(&self.driver.scheduler), self.settings);
+        let connections = Connections::new(Arc::clone(&self.driver.transport.scheduler));
+        let mut driver = Driver::new(connections, self.settings);
         driver.raw_cf = cf;
         Client { driver: Arc::new(driver), settings: self.settings }
     }
 
     /// The connection to the schedulers, for calls that this type does not offer.
     pub fn scheduler(&self) -> &Scheduler {
-        &self.driver.scheduler
+        &self.driver.transport.scheduler
     }
 
     /// Gets the descriptions of all stores that have not been removed.
     pub async fn stores(&self) -> Result<Vec<proto::metapb::Store>> {
-        self.driver.scheduler.stores().await.map_err(Error::Unreachable)
+        self.driver.transport.scheduler.stores().await.map_err(Error::Unreachable)
     }
 
     /// Reads the value of a key.
@@ -228,7 +229,7 @@ impl Client {
     /// was returned before this call. The upper bits are milliseconds since 1970, the lowest 18
     /// bits a counter.
     pub async fn timestamp(&self) -> Result<u64> {
-        self.driver.tso.next(self.settings.budget).await
+        self.driver.transport.tso.next(self.settings.budget).await
     }
 
     /// Refuses a timestamp of the caller that lies in the future.
@@ -247,7 +248,7 @@ impl Client {
     /// dropped before its end. Without a handler they are printed to standard error. Applies to all
     /// clones of this client.
     pub fn on_notice(&self, handler: impl Fn(&str) + Send + Sync + 'static) {
-        self.driver.background.set_handler(Arc::new(handler));
+        self.driver.transport.background.set_handler(Arc::new(handler));
     }
 
     /// Waits until no background task of this client or a clone is running: commits and rollbacks
@@ -257,7 +258,7 @@ impl Client {
     pub async fn wait_for_background_tasks(&self, timeout: Duration) -> bool {
         let all = async {
             self.release_barrier().await;
-            self.driver.background.until_idle().await;
+            self.driver.transport.background.until_idle().await;
         };
         tokio::time::timeout(timeout, all).await.is_ok()
     }
@@ -266,27 +267,27 @@ impl Client {
     /// needed it have ended. Otherwise that takes some seconds, or a minute if the process exits.
     /// Makes no call if there is no barrier.
     pub async fn release_barrier(&self) {
-        self.driver.readers.release_unused().await;
+        self.driver.transport.readers.release_unused().await;
     }
 
     /// The cluster's id.
     pub fn cluster_id(&self) -> u64 {
-        self.driver.scheduler.cluster_id()
+        self.driver.transport.scheduler.cluster_id()
     }
 
     /// Looks up a region and its leader by id at the scheduler.
     pub async fn region(&self, id: RegionId) -> Result<Option<(Region, Option<Peer>)>> {
-        self.driver.scheduler.region_by_id(id).await.map_err(Error::Unreachable)
+        self.driver.transport.scheduler.region_by_id(id).await.map_err(Error::Unreachable)
     }
 
     /// Gets all regions and their leaders from the scheduler, in key order.
     pub async fn regions(&self) -> Result<Vec<(Region, Option<Peer>)>> {
-        self.driver.scheduler.all_regions().await.map_err(Error::Unreachable)
+        self.driver.transport.scheduler.all_regions().await.map_err(Error::Unreachable)
     }
 
     /// Gets the description of a store, with its address, from the scheduler.
     pub async fn store(&self, id: StoreId) -> Result<Option<proto::metapb::Store>> {
-        self.driver.scheduler.store(id).await.map_err(Error::Unreachable)
+        self.driver.transport.scheduler.store(id).await.map_err(Error::Unreachable)
     }
 }
 

@@ -13,7 +13,8 @@ use crate::core::batch::{self, Batch, PartOutput};
 use crate::core::raw_extension::{RawExtension, SwapTimes};
 use crate::core::route_key::successor;
 use crate::core::scan::{Next, Scan};
-use crate::core::{Mutation, Pair, Reply, Request, WriteMode};
+use crate::core::{Mutation, Pair, Reply, Request, Settings, WriteMode};
+use crate::driver::{Driver, Transport};
 use crate::error::{Error, Result};
 use crate::scanner::ScanOptions;
 
@@ -174,12 +175,12 @@ impl EntryScanner {
             let request = Request::Scan(page.clone());
             let mut extension = RawExtension::new(self.cf);
             extension.is_bulk = self.scan.scanned.is_bulk();
-            let (pairs, expiries) = match self.client.read_from(extension, request).await? {
+            let (pairs, expiries) = match driver.read_from(extension, request, settings).await? {
                 (PartOutput::Reply(Reply::Pairs(pairs)), expiries) => (pairs, expiries),
                 (PartOutput::Reply(other), _) => return Err(other.unexpected()),
                 (PartOutput::Regroup, _) => continue,
             };
-            let entries = self.client.with_expiries(self.cf, pairs.clone(), expiries).await?;
+            let entries = driver.with_expiries(self.cf, pairs.clone(), expiries, settings).await?;
             self.scan.on_page(&page, &pairs);
             if !entries.is_empty() {
                 return Ok(Some(entries));
@@ -188,15 +189,15 @@ impl EntryScanner {
     }
 }
 
-impl Client {
+impl<T: Transport> Driver<T> {
     async fn read_from(
         &self,
         mut extension: RawExtension,
         request: Request,
+        settings: &Settings,
     ) -> Result<(PartOutput, Vec<u64>)> {
-        let Client { driver, settings } = self;
-        let deadline = driver.deadline(settings);
-        let output = driver.run_extended(Arc::new(request), settings, deadline, &mut extension);
+        let deadline = self.deadline(settings);
+        let output = self.run_extended(Arc::new(request), settings, deadline, &mut extension);
         Ok((output.await?, extension.expiries))
     }
 
@@ -206,23 +207,29 @@ impl Client {
         cf: RawCf,
         pairs: Vec<Pair>,
         expiries: Vec<u64>,
+        settings: &Settings,
     ) -> Result<Vec<Entry>> {
         if expiries.len() == pairs.len() {
             let entry = |((key, value), expires_at_ms)| Entry { key, value, expires_at_ms };
             return Ok(pairs.into_iter().zip(expiries).map(entry).collect());
         }
-        let reads = stream::iter(pairs).map(|pair| self.read_expiry(cf, pair)).buffered(TTL_READS);
+        let reads = stream::iter(pairs)
+            .map(|pair| self.read_expiry(cf, pair, settings))
+            .buffered(TTL_READS);
         Ok(reads.try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
     }
 
     /// Reads the expiry of a pair. Returns `None` if the key was deleted or has expired since its
     /// page was read.
-    async fn read_expiry(&self, cf: RawCf, (key, value): Pair) -> Result<Option<Entry>> {
-        let expires_at_ms = match self
-            .read_from(RawExtension::new(cf), Request::GetTtl { key: key.clone() })
-            .await?
-            .0
-        {
+    async fn read_expiry(
+        &self,
+        cf: RawCf,
+        (key, value): Pair,
+        settings: &Settings,
+    ) -> Result<Option<Entry>> {
+        let request = Request::GetTtl { key: key.clone() };
+        let (output, _) = self.read_from(RawExtension::new(cf), request, settings).await?;
+        let expires_at_ms = match output {
             PartOutput::Reply(Reply::Ttl(None)) => return Ok(None),
             PartOutput::Reply(Reply::Ttl(Some(0))) => 0,
             PartOutput::Reply(Reply::Ttl(Some(seconds))) => {

@@ -54,24 +54,30 @@ impl Client {
     /// for. Its header is set here. A scheduler before version 0.1.2 keeps no such records: its
     /// response is empty, and nothing changes.
     pub async fn history(&self, request: HistoryRequest) -> Result<HistoryResponse> {
-        let request = HistoryRequest { header: self.driver.scheduler.header(), ..request };
-        self.driver.scheduler.history(request, self.settings.budget).await.map_err(operation_error)
+        let request =
+            HistoryRequest { header: self.driver.transport.scheduler.header(), ..request };
+        self.driver
+            .transport
+            .scheduler
+            .history(request, self.settings.budget)
+            .await
+            .map_err(operation_error)
     }
 
     /// The cluster's version as of the last [`Client::history`]. A scheduler before version 0.1.5
     /// tells none.
     pub fn cluster_version(&self) -> Option<Version> {
-        *self.driver.scheduler.cluster_version.lock()
+        *self.driver.transport.scheduler.cluster_version.lock()
     }
 
     /// The breaks in history, at least as of the last timestamp that this client or one of its
     /// clones has received. It costs no call while the record is unchanged.
     pub async fn breaks(&self) -> Result<Arc<HistoryBreaks>> {
-        if self.driver.tso.known_revision().last().is_none() {
+        if self.driver.transport.tso.known_revision().last().is_none() {
             self.timestamp().await?;
         }
-        let revision = self.driver.tso.known_revision().last().unwrap_or_default();
-        if let Ok(cached) = self.driver.breaks.try_lock()
+        let revision = self.driver.transport.tso.known_revision().last().unwrap_or_default();
+        if let Ok(cached) = self.driver.transport.breaks.try_lock()
             && cached.revision >= revision
         {
             return Ok(Arc::clone(&cached));
@@ -92,7 +98,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn refresh_breaks(&self) -> Result<()> {
         let fetched = self.history(HistoryRequest::default()).await?.breaks.unwrap_or_default();
-        let mut cached = self.driver.breaks.lock().await;
+        let mut cached = self.driver.transport.breaks.lock().await;
         if fetched.revision > cached.revision {
             *cached = Arc::new(fetched);
         }
@@ -102,12 +108,12 @@ impl Client {
     /// The life time of versions as a long reader of this client has last seen it; zero before.
     #[doc(hidden)]
     pub async fn version_life(&self) -> Duration {
-        self.driver.readers.version_life().await
+        self.driver.transport.readers.version_life().await
     }
 
     /// Brings the cache up to a revision. All watches of a client share one call for that.
     async fn fetch_breaks(self, revision: u64) -> Result<Arc<HistoryBreaks>> {
-        let mut cached = self.driver.breaks.lock().await;
+        let mut cached = self.driver.transport.breaks.lock().await;
         if cached.revision < revision
             && let Some(fetched) = self.history(HistoryRequest::default()).await?.breaks
         {
@@ -126,9 +132,9 @@ impl Client {
 
     /// The revision of the breaks against which a read that has just ended must be checked.
     pub(crate) async fn revision_after_read(&self) -> Result<u64> {
-        if !self.driver.tso.known_revision().is_current(self.driver.now()) {
+        if !self.driver.transport.tso.known_revision().is_current(self.driver.now()) {
             self.timestamp().await?;
         }
-        Ok(self.driver.tso.known_revision().last().unwrap_or_default())
+        Ok(self.driver.transport.tso.known_revision().last().unwrap_or_default())
     }
 }

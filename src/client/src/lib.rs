@@ -27,25 +27,25 @@
 //! **Breaks in history.** After a recovery or a destroyed range, watches and snapshots from before
 //! it fail with an error that names it ([`Error::is_history_break`]).
 //!
-//! **Structure.** [`core`] makes all decisions and does no IO; the other modules carry them out
-//! over gRPC.
+//! **Structure.** [`core`] makes all decisions and does no IO. `driver` carries them out through
+//! a transport: `connections`, over gRPC, or that of the simulator.
 
 #![warn(missing_docs)]
 
-mod attempt;
 mod background;
 mod changed_ranges;
 mod client;
 mod clock;
 mod compat;
+mod connections;
 pub mod core;
 pub mod database;
-mod driver;
+#[doc(hidden)]
+pub mod driver;
 mod entries;
 mod error;
 mod history;
 mod link;
-mod machine_run;
 mod maintenance;
 mod raw_changes;
 mod readers;

@@ -112,7 +112,7 @@ impl Client {
             let deadline = driver.deadline(settings);
             let part = Execution::new([Command::DeleteRange(part)], 0, settings, deadline);
             let outcome = driver.drive(part, settings, deadline).await;
-            driver.tso.doubt_revision(driver.now());
+            driver.transport.tso.doubt_revision(driver.now());
             let done = outcome.result?;
             let Some((Command::DeleteRange(done), Answer::DeleteRange(_))) = done.first() else {
                 return Err(Error::Malformed(format!("{done:?} is no answer to a range deletion")));

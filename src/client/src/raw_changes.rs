@@ -11,7 +11,8 @@ use crate::core::batch::PartOutput;
 use crate::core::raw_extension::RawExtension;
 use crate::core::route_key::successor;
 use crate::core::scan::{Next, Scan};
-use crate::core::{Page, Pair, Reply, Request};
+use crate::core::{Page, Pair, Reply, Request, Settings};
+use crate::driver::{Driver, Transport};
 use crate::entries::Entry;
 use crate::error::Result;
 
@@ -46,33 +47,46 @@ impl Client {
         limit: u32,
         query: RawChangesQuery,
     ) -> Result<RawChanges> {
-        let Client { driver, settings } = self;
-        let deadline = driver.deadline(settings);
+        self.driver.raw_changes(cf, (start, end), limit, query, &self.settings).await
+    }
+}
+
+impl<T: Transport> Driver<T> {
+    /// See [`Client::raw_changes`].
+    pub async fn raw_changes(
+        &self,
+        cf: RawCf,
+        (start, end): (Bytes, Bytes),
+        limit: u32,
+        query: RawChangesQuery,
+        settings: &Settings,
+    ) -> Result<RawChanges> {
+        let deadline = self.deadline(settings);
         let scan = Scan::new(start, end.clone(), None);
         // An earlier store ignores `cursor_only`, but returns no key for the limit 0.
         let limit = if query.cursor_only { 0 } else { limit.max(1) };
         let mut extension = RawExtension::for_changes(cf, query);
         loop {
-            let part = match driver.with_core(|core| scan.next(&mut core.regions)) {
+            let part = match self.with_core(|core| scan.next(&mut core.regions)) {
                 Next::Page(page) => Page { limit, ..page },
                 Next::Missing(missing) => {
-                    driver.look_up_for_scan(&missing, settings, deadline).await?;
+                    self.look_up_for_scan(&missing, settings, deadline).await?;
                     continue;
                 }
                 Next::Finished => return Ok(RawChanges { end, ..RawChanges::default() }),
             };
             let request = Arc::new(Request::Scan(part.clone()));
-            let pairs =
-                match driver.run_extended(request, settings, deadline, &mut extension).await? {
-                    PartOutput::Reply(Reply::Pairs(pairs)) => pairs,
-                    PartOutput::Reply(other) => return Err(other.unexpected()),
-                    PartOutput::Regroup => continue,
-                };
+            let pairs = match self.run_extended(request, settings, deadline, &mut extension).await?
+            {
+                PartOutput::Reply(Reply::Pairs(pairs)) => pairs,
+                PartOutput::Reply(other) => return Err(other.unexpected()),
+                PartOutput::Regroup => continue,
+            };
             let page = match extension.changes {
                 Some(page) => *page,
                 None => page_of_plain_scan(&pairs, &part.end),
             };
-            let entries = self.with_expiries(cf, pairs, extension.expiries).await?;
+            let entries = self.with_expiries(cf, pairs, extension.expiries, settings).await?;
             return Ok(RawChanges { entries, page, end: part.end });
         }
     }

@@ -4,7 +4,8 @@ use bytes::Bytes;
 
 use crate::client::{Client, check_bound};
 use crate::core::scan::{Next, Scan};
-use crate::core::{Page, Pair, Reply, Request};
+use crate::core::{Instant, Page, Pair, Reply, Request, Settings};
+use crate::driver::{Driver, Transport};
 use crate::error::{Error, Result};
 
 /// Range and options of a scan.
@@ -61,36 +62,8 @@ impl Scanner {
     pub async fn next_page(&mut self) -> Result<Option<Vec<Pair>>> {
         check_bound(&self.options.start)?;
         check_bound(&self.options.end)?;
-        let Client { driver, settings, .. } = self.client.clone();
-        let deadline = driver.deadline(&settings);
-        loop {
-            let page = match driver.with_core(|core| self.scan.next(&mut core.regions)) {
-                Next::Finished => return Ok(None),
-                Next::Missing(missing) => {
-                    driver.look_up_for_scan(&missing, &settings, deadline).await?;
-                    continue;
-                }
-                Next::Page(page) => page,
-            };
-            let pairs =
-                match driver.run_single(Request::Scan(page.clone()), &settings, deadline).await {
-                    Ok(Some(Reply::Pairs(pairs))) => pairs,
-                    Ok(Some(other)) => return Err(other.unexpected()),
-                    Ok(None) => continue,
-                    // The response would be too large.
-                    Err(Error::Refused(_)) if self.scan.shrink(&page) => continue,
-                    Err(Error::Refused(_)) if !page.keys_only => {
-                        // `None`: the pair was deleted in the meantime, so the page may fit now.
-                        let Some(pairs) = self.large_pair(&page).await? else { continue };
-                        pairs
-                    }
-                    Err(error) => return Err(error),
-                };
-            self.scan.on_page(&page, &pairs);
-            if !pairs.is_empty() {
-                return Ok(Some(pairs));
-            }
-        }
+        let Client { driver, settings } = &self.client;
+        driver.scan_page(&mut self.scan, settings, driver.deadline(settings)).await
     }
 
     /// Reads all remaining pairs into memory.
@@ -101,18 +74,58 @@ impl Scanner {
         }
         Ok(all)
     }
+}
+
+impl<T: Transport> Driver<T> {
+    /// Reads the next pairs of a scan; `None` at the end. The list is never empty.
+    pub async fn scan_page(
+        &self,
+        scan: &mut Scan,
+        settings: &Settings,
+        deadline: Instant,
+    ) -> Result<Option<Vec<Pair>>> {
+        loop {
+            let page = match self.with_core(|core| scan.next(&mut core.regions)) {
+                Next::Finished => return Ok(None),
+                Next::Missing(missing) => {
+                    self.look_up_for_scan(&missing, settings, deadline).await?;
+                    continue;
+                }
+                Next::Page(page) => page,
+            };
+            let pairs = match self.run_single(Request::Scan(page.clone()), settings, deadline).await
+            {
+                Ok(Some(Reply::Pairs(pairs))) => pairs,
+                Ok(Some(other)) => return Err(other.unexpected()),
+                Ok(None) => continue,
+                // The response would be too large.
+                Err(Error::Refused(_)) if scan.shrink(&page) => continue,
+                Err(Error::Refused(_)) if !page.keys_only => {
+                    // `None`: the pair was deleted in the meantime, so the page may fit now.
+                    let Some(pairs) = self.large_pair(&page, settings).await? else { continue };
+                    pairs
+                }
+                Err(error) => return Err(error),
+            };
+            scan.on_page(&page, &pairs);
+            if !pairs.is_empty() {
+                return Ok(Some(pairs));
+            }
+        }
+    }
 
     /// Reads a single pair that is too large for the response of a scan: the key with a scan, then
     /// the value with a get.
-    async fn large_pair(&self, page: &Page) -> Result<Option<Vec<Pair>>> {
-        let Client { driver, settings, .. } = &self.client;
-        let deadline = driver.deadline(settings);
+    async fn large_pair(&self, page: &Page, settings: &Settings) -> Result<Option<Vec<Pair>>> {
         let keys = Request::Scan(Page { keys_only: true, ..page.clone() });
-        let Some(Reply::Pairs(pairs)) = driver.run_single(keys, settings, deadline).await? else {
-            return Ok(None);
-        };
+        let found = self.run_single(keys, settings, self.deadline(settings)).await?;
+        let Some(Reply::Pairs(pairs)) = found else { return Ok(None) };
         let Some((key, _)) = pairs.into_iter().next() else { return Ok(None) };
-        let value = self.client.get(key.clone()).await?;
-        Ok(value.map(|value| vec![(key, value)]))
+        let get = Request::Get { key: key.clone() };
+        match self.run_single(get, settings, self.deadline(settings)).await? {
+            Some(Reply::Value(value)) => Ok(value.map(|value| vec![(key, value)])),
+            Some(other) => Err(other.unexpected()),
+            None => unreachable!("a single key never spans regions"),
+        }
     }
 }

@@ -16,7 +16,8 @@ use proto::ids::StoreId;
 use crate::core::raw_extension::RawExtension;
 use crate::core::wire::{decode, encode_for};
 use crate::core::{Attempt, StoreRequest};
-use crate::link::{Link, LinkError, LinkResult, Pending};
+use crate::driver::NoResponse;
+use crate::link::{Link, LinkResult, Pending};
 use crate::scheduler::Scheduler;
 
 /// How long to wait for the scheduler if an address of the store is already known.
@@ -69,9 +70,9 @@ impl Stores {
         &self,
         request: &StoreRequest,
         extension: Option<&RawExtension>,
-    ) -> Result<Pending, LinkError> {
+    ) -> Result<Pending, NoResponse> {
         let link = self.link(request.peer.store_id.into()).await;
-        let link = link.map_err(|reason| LinkError { sent: false, reason })?;
+        let link = link.map_err(|reason| NoResponse { sent: false, reason })?;
         let mut command = encode_for(self.scheduler.cluster_id(), request);
         if let Some(extension) = extension {
             extension.on_request(&mut command);

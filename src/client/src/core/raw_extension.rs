@@ -32,17 +32,19 @@ impl SwapTimes {
 
 /// The additions to one raw call.
 #[derive(Debug)]
-pub(crate) struct RawExtension {
-    cf: RawCf,
+pub struct RawExtension {
+    /// The column family.
+    pub cf: RawCf,
     /// Whether a scan asks the store not to cache what it reads.
     pub(crate) is_bulk: bool,
     swap_times: Option<SwapTimes>,
     /// The times of expiry in the last response to a scan. Empty if the store is too old to send
     /// them.
-    pub(crate) expiries: Vec<u64>,
-    query: Option<Box<RawChangesQuery>>,
+    pub expiries: Vec<u64>,
+    /// The query that makes a scan return only changes.
+    pub query: Option<Box<RawChangesQuery>>,
     /// The answer to the query in the last response. `None` if the store is too old for it.
-    pub(crate) changes: Option<Box<RawChangesPage>>,
+    pub changes: Option<Box<RawChangesPage>>,
 }
 
 impl RawExtension {

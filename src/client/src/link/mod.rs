@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, StreamExt, stream};
 use parking_lot::Mutex;
 use proto::limits::BATCH_COMMANDS_MAX;
@@ -42,6 +43,7 @@ use tonic::{Code, Status, Streaming};
 use self::unary::call_unary;
 use crate::clock::Clock;
 use crate::core::silence::{Silence, is_dead};
+use crate::driver::{NoResponse, SentRequest};
 
 /// Requests are merged into messages up to this size; a single one may be larger.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
@@ -64,16 +66,7 @@ const LINK_PING_TIMEOUT: Duration = Duration::from_secs(120);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const WINDOW_BYTES: u32 = 8 << 20;
 
-/// Why a request got no response.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LinkError {
-    /// Whether the request may have reached the store.
-    pub(crate) sent: bool,
-    /// Cause for the error message.
-    pub(crate) reason: String,
-}
-
-pub(crate) type LinkResult = Result<ResponseCmd, LinkError>;
+pub(crate) type LinkResult = Result<ResponseCmd, NoResponse>;
 
 /// A handle to the connection, which closes when the last clone is dropped.
 #[derive(Clone, Debug)]
@@ -96,7 +89,7 @@ struct Shared(Arc<Mutex<Outbox>>);
 struct Outbox {
     /// The requests that were not sent yet. The queue is closed and empty when the link is broken.
     waiting: Queue<WaitingRequest>,
-    in_flight: BTreeMap<u64, SentRequest>,
+    in_flight: BTreeMap<u64, RequestInFlight>,
     next_id: u64,
     /// The last request that was taken from the queue, which is in the order of the ids.
     last_taken_id: u64,
@@ -128,7 +121,7 @@ struct WaitingRequest {
 }
 
 #[derive(Debug)]
-struct SentRequest {
+struct RequestInFlight {
     bytes: usize,
     reply: oneshot::Sender<LinkResult>,
 }
@@ -163,14 +156,18 @@ impl Link {
         bytes: usize,
         timeout: Duration,
     ) -> LinkResult {
-        self.clone().start(cmd, bytes)?.response_within(timeout).await
+        let mut sent = self.clone().start(cmd, bytes)?;
+        match tokio::time::timeout(timeout, sent.response()).await {
+            Ok(response) => response,
+            Err(_) => Err(sent.give_up(format!("no answer within {timeout:?}"))),
+        }
     }
 
     /// Queues a request.
-    pub(crate) fn start(self, cmd: RequestCmd, bytes: usize) -> Result<Pending, LinkError> {
+    pub(crate) fn start(self, cmd: RequestCmd, bytes: usize) -> Result<Pending, NoResponse> {
         let (reply, response) = oneshot::channel();
-        let (id, time_to_silence) = self.0.0.push(cmd, bytes, reply)?;
-        Ok(Pending { tracker: Tracker { link: self, id }, response, time_to_silence })
+        let (id, time_to_silence) = self.shared().push(cmd, bytes, reply)?;
+        Ok(Pending { link: self, id, response, time_to_silence })
     }
 
     /// Makes a call beside the stream. Returns `None` if the link breaks before it has a
@@ -179,7 +176,7 @@ impl Link {
         &self,
         call: impl FnOnce(Channel) -> F,
     ) -> Option<F::Output> {
-        let Shared(outbox) = &self.0.0;
+        let Shared(outbox) = self.shared();
         let mut connection = outbox.lock().channel.as_ref()?.subscribe();
         let channel = connection.wait_for(Option::is_some).await.ok()?.clone()?;
         outbox.lock().note_request();
@@ -190,76 +187,58 @@ impl Link {
 
     /// Breaks the link, and fails its requests.
     pub(crate) fn close(&self, reason: &str) {
-        self.0.0.fail_all(reason);
+        self.shared().fail_all(reason);
     }
 
     /// Whether the link is broken, so that a new one is needed.
     pub(crate) fn is_broken(&self) -> bool {
-        self.0.0.0.lock().broken.is_some()
+        self.shared().0.lock().broken.is_some()
+    }
+
+    fn shared(&self) -> &Shared {
+        &self.0.0
     }
 }
 
 /// A request that waits for its response.
 pub(crate) struct Pending {
-    tracker: Tracker,
+    link: Link,
+    id: u64,
     response: oneshot::Receiver<LinkResult>,
     time_to_silence: Duration,
 }
 
-impl Pending {
-    /// Dropping the future loses nothing.
-    pub(crate) async fn response(&mut self) -> LinkResult {
-        let dropped = |_| LinkError { sent: true, reason: "the link was dropped".to_owned() };
+impl SentRequest for Pending {
+    type Response = ResponseCmd;
+
+    async fn response(&mut self) -> LinkResult {
+        let dropped = |_| NoResponse { sent: true, reason: "the link was dropped".to_owned() };
         (&mut self.response).await.map_err(dropped)?
     }
 
-    pub(crate) async fn response_within(mut self, timeout: Duration) -> LinkResult {
-        match tokio::time::timeout(timeout, self.response()).await {
-            Ok(response) => response,
-            Err(_) => Err(self.give_up(format!("no answer within {timeout:?}"))),
-        }
-    }
-
-    /// The earliest time after the start of the request at which the store can count as silent.
-    pub(crate) fn time_to_silence(&self) -> Duration {
+    fn time_to_silence(&self) -> Duration {
         self.time_to_silence
     }
 
-    pub(crate) fn tracker(&self) -> Tracker {
-        self.tracker.clone()
-    }
-
-    pub(crate) fn give_up(self, reason: String) -> LinkError {
-        LinkError { sent: self.tracker.shared().cancel(self.tracker.id), reason }
-    }
-}
-
-/// Tells the state of a request and its link while another future waits for the response.
-#[derive(Clone)]
-pub(crate) struct Tracker {
-    link: Link,
-    id: u64,
-}
-
-impl Tracker {
-    fn shared(&self) -> &Shared {
-        &self.link.0.0
-    }
-
-    /// Ends when the store has answered no request for a short silence.
-    pub(crate) async fn until_silent(&self) {
-        loop {
-            let time_left = self.shared().time_to_silence();
-            if time_left.is_zero() {
-                return;
+    fn until_silent(&self) -> BoxFuture<'static, ()> {
+        let shared = self.link.shared().clone();
+        Box::pin(async move {
+            loop {
+                let time_left = shared.time_to_silence();
+                if time_left.is_zero() {
+                    return;
+                }
+                tokio::time::sleep(time_left).await;
             }
-            tokio::time::sleep(time_left).await;
-        }
+        })
     }
 
-    /// Whether the request still waits in the outbox.
-    pub(crate) fn is_unsent(&self) -> bool {
-        self.id > self.shared().0.lock().last_taken_id
+    fn is_unsent(&self) -> bool {
+        self.id > self.link.shared().0.lock().last_taken_id
+    }
+
+    fn give_up(self, reason: String) -> NoResponse {
+        NoResponse { sent: self.link.shared().cancel(self.id), reason }
     }
 }
 
@@ -275,13 +254,13 @@ impl Shared {
         cmd: RequestCmd,
         bytes: usize,
         reply: oneshot::Sender<LinkResult>,
-    ) -> Result<(u64, Duration), LinkError> {
+    ) -> Result<(u64, Duration), NoResponse> {
         let mut outbox = self.0.lock();
         let id = outbox.next_id;
         outbox.next_id += 1;
         if outbox.waiting.push(WaitingRequest { id, cmd, bytes, reply }, bytes).is_err() {
             let reason = outbox.broken.clone().unwrap_or_default();
-            return Err(LinkError { sent: false, reason });
+            return Err(NoResponse { sent: false, reason });
         }
         let now = outbox.clock.now();
         outbox.silence.on_request(now);
@@ -378,8 +357,10 @@ impl Shared {
         let mut outbox = self.0.lock();
         for (id, response) in batch.request_ids.into_iter().zip(batch.responses) {
             // Without an entry, the caller has stopped waiting.
-            let Some(SentRequest { reply, .. }) = outbox.in_flight.remove(&id) else { continue };
-            let empty = || LinkError { sent: true, reason: UNKNOWN_COMMAND.to_owned() };
+            let Some(RequestInFlight { reply, .. }) = outbox.in_flight.remove(&id) else {
+                continue;
+            };
+            let empty = || NoResponse { sent: true, reason: UNKNOWN_COMMAND.to_owned() };
             let _ = reply.send(response.cmd.ok_or_else(empty));
         }
         outbox.note_answer();
@@ -388,7 +369,7 @@ impl Shared {
     /// Breaks a link whose store has promised that it has executed none of the requests in flight.
     fn fail_as_unsent(&self, reason: &str) {
         let in_flight = self.close(reason);
-        fail(in_flight, &LinkError { sent: false, reason: reason.to_owned() });
+        fail(in_flight, &NoResponse { sent: false, reason: reason.to_owned() });
     }
 
     /// Serves requests with unary calls, for stores that do not implement the stream.
@@ -417,7 +398,7 @@ impl Shared {
 
     fn fail_all(&self, reason: &str) {
         let in_flight = self.close(reason);
-        fail(in_flight, &LinkError { sent: true, reason: reason.to_owned() });
+        fail(in_flight, &NoResponse { sent: true, reason: reason.to_owned() });
     }
 
     /// Marks the link as broken, and fails the waiting requests. Returns those in flight.
@@ -430,13 +411,13 @@ impl Shared {
         let in_flight = std::mem::take(&mut outbox.in_flight);
         drop(outbox);
         wakeup.wake();
-        let unsent = LinkError { sent: false, reason: reason.to_owned() };
+        let unsent = NoResponse { sent: false, reason: reason.to_owned() };
         fail(waiting.into_iter().map(|request| request.reply), &unsent);
         in_flight.into_values().map(|sent| sent.reply)
     }
 }
 
-fn fail(replies: impl Iterator<Item = oneshot::Sender<LinkResult>>, error: &LinkError) {
+fn fail(replies: impl Iterator<Item = oneshot::Sender<LinkResult>>, error: &NoResponse) {
     for reply in replies {
         // Sending fails if the caller has stopped waiting.
         let _ = reply.send(Err(error.clone()));
@@ -468,7 +449,7 @@ impl Stream for Requests {
         for WaitingRequest { id, cmd, bytes, reply } in taken {
             batch.requests.push(Request { cmd: Some(cmd) });
             batch.request_ids.push(id);
-            outbox.in_flight.insert(id, SentRequest { bytes, reply });
+            outbox.in_flight.insert(id, RequestInFlight { bytes, reply });
             outbox.last_taken_id = id;
         }
         Poll::Ready(Some(batch))

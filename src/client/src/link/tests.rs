@@ -67,7 +67,7 @@ async fn serve(behavior: Behavior) -> (String, Arc<AtomicUsize>) {
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-async fn get(link: &Link, key: String, timeout: Duration) -> Result<String, LinkError> {
+async fn get(link: &Link, key: String, timeout: Duration) -> Result<String, NoResponse> {
     let request = RawGetRequest { key: key.into(), ..RawGetRequest::default() };
     match link.send(RequestCmd::RawGet(request), 64, timeout).await? {
         ResponseCmd::RawGet(r) => Ok(String::from_utf8(r.value.to_vec()).expect("ours")),

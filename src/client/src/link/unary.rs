@@ -7,7 +7,7 @@ use proto::tikvpb::tikv_client::TikvClient;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use super::{LinkError, LinkResult, RESPONSE_BYTES_MAX, describe, identify};
+use super::{LinkResult, NoResponse, RESPONSE_BYTES_MAX, describe, identify};
 
 /// Sends a request as a unary call. After an error status it is unknown whether the store has
 /// processed the request.
@@ -59,10 +59,10 @@ pub(super) async fn call_unary(channel: Channel, cmd: RequestCmd) -> LinkResult 
         RequestCmd::WaitForWrite(r) => wrap(kv.wait_for_write(r).await, ResponseCmd::WaitForWrite),
         other => {
             let reason = format!("no unary call is implemented for {other:?}");
-            return Err(LinkError { sent: false, reason });
+            return Err(NoResponse { sent: false, reason });
         }
     };
-    response.map_err(|status| LinkError { sent: true, reason: describe(&status) })
+    response.map_err(|status| NoResponse { sent: true, reason: describe(&status) })
 }
 
 fn wrap<R>(

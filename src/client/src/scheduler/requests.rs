@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use internal::scheduler_calls::{SchedulerCall, rpc};
 use proto::boundary::BOUNDARY_BYTES_MAX;
 use proto::ids::{RegionId, StoreId};
-use proto::metapb::{Peer, Region, Store};
+use proto::metapb::Store;
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{
     AllocIdRequest, GetAllStoresRequest, GetClusterInfoRequest, GetMembersResponse,
@@ -26,6 +26,7 @@ use tonic::transport::Channel;
 
 use super::{CallError, Connection, HasHeader, REQUEST_TIMEOUT, Rpc, Scheduler, get_members};
 use crate::core::{LookupRange, RouteKey};
+use crate::driver::RegionAndLeader;
 use crate::error::Error;
 use crate::link::{RESPONSE_BYTES_MAX, describe};
 
@@ -38,12 +39,6 @@ const FIRST_MEMBERS_PAUSE: Duration = Duration::from_millis(100);
 
 /// Regions per request when all regions are read.
 const PAGE_REGIONS: u32 = 1_024;
-
-/// A region and its leader, or `None` if the scheduler knows no such region.
-pub(crate) type RegionAndLeader = Option<(Region, Option<Peer>)>;
-
-/// Regions with their leaders, in key order.
-pub(crate) type RegionsAndLeaders = Vec<(Region, Option<Peer>)>;
 
 /// An open stream for timestamps.
 pub(crate) struct TimestampStream {
@@ -75,7 +70,7 @@ impl Scheduler {
     pub(crate) fn region<'a>(
         &'a self,
         route_key: &'a RouteKey,
-    ) -> BoxFuture<'a, Result<RegionAndLeader, String>> {
+    ) -> BoxFuture<'a, Result<Option<RegionAndLeader>, String>> {
         Box::pin(async move {
             match route_key {
                 RouteKey::At(key) => self.region_at(key.clone(), false).await,
@@ -93,7 +88,11 @@ impl Scheduler {
         })
     }
 
-    async fn region_at(&self, key: Bytes, previous: bool) -> Result<RegionAndLeader, String> {
+    async fn region_at(
+        &self,
+        key: Bytes,
+        previous: bool,
+    ) -> Result<Option<RegionAndLeader>, String> {
         let request =
             GetRegionRequest { header: self.header(), region_key: key, ..Default::default() };
         let response = if previous {
@@ -108,7 +107,10 @@ impl Scheduler {
     }
 
     /// A region by its id.
-    pub(crate) async fn region_by_id(&self, id: RegionId) -> Result<RegionAndLeader, String> {
+    pub(crate) async fn region_by_id(
+        &self,
+        id: RegionId,
+    ) -> Result<Option<RegionAndLeader>, String> {
         let request = GetRegionByIdRequest { region_id: id.get(), ..Default::default() };
         let response = self.send(request).await?;
         Ok(response.region.map(|region| (region, response.leader)))
@@ -156,7 +158,7 @@ impl Scheduler {
         &'a self,
         wanted: &'a LookupRange,
         limit: u32,
-    ) -> BoxFuture<'a, Result<RegionsAndLeaders, String>> {
+    ) -> BoxFuture<'a, Result<Vec<RegionAndLeader>, String>> {
         Box::pin(async move {
             let request = ScanRegionsRequest {
                 start_key: wanted.from.clone(),
@@ -169,8 +171,8 @@ impl Scheduler {
     }
 
     /// All regions with their leaders, in key order.
-    pub(crate) async fn all_regions(&self) -> Result<RegionsAndLeaders, String> {
-        let mut all: RegionsAndLeaders = Vec::new();
+    pub(crate) async fn all_regions(&self) -> Result<Vec<RegionAndLeader>, String> {
+        let mut all: Vec<RegionAndLeader> = Vec::new();
         let mut wanted = LookupRange { from: Bytes::new(), to: Bytes::new() };
         loop {
             let page = self.regions(&wanted, PAGE_REGIONS).await?;
@@ -243,7 +245,7 @@ pub(crate) async fn unreachable_reason(urls: &[String], security: &Security) -> 
 }
 
 /// Reads the field `regions`, or else the two older fields that it replaces.
-pub(super) fn regions_of(response: ScanRegionsResponse) -> RegionsAndLeaders {
+pub(super) fn regions_of(response: ScanRegionsResponse) -> Vec<RegionAndLeader> {
     let ScanRegionsResponse { header: _, region_metas, leaders, regions } = response;
     if regions.is_empty() {
         let known = leaders.into_iter().map(|leader| (leader.id != 0).then_some(leader));

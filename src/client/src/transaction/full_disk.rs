@@ -8,8 +8,8 @@ use proto::kvrpcpb::{Assertion, AssertionLevel, DiskFullOpt, Mutation, Op, Prewr
 
 use super::Transaction;
 use crate::client::{Client, check_key};
+use crate::connections::Driver;
 use crate::core::txn::Command;
-use crate::driver::Driver;
 use crate::error::{Error, Result};
 
 /// The outcome of [`Transaction::commit_if_space`].

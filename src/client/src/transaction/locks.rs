@@ -12,12 +12,13 @@ use futures::StreamExt;
 use tokio::task::AbortHandle;
 
 use crate::client::Client;
+use crate::connections::Connections;
 use crate::core::Instant;
 use crate::core::txn::acquire::{Acquire, AcquireOutcome, Acquired, LOCK_TTL, LockRequest};
 use crate::core::txn::heart_beat::HeartBeat;
 use crate::core::txn::{Command, Machine};
+use crate::driver::machine_run::{MachineRun, RunningTasks};
 use crate::error::Result;
-use crate::machine_run::{MachineRun, RunningTasks};
 
 /// A running request for pessimistic locks. It leaves no lock behind unless it succeeds, even if it
 /// is dropped before its end.
@@ -26,7 +27,7 @@ pub(super) struct LockAttempt {
     /// Keys that the transaction had locked before. They stay locked.
     held: BTreeSet<Bytes>,
     /// The run is `None` once it has ended.
-    run: Option<MachineRun<Acquire>>,
+    run: Option<MachineRun<Acquire, Connections>>,
 }
 
 impl LockAttempt {
@@ -61,7 +62,7 @@ impl LockAttempt {
         }
         let client = self.client.clone();
         let release = Command::PessimisticRollback(request);
-        self.client.driver.background.start(async move {
+        self.client.driver.transport.background.start(async move {
             // On an error other clients release the locks when they have expired.
             let _ = client.execute(vec![release.clone()]).await;
             if running.is_empty() {

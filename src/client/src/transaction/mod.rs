@@ -163,7 +163,7 @@ impl Client {
             return;
         }
         let client = self.clone();
-        self.driver.background.start(async move {
+        self.driver.transport.background.start(async move {
             // On an error other clients resolve the remaining locks.
             let _ = client.execute(commands).await;
         });
@@ -447,7 +447,7 @@ impl Transaction {
             machine.set_bound(bound);
         }
         let commit = commit(client.clone(), machine, deadline, lock, self.heartbeat.take());
-        client.driver.background.run_to_end(commit).await
+        client.driver.transport.background.run_to_end(commit).await
     }
 
     /// Reads do not look for breaks, so that they need no scheduler. The commit does that for them.
@@ -485,7 +485,7 @@ impl Transaction {
         self.heartbeat = None;
         let Some(command) = self.release_command() else { return Ok(()) };
         let client = self.snapshot.client().clone();
-        let background = Arc::clone(&client.driver.background);
+        let background = Arc::clone(&client.driver.transport.background);
         background.run_to_end(async move { client.execute(vec![command]).await }).await
     }
 
@@ -540,7 +540,7 @@ impl Drop for Transaction {
         let message = format!(
             "the transaction {start_ts} was dropped with {keys} keys written or locked; it is rolled back"
         );
-        self.snapshot.client().driver.background.notice(&message);
+        self.snapshot.client().driver.transport.background.notice(&message);
         self.release_in_background();
     }
 }

@@ -41,7 +41,7 @@ impl Client {
     }
 
     pub(super) fn snapshot_for(&self, kind: ReaderKind, timestamp: u64) -> Snapshot {
-        let reader = Arc::new(self.driver.readers.add(kind, timestamp));
+        let reader = Arc::new(self.driver.transport.readers.add(kind, timestamp));
         // The reads of a transaction must not depend on the scheduler.
         let checks_breaks = kind == ReaderKind::Snapshot;
         Snapshot {
@@ -82,7 +82,8 @@ impl Snapshot {
     /// [`Error::Refused`] if the safe point has passed the snapshot, or the client is restricted.
     pub async fn hold(&self, name: impl Into<String>) -> Result<Barrier> {
         let Client { driver, settings } = &self.client;
-        let barrier = Barrier::set(&driver.scheduler, name.into(), self.timestamp, settings.budget);
+        let barrier =
+            Barrier::set(&driver.transport.scheduler, name.into(), self.timestamp, settings.budget);
         barrier.await.inspect(|_| self.reader.leave())
     }
 

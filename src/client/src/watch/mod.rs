@@ -68,7 +68,7 @@ impl Client {
             checks_breaks: true,
             is_break_check_due: true,
             reported_at: now,
-            _reader: self.driver.readers.add(ReaderKind::Snapshot, after),
+            _reader: self.driver.transport.readers.add(ReaderKind::Snapshot, after),
             client: self.clone(),
             range,
         }
@@ -165,7 +165,8 @@ impl Watch {
         // barrier when its timestamp has half the life time of versions.
         let driver = &self.client.driver;
         if let Some(age) = self.feed.age_of(self.cursor, driver.now()) {
-            self._reader = driver.readers.add_aged(ReaderKind::Transaction, self.cursor, age);
+            self._reader =
+                driver.transport.readers.add_aged(ReaderKind::Transaction, self.cursor, age);
         }
         Box::pin(self.check_breaks()).await?;
         while self.cursor == self.feed.cursor() {

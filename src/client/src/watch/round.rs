@@ -7,13 +7,13 @@ use bytes::Bytes;
 
 use super::WatchRange;
 use crate::changed_ranges::ChangedRanges;
+use crate::connections::Driver;
 use crate::core::Settings;
 use crate::core::txn::Machine;
 use crate::core::txn::region_fanout::{MissingRegions, end_within};
 use crate::core::txn::watch::{Change, Feed, PAGES_MAX, Round};
-use crate::driver::Driver;
+use crate::driver::machine_run::MachineRun;
 use crate::error::Result;
-use crate::machine_run::MachineRun;
 
 /// A round can read this many regions at once, so it would only lose time by asking the stores.
 const FEW_REGIONS: usize = PAGES_MAX;
@@ -43,7 +43,7 @@ impl Rounds {
         if self.has_few_regions().await? {
             return Ok(Round::new(feed, budget));
         }
-        let present = self.driver.tso.next(budget).await?;
+        let present = self.driver.transport.tso.next(budget).await?;
         let changed = self.changed.with_commits(feed.cursor(), feed.reach(present)).await;
         let ranges = changed.into_iter().map(|range| (range.start, range.end));
         Ok(Round::of_ranges(feed, budget, present, ranges.collect()))

@@ -19,8 +19,8 @@ use proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
 
 use super::WatchRange;
 use crate::client::Client;
+use crate::connections::Driver;
 use crate::core::Instant;
-use crate::driver::Driver;
 
 const TIMEOUT: Duration = Duration::from_millis(2 * WAIT_FOR_WRITE_MS);
 /// Pause before a store that has failed is asked again.
@@ -111,14 +111,14 @@ impl Wakeups {
         let at = driver.now().0.next_multiple_of(after.as_nanos().max(1) as u64);
         self.running.push(Box::pin(async move {
             driver.sleep_until(Instant(at)).await;
-            Event::Stores(driver.waiting_links.ids().await)
+            Event::Stores(driver.transport.waiting_links.ids().await)
         }));
     }
 
     fn ask(&mut self, store: StoreId) {
         let driver = Arc::clone(&self.driver);
         let mark = self.marks[&store];
-        if !driver.waiting_links.contains(store) {
+        if !driver.transport.waiting_links.contains(store) {
             self.marks.remove(&store);
             return;
         }
@@ -135,7 +135,7 @@ impl Wakeups {
 }
 
 async fn wait_at(driver: &Driver, store: StoreId, request: WaitForWriteRequest) -> u64 {
-    let Ok(link) = driver.waiting_links.link(store).await else { return NO_MARK };
+    let Ok(link) = driver.transport.waiting_links.link(store).await else { return NO_MARK };
     let bytes = request.start_key.len() + request.end_key.len();
     match link.send(RequestCmd::WaitForWrite(request), bytes, TIMEOUT).await {
         // A response with an error has no mark.

@@ -1,21 +1,25 @@
 //! Carries out the decisions of [`crate::core`]: sends requests to stores and to the scheduler,
 //! waits, and passes the results back.
+//!
+//! It reaches the network and the clock only through a [`Transport`], and needs no runtime. So the
+//! simulator runs it in virtual time. The module is public for that purpose alone.
+
+mod attempt;
+pub(crate) mod machine_run;
+mod transport;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
-use proto::flotillapb::{HistoryBreaks, RawCf};
-use proto::metapb::{Peer, Region};
+use proto::flotillapb::RawCf;
 
-use crate::attempt::{Inquiries, Sender};
-use crate::background::Background;
-use crate::clock::Clock;
+use self::attempt::Inquiries;
+pub use self::transport::{NoResponse, RegionAndLeader, Response, SentRequest, Transport};
 use crate::core::backoff::Backoff;
 use crate::core::batch::{Batch, Next, PartOutput};
-use crate::core::raw_extension::RawExtension;
+pub use crate::core::raw_extension::RawExtension;
 use crate::core::scan::Missing;
 use crate::core::txn::{self, Task};
 use crate::core::{
@@ -23,103 +27,67 @@ use crate::core::{
     Settings, Step,
 };
 use crate::error::{Error, Result};
-use crate::readers::Readers;
-use crate::scheduler::Scheduler;
-use crate::stores::Stores;
-use crate::tso::Tso;
 
 /// Most concurrent parts of one batch.
 const CONCURRENT_PARTS_MAX: usize = 16;
 
-/// Most regions per lookup for a scan or a batch.
-const REGIONS_PER_LOOKUP: u32 = 64;
-
 /// Most client ids that are allocated at once.
 const CLIENT_IDS_MAX: u32 = 16;
 
-/// The connections and the core that all clones of a client share.
+/// The core of a client, and its way to the cluster.
 #[derive(Debug)]
-pub(crate) struct Driver {
-    pub(crate) scheduler: Arc<Scheduler>,
-    pub(crate) stores: Stores,
-    /// Other connections, for the requests of watches that wait. A store keeps the memory of a
-    /// message until all of its requests are answered.
-    pub(crate) waiting_links: Stores,
-    inquiries: Inquiries,
-    pub(crate) tso: Tso,
-    pub(crate) background: Arc<Background>,
-    pub(crate) readers: Arc<Readers>,
-    /// The latest record of breaks that was fetched. A fetch holds the lock.
-    pub(crate) breaks: tokio::sync::Mutex<Arc<HistoryBreaks>>,
+pub struct Driver<T> {
+    /// The network and the clock.
+    pub transport: T,
     /// The column family of the raw calls that name none.
     pub(crate) raw_cf: RawCf,
     core: Mutex<Core>,
+    inquiries: Inquiries,
     /// How many client ids to allocate next time.
     client_id_count: AtomicU32,
-    clock: Clock,
 }
 
 /// A running call. If it is dropped before its end, its session is retired.
 struct Running<'a> {
-    driver: &'a Driver,
+    core: &'a Mutex<Core>,
     call: Call,
 }
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        self.call.abandon(&mut self.driver.core.lock());
+        self.call.abandon(&mut self.core.lock());
     }
 }
 
-impl Driver {
-    /// A driver with empty caches. Must be called within a tokio runtime.
-    pub(crate) fn new(scheduler: Arc<Scheduler>, settings: Settings) -> Driver {
-        let stores = Stores::new(Arc::clone(&scheduler));
-        let waiting_links = Stores::new(Arc::clone(&scheduler));
-        let core = Mutex::new(Core::new(settings, random()));
-        let client_id_count = AtomicU32::new(1);
-        let clock = Clock::start();
-        let tso = Tso::start(Arc::clone(&scheduler), clock);
-        let background = Arc::new(Background::new());
-        let readers = Readers::new(Arc::clone(&scheduler), random());
+impl<T: Transport> Driver<T> {
+    /// A driver with empty caches.
+    pub fn new(transport: T, settings: Settings) -> Driver<T> {
         Driver {
-            scheduler,
-            stores,
-            waiting_links,
-            inquiries: Inquiries::default(),
-            tso,
-            background,
-            readers,
-            breaks: tokio::sync::Mutex::default(),
+            core: Mutex::new(Core::new(settings, transport.random())),
+            transport,
             raw_cf: RawCf::Default,
-            core,
-            client_id_count,
-            clock,
+            inquiries: Inquiries::default(),
+            client_id_count: AtomicU32::new(1),
         }
     }
 
     pub(crate) fn now(&self) -> Instant {
-        self.clock.now()
+        self.transport.now()
     }
 
     /// The deadline of a call that starts now.
-    pub(crate) fn deadline(&self, settings: &Settings) -> Instant {
+    pub fn deadline(&self, settings: &Settings) -> Instant {
         self.now() + settings.budget
     }
 
     /// Runs `work` with the core locked. The lock is never held across an await.
-    pub(crate) fn with_core<T>(&self, work: impl FnOnce(&mut Core) -> T) -> T {
+    pub fn with_core<R>(&self, work: impl FnOnce(&mut Core) -> R) -> R {
         work(&mut self.core.lock())
-    }
-
-    fn sender(&self) -> Sender<'_> {
-        let Driver { stores, inquiries, core, clock, .. } = self;
-        Sender { stores, inquiries, core, clock: *clock }
     }
 
     /// Runs a request to a single region: one key, or one page of a scan. Returns `None` if the
     /// region has split, so that a page has to be clipped again.
-    pub(crate) async fn run_single(
+    pub async fn run_single(
         &self,
         request: Request,
         settings: &Settings,
@@ -162,7 +130,7 @@ impl Driver {
         mut extension: Option<&mut RawExtension>,
     ) -> (Result<PartOutput>, bool) {
         let call = Call::new(request, settings, self.now()).with_deadline(deadline);
-        let mut running = Running { driver: self, call };
+        let mut running = Running { core: &self.core, call };
         let call = &mut running.call;
         loop {
             let step = call.poll(&mut self.core.lock(), self.now());
@@ -171,7 +139,7 @@ impl Driver {
                 Step::Regroup => return (Ok(PartOutput::Regroup), call.is_lost()),
                 Step::Wait(until) => self.sleep_until(until).await,
                 Step::Ask(SchedulerRequest::Region(route_key)) => {
-                    let answer = self.scheduler.region(&route_key).await;
+                    let answer = self.transport.region(&route_key).await;
                     call.on_region(&mut self.core.lock(), self.now(), answer);
                 }
                 Step::Ask(SchedulerRequest::ClientIds) => {
@@ -179,11 +147,9 @@ impl Driver {
                     call.on_client_ids(&mut self.core.lock(), self.now(), answer);
                 }
                 Step::Send(send) => {
-                    let attempt =
-                        self.sender().attempt(&send, deadline, extension.as_deref_mut()).await;
+                    let attempt = self.attempt(&send, deadline, extension.as_deref_mut()).await;
                     if !matches!(attempt, Attempt::Ok(_)) {
-                        // The next attempt may reach a region that was recovered meanwhile.
-                        self.tso.doubt_revision(self.now());
+                        self.transport.note_failed_attempt();
                     }
                     call.on_attempt(&mut self.core.lock(), self.now(), attempt);
                 }
@@ -210,7 +176,7 @@ impl Driver {
             }
             Task::Timestamp => {
                 let left = deadline.since(self.now());
-                self.tso.next(left).await.map(txn::TaskOutput::Timestamp)
+                self.transport.timestamp(left).await.map(txn::TaskOutput::Timestamp)
             }
         }
     }
@@ -233,27 +199,16 @@ impl Driver {
     /// has a reserve for the time that the scheduler is down.
     async fn client_ids(&self) -> std::result::Result<Vec<u64>, String> {
         let wanted = self.client_id_count.load(Ordering::Relaxed);
-        let answers = join_all((0..wanted).map(|_| self.scheduler.alloc_id())).await;
+        let ids = self.transport.allocate_ids(wanted).await;
         self.client_id_count.store((wanted * 2).min(CLIENT_IDS_MAX), Ordering::Relaxed);
-        let mut ids = Vec::new();
-        let mut failure = None;
-        for answer in answers {
-            match answer {
-                // A scheduler that was restored from a backup hands its ids out again. A region
-                // would take the writes for retries of the earlier session, and not execute them.
-                Ok(id) => ids.push(id.wrapping_add(random() >> 1)),
-                Err(reason) => failure = Some(reason),
-            }
-        }
-        match failure {
-            Some(reason) if ids.is_empty() => Err(reason),
-            _ => Ok(ids),
-        }
+        // A scheduler that was restored from a backup hands its ids out again. A region would take
+        // the writes for retries of the earlier session, and not execute them.
+        Ok(ids?.into_iter().map(|id| id.wrapping_add(self.transport.random() >> 1)).collect())
     }
 
     /// Runs a request that may span regions, with its parts in parallel. The replies are in any
     /// order.
-    pub(crate) async fn batch(
+    pub async fn batch(
         &self,
         request: Request,
         settings: &Settings,
@@ -342,10 +297,10 @@ impl Driver {
         &self,
         route_key: &RouteKey,
         wanted: Option<&LookupRange>,
-    ) -> std::result::Result<Vec<(Region, Option<Peer>)>, String> {
+    ) -> std::result::Result<Vec<RegionAndLeader>, String> {
         match wanted {
-            Some(wanted) => self.scheduler.regions(wanted, REGIONS_PER_LOOKUP).await,
-            None => Ok(self.scheduler.region(route_key).await?.into_iter().collect()),
+            Some(wanted) => self.transport.regions(wanted).await,
+            None => Ok(self.transport.region(route_key).await?.into_iter().collect()),
         }
     }
 
@@ -387,15 +342,7 @@ impl Driver {
     }
 
     /// Waits until this time.
-    pub(crate) async fn sleep_until(&self, until: Instant) {
-        self.clock.sleep_until(until).await;
+    pub(crate) fn sleep_until(&self, until: Instant) -> impl Future<Output = ()> + Send {
+        self.transport.sleep_until(until)
     }
-}
-
-/// A random number, from the operating system by way of the standard hasher.
-fn random() -> u64 {
-    use std::hash::{BuildHasher, Hasher};
-    #[expect(clippy::disallowed_methods, reason = "the core needs random numbers from outside")]
-    let state = std::collections::hash_map::RandomState::new();
-    state.build_hasher().finish()
 }

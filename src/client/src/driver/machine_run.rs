@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 
+use super::{Driver, Transport};
 use crate::core::txn::{Machine, Next, Task, TaskId, TaskOutput};
 use crate::core::{Instant, Settings};
-use crate::driver::Driver;
 use crate::error::Result;
 
 /// Most concurrent tasks of one machine.
@@ -20,8 +20,8 @@ type RunningTask = Pin<Box<dyn Future<Output = (TaskId, Result<TaskOutput>)> + S
 pub(crate) type RunningTasks = FuturesUnordered<RunningTask>;
 
 /// A state machine and its running tasks.
-pub(crate) struct MachineRun<M> {
-    driver: Arc<Driver>,
+pub(crate) struct MachineRun<M, T> {
+    driver: Arc<Driver<T>>,
     settings: Settings,
     /// `None`: each task has a whole budget.
     deadline: Option<Instant>,
@@ -29,9 +29,9 @@ pub(crate) struct MachineRun<M> {
     running: RunningTasks,
 }
 
-impl Driver {
+impl<T: Transport> Driver<T> {
     /// Runs a state machine of a transaction to its end, with its tasks in parallel.
-    pub(crate) async fn drive<M: Machine>(
+    pub async fn drive<M: Machine>(
         self: &Arc<Self>,
         machine: M,
         settings: &Settings,
@@ -43,14 +43,14 @@ impl Driver {
     }
 }
 
-impl<M: Machine> MachineRun<M> {
+impl<M: Machine, T: Transport> MachineRun<M, T> {
     /// Starts nothing yet; see [`MachineRun::until_done`].
     pub(crate) fn new(
-        driver: &Arc<Driver>,
+        driver: &Arc<Driver<T>>,
         machine: M,
         settings: &Settings,
         deadline: impl Into<Option<Instant>>,
-    ) -> MachineRun<M> {
+    ) -> MachineRun<M, T> {
         let driver = Arc::clone(driver);
         let running = FuturesUnordered::new();
         let deadline = deadline.into();
