@@ -90,6 +90,11 @@ impl Disk {
         lock(&self.0).kills_after_rename = true;
     }
 
+    pub(super) fn was_killed_after_rename(&self) -> bool {
+        let state = lock(&self.0);
+        state.kills_after_rename && state.occurred == Some(DiskFault::Kill)
+    }
+
     /// The planned fault, once it has occurred.
     pub(super) fn fault(&self) -> Option<DiskFault> {
         lock(&self.0).occurred

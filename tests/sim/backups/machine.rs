@@ -1,5 +1,6 @@
 //! A machine that runs backup commands, one at a time, and gives them faults.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
@@ -22,6 +23,8 @@ use crate::failure::Failure;
 
 /// A fault of the disk comes within this many changes, which are those of a few files.
 const DISK_CHANGES_MAX: u64 = 60;
+/// A second kill comes within this many changes, before the command has synced a file of its own.
+const CRASH_LOOP_CHANGES_MAX: u64 = 2;
 /// The wall time at the start, which is within hours of the cluster's.
 const START_UNIX_MS: u64 = 1_700_000_000_000;
 /// The errors of a wall clock: none, a minute, or more than a year.
@@ -32,6 +35,8 @@ pub(super) struct Machine {
     pub(super) disk: Disk,
     pub(super) host: Host,
     user: Arc<User>,
+    /// Whether the last command was killed right after a rename, and the machine has stayed on.
+    has_unsynced_rename: Cell<bool>,
 }
 
 /// What the commands of a machine have reported.
@@ -56,7 +61,7 @@ impl Machine {
             clock: Arc::new(SteppingClock::draw(world)),
             observer: user.clone(),
         };
-        Machine { world: Rc::clone(world), disk, host, user }
+        Machine { world: Rc::clone(world), disk, host, user, has_unsynced_rename: Cell::new(false) }
     }
 
     pub(super) fn take_noticed(&self) -> Noticed {
@@ -73,7 +78,17 @@ impl Machine {
         self.user.log("starts");
         // The previous command may have been dropped.
         self.disk.heal();
-        let mut outcome = self.run_with_fault(usual_ms, Box::pin(command)).await;
+        // A command must not rely on a name that its predecessor has left unsynced. That shows only
+        // if it is killed early too, and the power fails then.
+        let is_crash_loop =
+            self.has_unsynced_rename.take() && self.world.has_faults() && self.world.chance(700);
+        let command = Box::pin(command);
+        let mut outcome = if is_crash_loop {
+            self.disk.plan_fault(DiskFault::Kill, self.world.between(0, CRASH_LOOP_CHANGES_MAX));
+            self.run_until_killed(command).await
+        } else {
+            self.run_with_fault(usual_ms, command).await
+        };
         match &outcome {
             Some(Ok(_)) => self.user.log("succeeds"),
             Some(Err(error)) => self.user.log(&format!("fails: {error}")),
@@ -86,11 +101,14 @@ impl Machine {
         if has_failed && matches!(outcome, Some(Err(Error::Io { .. }))) {
             outcome = None;
         }
+        let was_killed_after_rename = self.disk.was_killed_after_rename();
         self.disk.heal();
-        if self.world.chance(400) {
+        if is_crash_loop || self.world.chance(400) {
             self.user.log("loses power");
             self.disk.lose_power(&mut self.world.rng.borrow_mut());
             self.world.counts.borrow_mut().power_cuts += 1;
+        } else {
+            self.has_unsynced_rename.set(was_killed_after_rename);
         }
         outcome
     }
@@ -127,6 +145,10 @@ impl Machine {
             }
             _ => {}
         }
+        self.run_until_killed(command).await
+    }
+
+    async fn run_until_killed<T>(&self, mut command: impl Future<Output = T> + Unpin) -> Option<T> {
         std::future::poll_fn(|context| {
             let progress = std::pin::Pin::new(&mut command).poll(context);
             match self.disk.fault() {
