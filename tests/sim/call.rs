@@ -1,7 +1,12 @@
 //! Operations of the raw clients, and their outcomes.
 
+use crate::library::Driver;
 use bytes::Bytes;
+use client::Error;
+use client::core::scan::Scan;
+use client::core::{Instant, Mutation, Reply, Request, Settings};
 use raftstore::command::WriteResult;
+use std::sync::Arc;
 
 /// An operation. It may span several regions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,4 +93,57 @@ pub enum Outcome {
     Refused(WriteResult),
     /// No attempt had an effect.
     Failed,
+}
+
+impl Call {
+    /// Carries the call out as the library's `Client` does, but within one deadline.
+    pub async fn run(self, driver: Arc<Driver>, settings: Settings, deadline: Instant) -> Outcome {
+        let single = async |request| match driver.run_single(request, &settings, deadline).await? {
+            Some(Reply::Value(value)) => Ok(Outcome::Value(value)),
+            Some(_) => Ok(Outcome::Written),
+            None => panic!("a single key never spans regions"),
+        };
+        let write_one = |mutation| single(Request::Write(vec![mutation]));
+        let write_batch = async |mutations| {
+            driver.batch(Request::Write(mutations), &settings, deadline).await?;
+            Ok(Outcome::Written)
+        };
+        let result = match self {
+            Call::Get { key } => single(Request::Get { key }).await,
+            Call::Put { key, value } => write_one(Mutation::Put { key, value }).await,
+            Call::Delete { key } => write_one(Mutation::Delete { key }).await,
+            Call::Append { key, value } => write_one(Mutation::Append { key, suffix: value }).await,
+            Call::PutMany { pairs } => {
+                let puts = pairs.into_iter().map(|(key, value)| Mutation::Put { key, value });
+                write_batch(puts.collect()).await
+            }
+            Call::DeleteMany { keys } => {
+                write_batch(keys.into_iter().map(|key| Mutation::Delete { key }).collect()).await
+            }
+            Call::DeleteRange { start, end } => {
+                write_batch(vec![Mutation::DeleteRange { start, end }]).await
+            }
+            Call::Scan { start, end } => {
+                read_all(&driver, Scan::new(start, end, None), &settings, deadline).await
+            }
+        };
+        match result {
+            Ok(outcome) => outcome,
+            Err(Error::Undetermined(_)) => Outcome::Unknown,
+            Err(_) => Outcome::Failed,
+        }
+    }
+}
+
+async fn read_all(
+    driver: &Driver,
+    mut scan: Scan,
+    settings: &Settings,
+    deadline: Instant,
+) -> client::Result<Outcome> {
+    let mut pairs = Vec::new();
+    while let Some(page) = driver.scan_page(&mut scan, settings, deadline).await? {
+        pairs.extend(page);
+    }
+    Ok(Outcome::Pairs(pairs))
 }

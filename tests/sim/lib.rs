@@ -26,8 +26,8 @@
 //! - `network`, `clock`, `process`, `counting_engine`: the simulated environment
 //! - `cluster/`: the simulated cluster, which connects everything
 //! - `config/`, `faults`, `operations`, `coverage`: what varies between runs
-//! - `call`, `call_driver`, `request`, `workload`, `record`: the raw clients
-//! - `client_task`: the requests and look-ups of all clients, with the library's retries
+//! - `call`, `request`, `workload`, `record`: the raw clients
+//! - `library/`: the transport on which all clients run the driver of the client library
 //! - `txn/`: the transactional clients; `scheduler/`: the scheduler nodes
 //! - `model/`: the expected state of every region
 //! - `run`, `report`: a run from its seed to its result
@@ -38,15 +38,13 @@
 //! - `etcd/`: gateways for etcd's API on a model of the cluster, which every seed runs too
 //! - `nodes/`: nodes and their operator on a model of Raft, which every seed runs too
 //! - `backups/`: save, follow and restore, which some seeds run too
-//! - `executor`: runs the futures of gateways and backups in virtual time
+//! - `executor`: runs the futures of clients, gateways and backups in virtual time
 //! - `tinykv`: harness of the stage tests
 
 pub mod availability;
 pub mod backups;
 pub mod call;
-pub mod call_driver;
 pub mod checkers;
-pub mod client_task;
 pub mod clock;
 pub mod cluster;
 pub mod config;
@@ -60,6 +58,7 @@ pub mod failure;
 pub mod faults;
 pub mod invariants;
 pub mod layout;
+pub mod library;
 pub mod model;
 pub mod network;
 pub mod nodes;

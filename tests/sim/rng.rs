@@ -32,6 +32,8 @@ pub enum Stream {
     LostMajority = 50,
     Commands = 51,
     Nodes = 52,
+    /// The client library's pauses and session ids.
+    Library = 53,
 }
 
 impl Rng {

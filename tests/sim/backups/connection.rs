@@ -1,4 +1,4 @@
-//! The calls of a backup command, made with the state machines of the client library.
+//! The calls of a backup command, made with the driver of the client library.
 //!
 //! The data are tiny. So pages are short, and reads and writes are slowed down, until a command
 //! takes long enough to meet faults. Only the raw column family `default` has data, and no value
@@ -7,6 +7,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -17,8 +18,9 @@ use client::core::txn::buffer::Buffer;
 use client::core::txn::commit::{Commit, Plan};
 use client::core::txn::cursor::Cursor;
 use client::core::txn::watch::{Feed, Round};
-use client::core::txn::{Answer, Command, Execution};
-use client::core::{Core, Instant, Settings};
+use client::core::txn::{Answer, Command, Execution, Machine};
+use client::core::{Instant, Settings};
+use client::driver::Transport;
 use client::{Change, Entry, Error, Pair, RawCf, RawChanges, Result, ScanOptions, TxnOptions};
 use internal::coverage::{Coverage, Question};
 use proto::flotillapb::gc_request::{self, SetBarrier};
@@ -30,13 +32,14 @@ use super::contents::{Data, part};
 use super::world::World;
 use crate::call::{Call, Outcome};
 use crate::cluster::{CallOptions, ProgramEvent};
+use crate::library::Driver;
 use crate::request::ClientReply;
 use crate::scheduler::SchedulerCall;
 use crate::time::Nanos;
-use crate::txn::driver::{AnyMachine, FetchTimestamp, IoEvent, MachineDriver, MachineOutput};
 
 const PAGE_PAIRS_MAX: u64 = 4;
 const FAST_PAGE_PAIRS_MAX: u64 = 100;
+const CHANGED_KEYS_MAX: u64 = 6;
 const PAGE_MS_MAX: u64 = 300;
 const BLOCK_MS_MAX: u64 = 1500;
 /// The data have about this size, and a watch has this much memory or far more.
@@ -48,7 +51,7 @@ const LOCK_TTL_MS: u64 = 3000;
 #[derive(Clone)]
 pub(super) struct Connection {
     world: Rc<World>,
-    core: Rc<RefCell<Core>>,
+    driver: Arc<Driver>,
     /// The commands that finish earlier transactions.
     background: Rc<RefCell<Vec<Command>>>,
     is_slow: bool,
@@ -69,10 +72,9 @@ fn successor(key: &[u8]) -> Bytes {
 
 impl Connection {
     pub(super) fn new(world: &Rc<World>) -> Connection {
-        let core = Core::new(Settings::default(), world.between(0, 1 << 32));
         Connection {
             world: Rc::clone(world),
-            core: Rc::new(core.into()),
+            driver: world.port.driver(&world.clock, world.between(0, 1 << 32)),
             background: Rc::default(),
             is_slow: true,
             page_pairs_max: PAGE_PAIRS_MAX,
@@ -167,21 +169,8 @@ impl Connection {
     }
 
     /// Runs a state machine to its end.
-    async fn drive(&self, machine: AnyMachine) -> MachineOutput {
-        let mut driver = MachineDriver::new(machine, &Settings::default(), self.deadline());
-        let mut mailbox = self.world.mailbox();
-        let mut next = ProgramEvent::Io(None, IoEvent::Time);
-        loop {
-            let ProgramEvent::Io(task, event) = next else { panic!("{next:?} is for no machine") };
-            let requests = driver.on_event(&mut self.core.borrow_mut(), self.now(), task, event);
-            for (task, request) in requests {
-                self.world.cluster.borrow_mut().send_for_program(mailbox.address, task, request);
-            }
-            if driver.is_over() {
-                return driver.end();
-            }
-            next = mailbox.receive().await;
-        }
+    async fn drive<M: Machine>(&self, machine: M) -> M::Output {
+        self.driver.drive(machine, &Settings::default(), self.deadline()).await
     }
 
     /// Executes a command of a transaction that reads at `timestamp`.
@@ -191,10 +180,7 @@ impl Connection {
         timestamp: u64,
     ) -> Result<Vec<(Command, Answer)>> {
         let execution = Execution::new([command], timestamp, &Settings::default(), self.deadline());
-        match self.drive(AnyMachine::Execution(Box::new(execution))).await {
-            MachineOutput::Executed(outcome) => outcome.result,
-            other => panic!("{other:?} is not the end of an execution"),
-        }
+        self.drive(execution).await.result
     }
 
     /// Repeats a call until the leading scheduler answers it.
@@ -240,10 +226,7 @@ impl Cluster for Connection {
     }
 
     async fn timestamp(&self) -> Result<u64> {
-        match self.drive(AnyMachine::FetchTimestamp(FetchTimestamp::default())).await {
-            MachineOutput::Asked(timestamp) => timestamp,
-            other => panic!("{other:?} is no timestamp"),
-        }
+        self.driver.transport.timestamp(self.time_limit()).await
     }
 
     async fn gc(
@@ -294,7 +277,9 @@ impl Cluster for Connection {
     }
 
     async fn raw_changes(&self, request: RawChangesRequest) -> Result<RawChanges> {
-        super::raw_changes::ask(&self.world, &self.core, self.deadline(), request).await
+        let RawChangesRequest { cf, start, end, limit, query } = request;
+        let limit = limit.min(self.world.between(1, CHANGED_KEYS_MAX) as u32);
+        self.driver.raw_changes(cf, (start, end), limit, query, &Settings::default()).await
     }
 
     async fn changes_page(&self, request: ChangesRequest) -> Result<ChangesResponse> {
@@ -351,10 +336,7 @@ impl Cluster for Connection {
             one_pc,
         };
         let commit = Commit::new(plan, &Settings::default(), self.deadline());
-        let outcome = match self.drive(AnyMachine::Commit(Box::new(commit))).await {
-            MachineOutput::Committed(outcome) => outcome,
-            other => panic!("{other:?} is not the end of a commit"),
-        };
+        let outcome = self.drive(commit).await;
         self.background.borrow_mut().extend(outcome.background);
         outcome.result.map(drop)
     }
@@ -495,10 +477,7 @@ impl Watch for PollingWatch {
                 self.connection.world.sleep_ms(50, 600).await;
             }
             let round = Round::new(self.feed.clone(), self.connection.time_limit());
-            let output = self.connection.drive(AnyMachine::Round(Box::new(round))).await;
-            let MachineOutput::Watched(feed, changes) = output else {
-                panic!("{output:?} is not the end of a round");
-            };
+            let (feed, changes) = self.connection.drive(round).await;
             self.feed = feed;
             let stops = self.feed.stops_when_full && self.feed.is_behind();
             if changes.is_err() || self.feed.cursor() > before || stops {

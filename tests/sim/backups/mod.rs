@@ -9,7 +9,7 @@
 //!
 //! The commands themselves are killed and suspended, their wall clocks step, and their disks fail,
 //! are away and lose power (`machine`, `disk`). They are futures, which `world` runs between the
-//! events of the cluster. `connection` turns their calls into the state machines of the client.
+//! events of the cluster. `connection` makes their calls with the driver of the client library.
 //!
 //! Recoveries, restores, deletions of ranges and the record of breaks are the real code. These are
 //! models: directories that are copied back, an import, and a store's reports of a destroyed range.
@@ -24,7 +24,6 @@ mod ledger;
 mod losses;
 mod machine;
 pub mod pairs;
-mod raw_changes;
 mod restores;
 mod retention;
 mod saves;

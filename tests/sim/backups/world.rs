@@ -18,6 +18,7 @@ use crate::config::{DiskConfig, SimConfig, store_config};
 use crate::executor::{Clock, Executor, WORLD, lock};
 use crate::failure::Failure;
 use crate::layout::Layout;
+use crate::library::Port;
 use crate::rng::{Rng, Stream};
 use crate::time::Nanos;
 use crate::trace::Timeline;
@@ -71,6 +72,8 @@ pub(super) struct World {
     pub(super) rng: RefCell<Rng>,
     pub(super) counts: RefCell<Counts>,
     pub(super) clock: Clock,
+    /// The requests of the drivers of all commands.
+    pub(super) port: Port,
     pub(super) log: Log,
     pub(super) ledger: RefCell<Ledger>,
     has_faults: Cell<bool>,
@@ -118,6 +121,7 @@ impl World {
             rng: RefCell::new(rng),
             counts: RefCell::new(counts),
             clock: executor.clock.clone(),
+            port: Port::default(),
             log: Log { clock: executor.clock.clone(), lines: Arc::default() },
             ledger: RefCell::default(),
             has_faults: Cell::new(false),
@@ -155,12 +159,18 @@ impl World {
     /// Handles the next event of the cluster or the next timer, and runs the futures that it wakes.
     fn step(&self) -> Result<(), Failure> {
         let mut cluster = self.cluster.borrow_mut();
+        for (id, request) in self.port.take_requests() {
+            cluster.send_for_program(id, request);
+        }
         cluster.step(self.executor.next_timer().map_or(TIME_MAX, Nanos::from))?;
         self.ledger.borrow_mut().observe(&mut cluster);
         let now = cluster.now();
         if now >= TIME_MAX {
             let what = format!("the backup drill has not ended; {}", cluster.describe());
             return Err(Failure::new("I14 liveness", what));
+        }
+        for (id, result) in cluster.take_program_results() {
+            self.port.answer(id, result);
         }
         let mut events = cluster.take_program_events();
         for notice in cluster.notices.drain(..) {

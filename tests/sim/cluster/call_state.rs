@@ -1,15 +1,14 @@
 //! State of the raw clients and their calls.
 
-use super::silence::Silences;
+use super::connections::Connection;
 use crate::call::{Call, Outcome};
-use crate::call_driver::CallDriver;
 use crate::checkers::Moment;
 use crate::config::{ReadMode, SimConfig};
+use crate::library::{ClientProcess, JobId, RequestId};
 use crate::rng::Rng;
 use crate::time::Nanos;
 use bytes::Bytes;
-use client::core::txn::TaskId;
-use client::core::{Core, Instant, Settings};
+use client::core::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ pub enum Notice {
     Wake(u64),
 }
 
-/// How a call differs from one with the library's default [`Settings`].
+/// How a call differs from one with the library's default [`client::Settings`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CallOptions {
     /// The caller's own deadline, in place of the default budget.
@@ -65,43 +64,44 @@ impl ClientClock {
 }
 
 pub(super) struct OpenCall {
-    pub(super) client: u64,
     pub(super) call: Call,
     pub(super) invoked: Moment,
-    pub(super) driver: CallDriver,
-    /// Whether the caller gives the call up if its first attempt does not end it.
+}
+
+pub(super) struct RawClient {
+    pub(super) process: ClientProcess<Outcome>,
+    pub(super) open: BTreeMap<JobId, OpenCall>,
+    /// Whether the client gives its only call up if the first attempt does not end it.
     pub(super) single_attempt: bool,
 }
 
-/// What a task of a call waits for.
+/// What a client waits for.
 #[derive(Debug)]
 pub(super) enum Awaited {
-    Attempt,
+    Attempt(Connection),
     /// The region of this key.
     Region(Bytes),
-    ClientIds,
+    /// This many ids for sessions.
+    ClientIds(u64),
     Time,
 }
 
 #[derive(Debug)]
 pub(super) struct Waiter {
     pub(super) client: u64,
-    /// The number of the call.
-    pub(super) call: u64,
-    pub(super) task: TaskId,
+    pub(super) request: Option<RequestId>,
     pub(super) awaited: Awaited,
 }
 
 /// State of all clients.
 pub(crate) struct Calls {
     pub(super) rng: Rng,
-    pub(super) open: BTreeMap<u64, OpenCall>,
-    /// The waiting tasks by attempt. Late replies and timeouts find none.
+    /// The number of unfinished calls of all clients.
+    pub(super) open_count: usize,
+    /// The waiting requests by attempt. Late replies and timeouts find none.
     pub(super) waiting: BTreeMap<u64, Waiter>,
-    pub(super) silences: Silences,
     pub(super) counter: u64,
-    /// The library's state of each client.
-    cores: BTreeMap<u64, Core>,
+    clients: BTreeMap<u64, RawClient>,
     pub(super) clock: ClientClock,
     /// Timestamp requests by attempt, with the largest timestamp known when each was sent.
     pub(super) timestamps: BTreeMap<u64, u64>,
@@ -117,11 +117,10 @@ impl Calls {
     pub(super) fn new(rng: Rng, config: &SimConfig, record: bool) -> Calls {
         Calls {
             rng,
-            open: BTreeMap::new(),
+            open_count: 0,
             waiting: BTreeMap::new(),
-            silences: Silences::default(),
             counter: 0,
-            cores: BTreeMap::new(),
+            clients: BTreeMap::new(),
             timestamps: BTreeMap::new(),
             scheduler_leader: 0,
             record,
@@ -132,9 +131,18 @@ impl Calls {
     }
 
     /// The state of a client, which is created at its first use.
-    pub(super) fn core(&mut self, client: u64) -> &mut Core {
-        let new = || Core::new(Settings::default(), self.rng.below(u64::MAX));
-        self.cores.entry(client).or_insert_with(new)
+    pub(super) fn client(&mut self, client: u64) -> &mut RawClient {
+        self.clients.entry(client).or_insert_with(|| RawClient {
+            process: ClientProcess::new(self.rng.below(u64::MAX)),
+            open: BTreeMap::new(),
+            single_attempt: false,
+        })
+    }
+
+    /// Returns false if the client has given the request up.
+    pub(super) fn is_awaited(&self, waiter: &Waiter) -> bool {
+        let port = &self.clients[&waiter.client].process.port;
+        waiter.request.is_none_or(|request| port.is_awaited(request))
     }
 
     pub(super) fn next_number(&mut self) -> u64 {

@@ -3,8 +3,10 @@
 
 use crate::request::{ClientReply, RequestKind};
 use client::core::{self, Attempt, Payload, Reply};
+use proto::kvrpcpb::RawChangesQuery;
 use raftstore::command::{ClientId, Mutation, Request, Session, WriteResult};
 use raftstore::keys::RawCf;
+use raftstore::raw_changes::PageRequest;
 
 /// What a store is asked to do. A scan returns all pairs of its page, whatever the limit.
 pub(super) fn request_kind(payload: Payload, cf: RawCf) -> RequestKind {
@@ -14,6 +16,7 @@ pub(super) fn request_kind(payload: Payload, cf: RawCf) -> RequestKind {
         }
         Payload::Request { request, session } => match &*request {
             core::Request::Get { key } => RequestKind::Get(key.clone()),
+            core::Request::BatchGet { keys } if keys.is_empty() => RequestKind::NoKeys,
             core::Request::Scan(page) => RequestKind::Scan(page.start.clone(), page.end.clone()),
             core::Request::Write(mutations) => RequestKind::Write(Request::Mutate {
                 mutations: mutations.iter().map(|one| mutation(one.clone(), cf)).collect(),
@@ -22,6 +25,19 @@ pub(super) fn request_kind(payload: Payload, cf: RawCf) -> RequestKind {
             other => panic!("no call makes the request {other:?}"),
         },
     }
+}
+
+/// A scan with a query for changes.
+pub(super) fn changes_request(
+    payload: &Payload,
+    cf: client::RawCf,
+    query: RawChangesQuery,
+) -> RequestKind {
+    let Payload::Request { request, .. } = payload else { panic!("{payload:?} has no query") };
+    let core::Request::Scan(page) = &**request else { panic!("{request:?} has no query") };
+    let core::Page { start, end, limit, .. } = page.clone();
+    let cf = RawCf::ALL[cf as usize];
+    RequestKind::RawChanges(Box::new(PageRequest { cf, start, end, limit, query }))
 }
 
 fn mutation(mutation: core::Mutation, raw_cf: RawCf) -> Mutation {
@@ -39,7 +55,7 @@ fn mutation(mutation: core::Mutation, raw_cf: RawCf) -> Mutation {
 
 /// The result of an attempt, from the store's reply if one came in time. An error is a refusal for
 /// which no simulated client gives a reason, such as an old sequence number.
-pub(crate) fn attempt_result(reply: Option<ClientReply>) -> Result<Attempt, WriteResult> {
+pub(super) fn attempt_result(reply: Option<ClientReply>) -> Result<Attempt, WriteResult> {
     let Some(reply) = reply else {
         return Ok(Attempt::Lost { sent: true, reason: "no answer in time".to_owned() });
     };

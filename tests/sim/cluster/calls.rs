@@ -1,31 +1,27 @@
-//! Connects the raw clients with the event queue: the requests of a [`CallDriver`] become messages
-//! and timers, and their results go back to it. The client library decides on routes, sessions,
+//! Connects the raw clients with the event queue: the requests of their drivers become messages
+//! and timers, and their results go back. The client library decides on routes, sessions,
 //! retries and time limits.
 
 use super::Cluster;
 use super::call_state::{Awaited, CallOptions, Notice, OpenCall, Waiter};
 use super::call_wire::{attempt_result, request_kind};
+use super::connections::CHECK_INTERVAL;
 use crate::call::{Call, Outcome};
-use crate::call_driver::CallDriver;
-use crate::checkers::Moment;
-use crate::client_task::{Found, IoEvent, IoRequest, NO_SCHEDULER};
 use crate::config::ReadMode;
 use crate::event::{Event, StoreEvent};
 use crate::failure::Failure;
 use crate::layout::store_index;
+use crate::library::{IoEvent, IoRequest, NO_SCHEDULER, RequestId};
 use crate::request::{ClientReply, ClientRequest, RequestKind};
 use crate::scheduler::{Requester, SchedulerCall, SchedulerRequest};
 use crate::time::Nanos;
 use client::core::cache::RegionCache;
-use client::core::txn::TaskId;
 use client::core::{Core, RouteKey, Settings, StoreRequest, WriteMode};
+use client::driver::RegionAndLeader;
 use client::scheduler::REQUEST_TIMEOUT;
 use proto::boundary::View;
 use raftstore::command::WriteResult;
 use raftstore::msg::RequestHeader;
-
-/// Ids for sessions that a client asks for at once.
-const CLIENT_IDS: u64 = 4;
 
 impl Cluster {
     /// Starts a call, which ends with a [`Notice::Done`].
@@ -36,8 +32,7 @@ impl Cluster {
         self.begin_call(client, call, options);
     }
 
-    /// Starts a call, and returns its number.
-    pub(super) fn begin_call(&mut self, client: u64, call: Call, options: CallOptions) -> u64 {
+    pub(super) fn begin_call(&mut self, client: u64, call: Call, options: CallOptions) {
         let invoked = self.recorder.moment();
         let number = self.calls.next_number();
         let now = self.queue.now();
@@ -51,73 +46,91 @@ impl Cluster {
             Some(deadline) => self.calls.clock.read(deadline),
             None => self.calls.clock.read(now) + settings.budget,
         };
-        let driver = CallDriver::new(call.clone(), settings, deadline);
-        self.poll_call(number, OpenCall { client, call, invoked, driver, single_attempt: false });
-        number
+        let caller = self.calls.client(client);
+        let job = caller.process.start(|driver| call.clone().run(driver, settings, deadline));
+        caller.open.insert(job, OpenCall { call, invoked });
+        self.calls.open_count += 1;
+        self.run_client(client);
     }
 
     /// Number of unfinished calls.
     pub fn open_calls(&self) -> usize {
-        self.calls.open.len()
+        self.calls.open_count
     }
 
     fn presume_random_leader(&mut self, client: u64, key: &[u8]) {
         let draw = self.calls.rng.below(u32::MAX.into()) as usize;
-        if let Some(route) = self.calls.core(client).regions.locate(key) {
-            route.leader = Some(route.region.peers[draw % route.region.peers.len()]);
-        }
+        self.calls.client(client).process.driver.with_core(|core| {
+            if let Some(route) = core.regions.locate(key) {
+                route.leader = Some(route.region.peers[draw % route.region.peers.len()]);
+            }
+        });
     }
 
-    /// Finishes the call, or carries out its new requests and keeps it open.
-    fn poll_call(&mut self, number: u64, mut open: OpenCall) {
+    /// Runs the calls of a client until they end or wait, and carries out their new requests.
+    fn run_client(&mut self, client: u64) {
         let now = self.calls.clock.read(self.now());
-        let requests = open.driver.poll(self.calls.core(open.client), now);
-        if open.driver.is_over() {
-            return self.finish(open.client, open.invoked, open.call, open.driver.finish());
+        for (job, outcome) in self.calls.client(client).process.run(now) {
+            let open = self.calls.client(client).open.remove(&job).expect("each job is a call");
+            self.finish(client, open, outcome);
         }
-        if open.single_attempt {
-            return self.finish(open.client, open.invoked, open.call, Outcome::Failed);
+        let caller = self.calls.client(client);
+        let requests = caller.process.take_requests();
+        if caller.single_attempt && !caller.process.port.is_awaited(RequestId::FIRST) {
+            return self.cancel_calls(client, &Outcome::Failed);
         }
-        for (task, request) in requests {
-            self.send_raw_request(&open, number, task, request);
+        for (id, request) in requests {
+            self.send_raw_request(client, id, request);
         }
-        self.calls.open.insert(number, open);
     }
 
-    fn send_raw_request(&mut self, open: &OpenCall, call: u64, task: TaskId, request: IoRequest) {
-        let client = open.client;
+    fn cancel_calls(&mut self, client: u64, outcome: &Outcome) {
+        let caller = self.calls.client(client);
+        caller.process.cancel_jobs();
+        for open in std::mem::take(&mut caller.open).into_values() {
+            self.finish(client, open, outcome.clone());
+        }
+    }
+
+    fn send_raw_request(&mut self, client: u64, id: Option<RequestId>, request: IoRequest) {
         let attempt = self.calls.next_number();
         let node = self.scheduler_leader();
         let (awaited, timeout) = match request {
             IoRequest::Send(send) => {
                 self.send_to_store(attempt, &send, request_kind(send.body.clone(), self.cf));
-                (Awaited::Attempt, self.await_reply(attempt, client, *send, open.driver.deadline()))
+                (Awaited::Attempt(self.connect(store_index(send.peer.store_id))), CHECK_INTERVAL)
             }
             IoRequest::Locate(RouteKey::At(key)) => {
-                // A batch needs all its regions in the cache at once, where regions of different
-                // views would displace each other again and again.
-                let is_batch = matches!(
-                    open.call,
-                    Call::PutMany { .. } | Call::DeleteMany { .. } | Call::DeleteRange { .. }
-                );
-                let is_rounded = !is_batch && gets_both_views(client) && self.calls.rng.chance(500);
-                let view = if is_rounded { View::Rounded } else { View::Exact };
+                let view = self.draw_view(client);
                 self.call_scheduler(attempt, node, SchedulerCall::FindRegion(key.clone(), view));
                 (Awaited::Region(key), REQUEST_TIMEOUT)
             }
-            IoRequest::ClientIds => {
-                self.call_scheduler(attempt, node, SchedulerCall::Ids(CLIENT_IDS));
-                (Awaited::ClientIds, REQUEST_TIMEOUT)
+            IoRequest::ClientIds(count) => {
+                self.call_scheduler(attempt, node, SchedulerCall::Ids(count.into()));
+                (Awaited::ClientIds(count.into()), REQUEST_TIMEOUT)
             }
             IoRequest::Sleep(until) => {
                 (Awaited::Time, until.since(self.calls.clock.read(self.now())))
             }
-            IoRequest::Locate(RouteKey::Before(_)) | IoRequest::Timestamp => {
-                panic!("no raw call needs {request:?}")
-            }
+            IoRequest::Locate(RouteKey::Before(_))
+            | IoRequest::Timestamp
+            | IoRequest::AskForChanges(..) => panic!("no raw call needs {request:?}"),
         };
-        self.calls.waiting.insert(attempt, Waiter { client, call, task, awaited });
+        self.calls.waiting.insert(attempt, Waiter { client, request: id, awaited });
         self.queue.after(self.calls.clock.virtual_span(timeout), Event::AttemptTimeout { attempt });
+    }
+
+    fn draw_view(&mut self, client: u64) -> View {
+        // A batch needs all its regions in the cache at once, where regions of different views
+        // would displace each other again and again.
+        let has_batch = self.calls.client(client).open.values().any(|open| {
+            matches!(
+                open.call,
+                Call::PutMany { .. } | Call::DeleteMany { .. } | Call::DeleteRange { .. }
+            )
+        });
+        let is_rounded = !has_batch && gets_both_views(client) && self.calls.rng.chance(500);
+        if is_rounded { View::Rounded } else { View::Exact }
     }
 
     /// Clients turn to the node that was named as the leader, or else to the next one.
@@ -203,10 +216,7 @@ impl Cluster {
         if self.on_txn_reply(attempt, &answer)? {
             return Ok(());
         }
-        match self.on_inquiry_reply(attempt, &answer) {
-            Some(given_up) => self.resume_call(given_up, None),
-            None => self.resume_call(attempt, Some(answer)),
-        }
+        self.resume_call(attempt, Some(answer));
         Ok(())
     }
 
@@ -220,11 +230,13 @@ impl Cluster {
         Ok(())
     }
 
-    /// Gives the task that waits for `attempt` its reply, or `None` at the end of its time.
+    /// Gives the client that waits for `attempt` its reply, or `None` at the end of its time.
     fn resume_call(&mut self, attempt: u64, reply: Option<ClientReply>) {
-        self.calls.silences.end(attempt);
         let Some(waiter) = self.calls.waiting.remove(&attempt) else { return };
-        let Some(mut open) = self.calls.open.remove(&waiter.call) else { return };
+        if !self.calls.is_awaited(&waiter) {
+            // This only frees the place of the request.
+            return self.calls.client(waiter.client).process.deliver(waiter.request, IoEvent::Time);
+        }
         let now = self.now();
         self.trace.event(now, 0x201, attempt);
         self.trace.line(now, |line| {
@@ -233,13 +245,10 @@ impl Cluster {
         });
         match self.raw_event(&waiter, reply) {
             Ok(event) => {
-                let now = self.calls.clock.read(now);
-                open.driver.on_event(self.calls.core(open.client), now, waiter.task, event);
-                self.poll_call(waiter.call, open);
+                self.calls.client(waiter.client).process.deliver(waiter.request, event);
+                self.run_client(waiter.client);
             }
-            Err(refusal) => {
-                self.finish(open.client, open.invoked, open.call, Outcome::Refused(refusal));
-            }
+            Err(refusal) => self.cancel_calls(waiter.client, &Outcome::Refused(refusal)),
         }
     }
 
@@ -250,21 +259,20 @@ impl Cluster {
     ) -> Result<IoEvent, WriteResult> {
         Ok(match (&waiter.awaited, reply) {
             (Awaited::Time, _) => IoEvent::Time,
-            (Awaited::Attempt, reply) => IoEvent::Attempt(attempt_result(reply)?),
+            (Awaited::Attempt(_), reply) => IoEvent::Attempt(attempt_result(reply)?),
             (Awaited::Region(key), Some(ClientReply::Located(found))) => {
                 let found = found.map(|found| *found);
                 if gets_both_views(waiter.client) {
-                    forget_other_view(self.calls.core(waiter.client), key, &found);
+                    let driver = &self.calls.client(waiter.client).process.driver;
+                    driver.with_core(|core| forget_other_view(core, key, &found));
                 }
                 IoEvent::Region(Ok(found))
             }
             (Awaited::Region(_), reply) => IoEvent::Region(Err(self.on_scheduler_failure(reply))),
-            (Awaited::ClientIds, Some(ClientReply::Ids(first))) => {
-                // The library adds 63 random bits, too.
-                let ids = (first..first + CLIENT_IDS).map(|id| id + self.calls.rng.below(1 << 63));
-                IoEvent::ClientIds(Ok(ids.collect()))
+            (Awaited::ClientIds(count), Some(ClientReply::Ids(first))) => {
+                IoEvent::ClientIds(Ok((first..first + count).collect()))
             }
-            (Awaited::ClientIds, reply) => {
+            (Awaited::ClientIds(_), reply) => {
                 IoEvent::ClientIds(Err(self.on_scheduler_failure(reply)))
             }
         })
@@ -279,7 +287,9 @@ impl Cluster {
         NO_SCHEDULER.to_owned()
     }
 
-    fn finish(&mut self, client: u64, invoked: Moment, call: Call, outcome: Outcome) {
+    fn finish(&mut self, client: u64, open: OpenCall, outcome: Outcome) {
+        let OpenCall { call, invoked } = open;
+        self.calls.open_count -= 1;
         if self.calls.record {
             self.recorder.finish(client, invoked, &call, &outcome, &self.layout.keys);
         }
@@ -303,7 +313,7 @@ fn gets_both_views(client: u64) -> bool {
 
 /// A cached region of the other view may overlap the one that was found, and have the higher
 /// version. Like client-go, the client then uses the scheduler's answer all the same.
-fn forget_other_view(core: &mut Core, key: &[u8], found: &Found) {
+fn forget_other_view(core: &mut Core, key: &[u8], found: &Option<RegionAndLeader>) {
     let Some((region, _)) = found else { return };
     core.update_regions(found.clone());
     if core.regions.locate(key).is_none_or(|route| route.region.id != region.id) {

@@ -13,9 +13,10 @@
 //! inside a store. The work of a store's threads takes virtual time, but steps never interleave.
 //!
 //! Files: `store_loop`, `log_writer`, `apply_worker` and `snapshots` run a store; `calls`,
-//! `call_state` and `call_wire` are the raw clients; `transactions/` the transactional clients;
-//! `scheduler_nodes` and `scheduler_client` the scheduler and its callers; `lifecycle` applies
-//! faults; `versions` replaces binaries; `view`, `audit` and `*_checks` inspect the cluster.
+//! `call_state`, `call_wire` and `connections` are the raw clients; `transactions/` the
+//! transactional clients; `scheduler_nodes` and `scheduler_client` the scheduler and its callers;
+//! `lifecycle` applies faults; `versions` replaces binaries; `view`, `audit` and `*_checks` inspect
+//! the cluster.
 
 mod apply_worker;
 mod audit;
@@ -23,6 +24,7 @@ mod call_state;
 mod call_wire;
 mod calls;
 mod changed_ranges;
+mod connections;
 mod held_messages;
 mod lease_checks;
 mod lifecycle;
@@ -38,7 +40,6 @@ mod scheduler_nodes;
 mod scripted;
 mod scripted_peers;
 mod second_cluster;
-mod silence;
 mod snapshots;
 mod store_loop;
 mod tick_checks;
@@ -76,7 +77,6 @@ use std::rc::Rc;
 use transactions::Transactions;
 
 pub use call_state::{CallOptions, Notice};
-pub(crate) use call_wire::attempt_result;
 pub use held_messages::Envelope;
 pub use scheduler_loss::SchedulerRecords;
 pub use transactions::ProgramEvent;

@@ -91,12 +91,12 @@ impl Cluster {
     /// attempt, and waits for the reply for up to `timeout`.
     pub fn submit_to(&mut self, store: usize, region: &metapb::Region, call: Call, timeout: Nanos) {
         let client = SCRIPT_CLIENT + self.calls.next_number();
-        self.calls.core(client).update_regions([(region.clone(), Self::peer_on(region, store))]);
+        let caller = self.calls.client(client);
+        let route = (region.clone(), Self::peer_on(region, store));
+        caller.process.driver.with_core(|core| core.update_regions([route]));
+        caller.single_attempt = true;
         let options = CallOptions { deadline: Some(self.now() + timeout), plain: true };
-        let number = self.begin_call(client, call, options);
-        if let Some(open) = self.calls.open.get_mut(&number) {
-            open.single_attempt = true;
-        }
+        self.begin_call(client, call, options);
     }
 
     /// Sends a transactional request. Its reply goes to `scripted_request`.

@@ -5,11 +5,11 @@
 //! [`SafePointAdvancer`] reports. If a region changes or does not answer meanwhile, the current
 //! step starts again.
 
-use super::driver::{AnyMachine, IoEvent, IoRequest, MachineDriver, MachineOutput};
+use crate::library::{ClientProcess, IoEvent, IoRequests, RequestId};
 use bytes::Bytes;
-use client::core::txn::TaskId;
+use client::core::txn::Machine;
 use client::core::txn::resolve_locks::{ResolveLockPage, ResolveLocks, ResolveLocksOptions};
-use client::core::{Core, Instant, Settings};
+use client::core::{Instant, Settings};
 use proto::metapb;
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -24,7 +24,7 @@ enum Stage {
     #[default]
     Rest,
     /// The collector resolves a page of locks.
-    Resolve(Box<MachineDriver>),
+    Resolve,
     /// The collector collects garbage, region by region.
     Collect(VecDeque<Region>),
 }
@@ -36,7 +36,7 @@ pub enum Step {
     /// Have the leader of this region collect garbage.
     Collect(Region),
     /// Execute these requests of the resolver.
-    IoRequests(Vec<(Option<TaskId>, IoRequest)>),
+    IoRequests(IoRequests),
     /// Retry after a pause.
     Again,
     /// Versions up to [`Collector::resolved`] may be collected.
@@ -47,7 +47,7 @@ pub enum Step {
 
 #[derive(Debug)]
 pub struct Collector {
-    core: Core,
+    process: ClientProcess<<ResolveLockPage as Machine>::Output>,
     settings: Settings,
     stage: Stage,
     advancer: SafePointAdvancer,
@@ -62,7 +62,7 @@ pub struct Collector {
 impl Collector {
     pub fn new(settings: Settings) -> Collector {
         Collector {
-            core: Core::new(settings, u64::MAX),
+            process: ClientProcess::new(u64::MAX),
             settings,
             stage: Stage::Rest,
             advancer: SafePointAdvancer::default(),
@@ -74,6 +74,7 @@ impl Collector {
 
     /// Drops the round.
     pub fn rest(&mut self) {
+        self.process.cancel_jobs();
         self.stage = Stage::Rest;
         self.status = GcStatus::default();
         self.advancer.abandon_round();
@@ -87,7 +88,7 @@ impl Collector {
                 self.next_region()
             }
             Stage::Collect(_) => self.collect(regions),
-            Stage::Rest | Stage::Resolve(_) => {
+            Stage::Rest | Stage::Resolve => {
                 let step = self.advancer.start_round(&self.status);
                 self.advance(step, now)
             }
@@ -100,6 +101,7 @@ impl Collector {
     }
 
     fn advance(&mut self, step: Option<AdvanceStep>, now: Instant) -> Step {
+        self.process.cancel_jobs();
         self.stage = Stage::Rest;
         match step {
             None => Step::Over,
@@ -119,9 +121,10 @@ impl Collector {
                     end_alive: page.end_alive.get(),
                 };
                 let page = ResolveLockPage(ResolveLocks::new(wanted, &self.settings, deadline));
-                let work = AnyMachine::LockPage(Box::new(page));
-                let driver = MachineDriver::new(work, &self.settings, deadline);
-                self.stage = Stage::Resolve(Box::new(driver));
+                let settings = self.settings;
+                self.process
+                    .start(async move |driver| driver.drive(page, &settings, deadline).await);
+                self.stage = Stage::Resolve;
                 self.on_event(None, IoEvent::Time, now)
             }
         }
@@ -151,18 +154,12 @@ impl Collector {
     }
 
     /// Handles an event for the resolver.
-    pub fn on_event(&mut self, task: Option<TaskId>, io_event: IoEvent, now: Instant) -> Step {
-        let Stage::Resolve(driver) = &mut self.stage else { return Step::IoRequests(Vec::new()) };
-        let io_requests = driver.on_event(&mut self.core, now, task, io_event);
-        if !driver.is_over() {
-            return Step::IoRequests(io_requests);
-        }
-        let Stage::Resolve(driver) = std::mem::take(&mut self.stage) else {
-            unreachable!("it was matched before");
+    pub fn on_event(&mut self, request: Option<RequestId>, event: IoEvent, now: Instant) -> Step {
+        self.process.deliver(request, event);
+        let Some((_, result)) = self.process.run(now).pop() else {
+            return Step::IoRequests(self.process.take_requests());
         };
-        let MachineOutput::Resolved(result) = driver.end() else {
-            unreachable!("only pages of locks are resolved");
-        };
+        self.stage = Stage::Rest;
         // A round that has failed goes on after a pause.
         let Ok((page, stuck)) = result else { return Step::Again };
         self.stuck = self.stuck.into_iter().chain(stuck.map(|lock| lock.start_ts)).min();

@@ -1,8 +1,8 @@
 //! Transactions in the simulator: real clients against real stores, with faults in between.
 //!
-//! Clients run the state machines of the client library (`client::core::txn`); each of their tasks
-//! is a message or a timer in the event queue. Every store runs the real executor (`txn::executor`)
-//! and loses it when the process crashes, as in production.
+//! Clients run the state machines of the client library (`client::core::txn`) with its driver, whose
+//! requests and timers go through the event queue. Every store runs the real executor
+//! (`txn::executor`) and loses it when the process crashes, as in production.
 //!
 //! # Life of a transaction
 //! A client is idle → fetches a start timestamp → reads at it, or locks keys and reads them →
@@ -19,13 +19,12 @@
 //!
 //! # Files
 //! `keys`, `operation`: the keys and what is done to them. `probe`: requests of other
-//! client libraries. `driver`, `client`, `watcher`, `collector`: clients, watches and garbage
+//! client libraries. `work`, `client`, `watcher`, `collector`: clients, watches and garbage
 //! collection. `history`: the recorded transactions. `wire`, `node`: the store's side. The effects
 //! are in `cluster/transactions/`.
 
 pub mod client;
 pub mod collector;
-pub mod driver;
 pub mod history;
 pub mod keys;
 pub mod node;
@@ -33,5 +32,6 @@ pub mod operation;
 pub mod probe;
 pub mod watcher;
 pub mod wire;
+pub mod work;
 
 pub use history::TxnHistory;

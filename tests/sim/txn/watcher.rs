@@ -3,15 +3,15 @@
 //! It stops at random, also within a round, and resumes from nothing but its cursor. Now and then,
 //! and when its cursor is too old or before a break in history, it starts anew with other keys.
 
-use super::driver::{AnyMachine, FetchTimestamp, IoEvent, IoRequest, MachineDriver, MachineOutput};
 use crate::checkers::replay::{self, Versions};
+use crate::library::{ClientProcess, IoEvent, IoRequest, IoRequests, RequestId};
 use crate::rng::Rng;
 use crate::time::Nanos;
 use bytes::Bytes;
 use client::core::breaks::check_watch;
-use client::core::txn::TaskId;
 use client::core::txn::watch::{Change, Feed, Round};
-use client::core::{Core, Instant, Settings};
+use client::core::{Instant, Settings};
+use client::driver::Transport;
 use client::{Error, Result};
 use internal::coverage::{Coverage, Question};
 use proto::flotillapb::HistoryBreaks;
@@ -52,14 +52,20 @@ impl Delivery {
     }
 }
 
+/// The result of a job of a watcher.
+enum Ended {
+    Timestamp(Result<u64>),
+    Round(Box<Feed>, Result<Vec<Change>>),
+}
+
 #[derive(Debug)]
 pub struct Watcher {
-    core: Core,
+    /// It has one job during a round, and none during a pause.
+    process: ClientProcess<Ended>,
     settings: Settings,
     /// The number of the current round or pause; events for earlier ones are dropped.
     pub step: u64,
     feed: Option<Feed>,
-    round: Option<MachineDriver>,
     /// What the watcher knows about the stores.
     pub coverage: Coverage,
     /// The timestamp of a round that is about to ask the stores.
@@ -70,13 +76,11 @@ pub struct Watcher {
 
 impl Watcher {
     pub fn new(settings: Settings) -> Watcher {
-        let core = Core::new(settings, 0);
         Watcher {
-            core,
+            process: ClientProcess::new(0),
             settings,
             step: 0,
             feed: None,
-            round: None,
             coverage: Coverage::default(),
             present: None,
             deliveries: Vec::new(),
@@ -103,49 +107,47 @@ impl Watcher {
     /// Ends the current round or pause.
     pub fn interrupt(&mut self) {
         self.step += 1;
-        self.round = None;
+        self.process.cancel_jobs();
     }
 
     /// Handles an event of the current step. Without a round, any event begins one.
     pub fn on_event(
         &mut self,
-        (task, io_event): (Option<TaskId>, IoEvent),
+        (request, io_event): (Option<RequestId>, IoEvent),
         may_stop: bool,
         context: &mut WatchContext<'_>,
-    ) -> std::result::Result<Vec<(Option<TaskId>, IoRequest)>, String> {
+    ) -> std::result::Result<IoRequests, String> {
         if may_stop && context.rng.chance(10) {
             self.feed = None;
-            self.core = Core::new(self.settings, self.step);
+            self.process = ClientProcess::new(self.step);
             if context.rng.chance(200) {
                 self.start_anew(context);
             }
             return Ok(self.pause(context.rng.between(1, 20), context));
         }
-        if self.round.is_none() {
+        if self.process.is_idle() {
             let feed = self.feed(context);
+            let budget = self.settings.budget;
             if context.rng.chance(ASKING_PER_MILLE) {
                 self.feed = Some(feed);
-                self.start(AnyMachine::FetchTimestamp(FetchTimestamp::default()), context.now);
+                self.process.start(async move |driver| {
+                    Ended::Timestamp(driver.transport.timestamp(budget).await)
+                });
             } else {
-                self.start(
-                    AnyMachine::Round(Box::new(Round::new(feed, self.settings.budget))),
-                    context.now,
-                );
+                self.start(Round::new(feed, budget));
             }
         }
-        let driver = self.round.as_mut().expect("a round has begun");
-        let io_requests = driver.on_event(&mut self.core, context.now, task, io_event);
-        let Some(ended) = self.round.take_if(|driver| driver.is_over()) else {
-            return Ok(io_requests);
+        self.process.deliver(request, io_event);
+        let Some((_, ended)) = self.process.run(context.now).pop() else {
+            return Ok(self.process.take_requests());
         };
-        let (feed, changes) = match ended.end() {
-            MachineOutput::Watched(feed, changes) => (feed, changes),
-            MachineOutput::Asked(Ok(present)) => {
+        let (feed, changes) = match ended {
+            Ended::Round(feed, changes) => (*feed, changes),
+            Ended::Timestamp(Ok(present)) => {
                 self.present = Some(present);
                 return Ok(Vec::new());
             }
-            MachineOutput::Asked(Err(_)) => return Ok(self.pause(1, context)),
-            other => unreachable!("{other:?} is no part of a round"),
+            Ended::Timestamp(Err(_)) => return Ok(self.pause(1, context)),
         };
         let pauses = u64::from(!feed.is_behind() || changes.is_err());
         self.on_round(feed, changes, context)?;
@@ -159,14 +161,17 @@ impl Watcher {
     }
 
     /// Takes the ranges to which no store has attested. The next event begins to read them.
-    pub fn on_ranges_found(&mut self, ranges: Vec<(Bytes, Bytes)>, now: Instant) {
+    pub fn on_ranges_found(&mut self, ranges: Vec<(Bytes, Bytes)>) {
         let (feed, present) = self.feed.take().zip(self.present.take()).expect("it has asked");
-        let round = Round::of_ranges(feed, self.settings.budget, present, ranges);
-        self.start(AnyMachine::Round(Box::new(round)), now);
+        self.start(Round::of_ranges(feed, self.settings.budget, present, ranges));
     }
 
-    fn start(&mut self, work: AnyMachine, now: Instant) {
-        self.round = Some(MachineDriver::new(work, &self.settings, now + self.settings.budget));
+    fn start(&mut self, round: Round) {
+        let settings = self.settings;
+        self.process.start(async move |driver| {
+            let (feed, changes) = driver.drive(round, &settings, driver.deadline(&settings)).await;
+            Ended::Round(Box::new(feed), changes)
+        });
     }
 
     fn on_round(
@@ -228,11 +233,7 @@ impl Watcher {
         self.feed = None;
     }
 
-    fn pause(
-        &mut self,
-        times: u64,
-        context: &mut WatchContext<'_>,
-    ) -> Vec<(Option<TaskId>, IoRequest)> {
+    fn pause(&mut self, times: u64, context: &mut WatchContext<'_>) -> IoRequests {
         self.interrupt();
         let pause = Duration::from_nanos(context.rng.around(context.pause).times(times).0);
         vec![(None, IoRequest::Sleep(context.now + pause))]

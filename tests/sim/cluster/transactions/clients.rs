@@ -1,16 +1,16 @@
 //! Executes the requests of clients and delivers the resulting events.
 
 use super::{Awaited, ProgramEvent, Requester};
-use crate::client_task::NO_SCHEDULER;
 use crate::cluster::Cluster;
+use crate::cluster::call_wire::{attempt_result, changes_request, request_kind};
 use crate::event::{Event, StoreEvent};
 use crate::invariants::Failure;
 use crate::layout::store_index;
-use crate::request::ClientReply;
+use crate::library::{IoEvent, IoRequest, NO_SCHEDULER};
+use crate::request::{ClientReply, RequestKind};
 use crate::scheduler::SchedulerCall;
 use crate::time::Nanos;
-use crate::txn::client::{Address, ClientContext};
-use crate::txn::driver::{IoEvent, IoRequest};
+use crate::txn::client::{Address, ClientContext, Receiver};
 use crate::txn::node::TxnEvent;
 use crate::txn::wire::{RequestBody, TxnAnswer, TxnRequest};
 use client::core::{Attempt, Instant, Payload, Reply, Request, RouteKey, StoreRequest};
@@ -93,13 +93,9 @@ impl Cluster {
             self.txns.program_events.push((address, ProgramEvent::Scheduler(answer.clone())));
             return Ok(true);
         }
-        if let Some(address) = self.txns.program_queries.remove(&attempt) {
-            self.txns.program_events.push((address, ProgramEvent::Store(answer.clone())));
-            return Ok(true);
-        }
         let waits = self.txns.waiting.get(&attempt).map(|(_, what)| *what);
         let Some(what) = waits else { return Ok(false) };
-        if what == Awaited::Attempt && self.loses_message() {
+        if matches!(what, Awaited::Attempt | Awaited::RawAttempt) && self.loses_message() {
             // The requester will time out.
             return Ok(true);
         }
@@ -132,6 +128,13 @@ impl Cluster {
                 let reason = "connection refused".to_owned();
                 IoEvent::Attempt(Attempt::Lost { sent: false, reason })
             }
+            (ClientReply::RawChanges(changes), Awaited::RawAttempt) => {
+                IoEvent::Changes(changes.clone())
+            }
+            (_, Awaited::RawAttempt) => {
+                let attempt = attempt_result(Some(answer.clone()));
+                IoEvent::Attempt(attempt.expect("only writes are refused"))
+            }
             (_, what) => timeout_event(what),
         };
         self.deliver(requester, io_event)?;
@@ -152,16 +155,16 @@ impl Cluster {
     fn deliver(&mut self, requester: Requester, io_event: IoEvent) -> Result<(), Failure> {
         match requester {
             Requester::Client(client, at) => self.serve_client(client, at, io_event),
-            Requester::Watcher(watcher, step, task) => {
-                self.serve_watcher((watcher, step), (task, io_event))
+            Requester::Watcher(watcher, step, request) => {
+                self.serve_watcher((watcher, step), (request, io_event))
             }
-            Requester::Resolver(round, task) => self.on_resolver_event(round, task, io_event),
+            Requester::Resolver(round, request) => self.on_resolver_event(round, request, io_event),
             Requester::Collector(_) if matches!(io_event, IoEvent::Time) => {
                 self.on_collector_event(&requester, None)
             }
             Requester::Collector(round) => self.repeat_round(round),
-            Requester::Program(address, task) => {
-                self.txns.program_events.push((address, ProgramEvent::Io(task, io_event)));
+            Requester::Program(request) => {
+                self.txns.program_results.push((request, io_event));
                 Ok(())
             }
             Requester::Store(fetch) => {
@@ -181,7 +184,7 @@ impl Cluster {
         io_event: IoEvent,
     ) -> Result<(), Failure> {
         self.check_stores()?;
-        if at.driver.is_none() {
+        if at.receiver == Receiver::Rest {
             let rest = self.idle_until.saturating_sub(self.now());
             if !self.txns.working {
                 return Ok(());
@@ -240,14 +243,27 @@ impl Cluster {
                 self.call_scheduler(attempt, node, question);
             }
             IoRequest::Send(send) => self.send_command(requester, *send),
-            IoRequest::ClientIds => panic!("transactions use no sessions"),
+            IoRequest::AskForChanges(send, cf, query) => {
+                self.send_raw_read(requester, &send, changes_request(&send.body, cf, *query));
+            }
+            IoRequest::ClientIds(_) => panic!("transactions use no sessions"),
         }
     }
 
+    fn send_raw_read(&mut self, requester: Requester, send: &StoreRequest, read: RequestKind) {
+        let attempt = self.await_event(requester, Awaited::RawAttempt, send.timeout.into());
+        self.send_to_store(attempt, send, read);
+    }
+
+    /// Messages get lost here, which a real client would notice as a broken connection. So an
+    /// attempt without a response fails at its time limit.
     fn send_command(&mut self, requester: Requester, send: StoreRequest) {
-        let StoreRequest { region, epoch, peer, body, timeout } = send;
+        let StoreRequest { region, epoch, peer, ref body, timeout } = send;
         let Payload::Request { request, .. } = body else { panic!("transactions use no sessions") };
-        let Request::Txn(command) = &*request else { panic!("transactions use no raw keys") };
+        let Request::Txn(command) = &**request else {
+            // The driver asks who leads in place of a silent peer.
+            return self.send_raw_read(requester, &send, request_kind(body.clone(), self.cf));
+        };
         let attempt = self.await_event(requester, Awaited::Attempt, timeout.into());
         let mut header = RequestHeader::new(region, epoch);
         header.peer = Some(peer.id.into());
@@ -286,7 +302,7 @@ impl Cluster {
 /// The event for a requester that gets no response.
 fn timeout_event(what: Awaited) -> IoEvent {
     match what {
-        Awaited::Attempt => {
+        Awaited::Attempt | Awaited::RawAttempt => {
             IoEvent::Attempt(Attempt::Lost { sent: true, reason: "no answer in time".to_owned() })
         }
         Awaited::Region => IoEvent::Region(Err(NO_SCHEDULER.to_owned())),

@@ -4,13 +4,12 @@
 use super::{Awaited, Requester};
 use crate::cluster::Cluster;
 use crate::invariants::Failure;
+use crate::library::{IoEvent, RequestId};
 use crate::time::Nanos;
 use crate::txn::collector::{Collector, Region, Step};
-use crate::txn::driver::IoEvent;
 use crate::txn::wire::{RequestBody, TxnAnswer, TxnRequest};
 use bytes::Bytes;
 use client::core::Settings;
-use client::core::txn::TaskId;
 use engine::Cf;
 use internal::coverage::{Coverage, Question};
 use std::ops::Range;
@@ -139,7 +138,7 @@ impl Cluster {
     pub(super) fn on_resolver_event(
         &mut self,
         round: u64,
-        task: Option<TaskId>,
+        request: Option<RequestId>,
         io_event: IoEvent,
     ) -> Result<(), Failure> {
         if round != self.txns.round {
@@ -149,7 +148,7 @@ impl Cluster {
         self.trace.line(self.queue.now(), |line| {
             line.push_str(&format!("collector {round} receives {io_event:?}"));
         });
-        let step = self.txns.collector.on_event(task, io_event, now);
+        let step = self.txns.collector.on_event(request, io_event, now);
         self.take_step(step)
     }
 
@@ -170,8 +169,8 @@ impl Cluster {
                 self.ask_region(&region, RequestBody::Collect(resolved, Vec::new()))
             }
             Step::IoRequests(io_requests) => {
-                for (task, io_request) in io_requests {
-                    self.send_io_request(Requester::Resolver(round, task), io_request);
+                for (request, io_request) in io_requests {
+                    self.send_io_request(Requester::Resolver(round, request), io_request);
                 }
             }
             Step::Again => self.await_time(Requester::Collector(round), self.config.tick.times(2)),

@@ -25,6 +25,7 @@ use crate::config::SimConfig;
 use crate::config::TxnConfig;
 use crate::invariants::Failure;
 use crate::layout::Layout;
+use crate::library::{IoEvent, RequestId};
 use crate::rng::{Rng, Stream};
 use crate::txn::TxnHistory;
 use crate::txn::client::{Address, Client};
@@ -33,7 +34,6 @@ use crate::txn::keys::Keys;
 use crate::txn::watcher::Watcher;
 use crate::txn::wire::TxnRequest;
 use ::client::core::Settings;
-use ::client::core::txn::TaskId;
 use std::collections::BTreeMap;
 use txn::TimeStamp;
 use txn::concurrency::Leadership;
@@ -45,14 +45,14 @@ pub use programs::ProgramEvent;
 pub(super) enum Requester {
     Client(usize, Address),
     /// The collector's resolver, in this round.
-    Resolver(u64, Option<TaskId>),
+    Resolver(u64, Option<RequestId>),
     Collector(u64),
     /// A watcher, in this step.
-    Watcher(usize, u64, Option<TaskId>),
+    Watcher(usize, u64, Option<RequestId>),
     /// A store's executor that needs a timestamp.
     Store(TimestampFetch),
-    /// A program, at this address.
-    Program(u64, Option<TaskId>),
+    /// The driver of a program.
+    Program(RequestId),
 }
 
 /// Why a store fetches a timestamp.
@@ -80,7 +80,10 @@ pub(super) struct TimestampFetch {
 /// What a requester waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Awaited {
+    /// The response to a command of a transaction.
     Attempt,
+    /// The response to a read of raw keys.
+    RawAttempt,
     Region,
     /// A timestamp, and the latest one known when it was requested.
     Timestamp(u64),
@@ -109,8 +112,7 @@ pub(crate) struct Transactions {
     waiting: BTreeMap<u64, (Requester, Awaited)>,
     /// The address of the program that waits for each of these calls to the scheduler.
     program_calls: BTreeMap<u64, u64>,
-    /// The address of the program that waits for each of these queries to a store.
-    program_queries: BTreeMap<u64, u64>,
+    program_results: Vec<(RequestId, IoEvent)>,
     program_events: Vec<(u64, ProgramEvent)>,
     /// The scheduler node that handed out the last timestamp, and its term.
     clock: Option<(usize, Option<raft::Term>)>,
@@ -145,7 +147,7 @@ impl Transactions {
             stuck: None,
             waiting: BTreeMap::new(),
             program_calls: BTreeMap::new(),
-            program_queries: BTreeMap::new(),
+            program_results: Vec::new(),
             program_events: Vec::new(),
             clock: None,
             keys,

@@ -1,32 +1,31 @@
 //! The requests of programs that run outside the cluster's event queue, such as backup commands.
 //!
-//! A program names an *address* with each request. The events for all addresses wait here until
-//! they are taken.
+//! The requests of their drivers have ids. With each other request, a program names an *address*.
+//! The results of both kinds wait here until they are taken.
 
 use super::Requester;
 use crate::call::Outcome;
 use crate::cluster::Cluster;
-use crate::request::{ClientReply, RequestKind};
+use crate::library::{IoEvent, IoRequest, RequestId};
+use crate::request::ClientReply;
 use crate::scheduler::SchedulerCall;
-use crate::txn::driver::{IoEvent, IoRequest};
-use client::core::StoreRequest;
-use client::core::txn::TaskId;
-use raftstore::raw_changes::PageRequest;
 
 /// What a program receives.
 #[derive(Debug)]
 pub enum ProgramEvent {
-    /// An event for a state machine, or for one of its tasks.
-    Io(Option<TaskId>, IoEvent),
     Scheduler(ClientReply),
-    Store(ClientReply),
     RawCall(Outcome),
 }
 
 impl Cluster {
-    /// Executes a request of a state machine.
-    pub fn send_for_program(&mut self, address: u64, task: Option<TaskId>, request: IoRequest) {
-        self.send_io_request(Requester::Program(address, task), request);
+    /// Executes a request of a driver.
+    pub fn send_for_program(&mut self, id: RequestId, request: IoRequest) {
+        self.send_io_request(Requester::Program(id), request);
+    }
+
+    /// The results for the drivers since the last call.
+    pub fn take_program_results(&mut self) -> Vec<(RequestId, IoEvent)> {
+        std::mem::take(&mut self.txns.program_results)
     }
 
     /// Makes one attempt at the presumed leader of the schedulers. The request or its reply may be
@@ -38,20 +37,6 @@ impl Cluster {
             self.txns.program_calls.insert(attempt, address);
         }
         self.call_scheduler(attempt, self.scheduler_leader(), call);
-    }
-
-    /// Makes one attempt of a query for raw changes. The program needs a time limit here too.
-    pub fn query_store_for_program(
-        &mut self,
-        address: u64,
-        send: &StoreRequest,
-        request: PageRequest,
-    ) {
-        let attempt = self.calls.next_number();
-        if !self.loses_message() {
-            self.txns.program_queries.insert(attempt, address);
-        }
-        self.send_to_store(attempt, send, RequestKind::RawChanges(Box::new(request)));
     }
 
     /// The events since the last call, each with its address.

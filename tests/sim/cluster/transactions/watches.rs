@@ -3,10 +3,9 @@
 use super::Requester;
 use crate::cluster::Cluster;
 use crate::invariants::Failure;
+use crate::library::{IoEvent, RequestId};
 use crate::time::Nanos;
-use crate::txn::driver::IoEvent;
 use crate::txn::watcher::{WatchContext, Watcher};
-use client::core::txn::TaskId;
 use txn::reply::{Change, ChangePage, Reply};
 
 pub(super) const PROPERTY: &str = "I12 a watch delivers every change once and in order";
@@ -52,7 +51,7 @@ impl Cluster {
     pub(super) fn serve_watcher(
         &mut self,
         (watcher, step): (usize, u64),
-        event: (Option<TaskId>, IoEvent),
+        event: (Option<RequestId>, IoEvent),
     ) -> Result<(), Failure> {
         if !self.txns.watching || self.txns.watchers[watcher].step != step {
             return Ok(());
@@ -79,15 +78,15 @@ impl Cluster {
         };
         let io_requests = txns.watchers[watcher].on_event(event, txns.working, &mut context);
         txns.losses.check(&txns.watchers[watcher])?;
-        for (task, io_request) in io_requests.map_err(|what| Failure::new(PROPERTY, what))? {
+        for (request, io_request) in io_requests.map_err(|what| Failure::new(PROPERTY, what))? {
             let step = self.txns.watchers[watcher].step;
-            self.send_io_request(Requester::Watcher(watcher, step, task), io_request);
+            self.send_io_request(Requester::Watcher(watcher, step, request), io_request);
         }
         let Some(question) = self.txns.watchers[watcher].question() else { return Ok(()) };
         let mut coverage = std::mem::take(&mut self.txns.watchers[watcher].coverage);
         let ranges = self.ask_stores(&mut coverage, question)?;
         self.txns.watchers[watcher].coverage = coverage;
-        self.txns.watchers[watcher].on_ranges_found(ranges, now);
+        self.txns.watchers[watcher].on_ranges_found(ranges);
         self.serve_watcher((watcher, step), (None, IoEvent::Time))
     }
 }

@@ -3,9 +3,9 @@
 use super::{Client, ClientContext, Current, Stage, ttl_ms};
 use crate::checkers::Moment;
 use crate::checkers::replay::End;
-use crate::txn::driver::AnyMachine;
 use crate::txn::operation::Change;
 use crate::txn::probe::ProbedChange;
+use crate::txn::work::Work;
 use bytes::Bytes;
 use client::Error;
 use client::core::txn::buffer::Buffer;
@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 impl Client {
     /// Commits in one of the possible ways.
-    pub(super) fn commit(&mut self, context: &mut ClientContext<'_>) -> AnyMachine {
+    pub(super) fn commit(&mut self, context: &mut ClientContext<'_>) -> Work {
         let current = self.current.as_mut().expect("a transaction is under way");
         current.record.committing = context.recorder.moment();
         let mut buffer = Buffer::default();
@@ -60,14 +60,14 @@ impl Client {
             one_pc: context.rng.chance(context.config.one_phase_per_mille),
         };
         let deadline = self.deadline(context.now);
-        AnyMachine::Commit(Box::new(Commit::serializable(plan, reads, &self.settings, deadline)))
+        Work::Commit(Box::new(Commit::serializable(plan, reads, &self.settings, deadline)))
     }
 
     pub(super) fn committed(
         &mut self,
         ended: commit::CommitOutcome,
         context: &mut ClientContext<'_>,
-        background: &mut Vec<AnyMachine>,
+        background: &mut Vec<Work>,
     ) -> Result<(), String> {
         for command in ended.background {
             background.push(self.execution(vec![command], 0, context.now));
@@ -92,7 +92,7 @@ impl Client {
         &mut self,
         error: Error,
         context: &mut ClientContext<'_>,
-        background: &mut Vec<AnyMachine>,
+        background: &mut Vec<Work>,
     ) -> Result<(), String> {
         self.count(&error, context)?;
         let current = self.current();

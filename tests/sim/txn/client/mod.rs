@@ -4,20 +4,21 @@ mod finish;
 mod probes;
 mod steps;
 
-use super::driver::{AnyMachine, FetchTimestamp, IoEvent, IoRequest, MachineDriver, MachineOutput};
 use super::history::TxnHistory;
 use super::keys::{Keys, Seen};
 use super::operation::{Change, TxnOp};
 use super::probe::{Probe, ProbedChange};
+use super::work::{Work, WorkOutput};
 use crate::checkers::Moment;
 use crate::checkers::replay::{End, Transaction};
 use crate::config::TxnConfig;
+use crate::library::{ClientProcess, IoEvent, IoRequest, JobId, RequestId};
 use crate::record::Recorder;
 use crate::rng::Rng;
 use bytes::Bytes;
 use client::core::txn::cursor::Cursor;
-use client::core::txn::{Command, Execution, TaskId};
-use client::core::{Core, Instant, Payload, Request, Settings};
+use client::core::txn::{Command, Execution};
+use client::core::{Instant, Payload, Request, Settings};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -36,13 +37,18 @@ pub struct ClientContext<'a> {
 pub struct Address {
     /// Number of restarts of the client; events for an earlier one are dropped.
     pub life: u64,
-    /// The state machine; `None` for the idle client itself.
-    pub driver: Option<u64>,
-    /// The task, or `None` for the machine itself.
-    pub task: Option<TaskId>,
+    pub receiver: Receiver,
 }
 
-/// What the client's main state machine does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Receiver {
+    /// The client between two transactions.
+    Rest,
+    /// The job that has made this request, or those whose timers have expired.
+    Jobs(Option<RequestId>),
+}
+
+/// What the client's main job does.
 #[derive(Debug)]
 enum Stage {
     Rest,
@@ -85,11 +91,10 @@ pub struct Client {
     /// Identifies the client to the checkers. Changes after an unknown outcome, because a checker
     /// expects no more operations of that process.
     process: u64,
-    core: Core,
+    jobs: ClientProcess<WorkOutput>,
     settings: Settings,
-    drivers: BTreeMap<u64, MachineDriver>,
-    last_driver: u64,
-    main: Option<u64>,
+    /// The job of the current transaction. The others finish earlier ones, or keep locks alive.
+    main: Option<JobId>,
     stage: Stage,
     current: Option<Current>,
     /// A change of the last transaction that committed.
@@ -110,10 +115,8 @@ impl Client {
             id,
             life: 0,
             process: id,
-            core: Core::new(settings, id),
+            jobs: ClientProcess::new(id),
             settings,
-            drivers: BTreeMap::new(),
-            last_driver: 0,
             main: None,
             stage: Stage::Rest,
             current: None,
@@ -126,7 +129,7 @@ impl Client {
 
     /// Whether no state machine runs, not even in the background.
     pub fn is_idle(&self) -> bool {
-        self.drivers.is_empty()
+        self.jobs.is_idle()
     }
 
     /// The start timestamp of the current transaction.
@@ -136,7 +139,7 @@ impl Client {
 
     /// The address of the idle client.
     pub fn rested(&self) -> Address {
-        Address { life: self.life, driver: None, task: None }
+        Address { life: self.life, receiver: Receiver::Rest }
     }
 
     pub fn on_event(
@@ -149,53 +152,55 @@ impl Client {
         if at.life != self.life {
             return Ok(io_requests);
         }
-        let mut todo = VecDeque::new();
-        match at.driver {
-            Some(driver) => todo.push_back((driver, at.task, io_event)),
-            None if matches!(self.stage, Stage::Rest) => {
+        match at.receiver {
+            Receiver::Jobs(request) => self.jobs.deliver(request, io_event),
+            Receiver::Rest if matches!(self.stage, Stage::Rest) => {
                 let used = &mut context.history.used;
                 let op = TxnOp::draw(context.rng, context.keys, context.config, used);
                 let work = self.begin(op, context);
-                todo.push_back((self.open(work, true, context.now), None, IoEvent::Time));
+                self.main = Some(self.start(work));
             }
-            None => {}
+            Receiver::Rest => {}
         }
-        while let Some((id, task, io_event)) = todo.pop_front() {
-            let Some(driver) = self.drivers.get_mut(&id) else { continue };
-            for (task, io_request) in driver.on_event(&mut self.core, context.now, task, io_event) {
-                self.note_sent(&io_request);
-                io_requests.push((Address { life: self.life, driver: Some(id), task }, io_request));
-            }
-            if !self.drivers.get(&id).is_some_and(MachineDriver::is_over) {
-                continue;
-            }
-            let driver = self.drivers.remove(&id).expect("it is over");
-            if self.main != Some(id) {
-                continue;
-            }
-            let ended = driver.end();
-            self.main = None;
+        while let Some(ended) = self.run_jobs(context.now) {
             let mut background = Vec::new();
-            match self.ended(ended, context, &mut background)? {
-                Some(work) => {
-                    todo.push_back((self.open(work, true, context.now), None, IoEvent::Time));
-                }
-                None => {
-                    let pause = context.rng.around(context.config.think_time);
-                    let until = context.now + Duration::from_nanos(pause.0);
-                    io_requests.push((self.rested(), IoRequest::Sleep(until)));
-                }
+            let next = self.ended(ended, context, &mut background)?;
+            self.main = next.map(|work| self.start(work));
+            if self.main.is_none() {
+                io_requests.push(self.pause(context));
             }
             for work in background {
-                todo.push_back((self.open(work, false, context.now), None, IoEvent::Time));
+                self.start(work);
             }
         }
-        self.maybe_crash(context, &mut io_requests);
+        // Most timers belong to time limits that no longer matter.
+        let mut has_acted = at.receiver != Receiver::Jobs(None);
+        for (request, io_request) in self.jobs.take_requests() {
+            has_acted |= request.is_some();
+            self.note_sent(&io_request);
+            let address = Address { life: self.life, receiver: Receiver::Jobs(request) };
+            io_requests.push((address, io_request));
+        }
+        if has_acted {
+            self.maybe_crash(context, &mut io_requests);
+        }
         Ok(io_requests)
     }
 
+    /// Returns the output of the main job if that has ended.
+    fn run_jobs(&mut self, now: Instant) -> Option<WorkOutput> {
+        let mut ended = self.jobs.run(now).into_iter();
+        ended.find_map(|(job, output)| (Some(job) == self.main).then_some(output))
+    }
+
+    /// The pause before the next transaction.
+    fn pause(&self, context: &mut ClientContext<'_>) -> (Address, IoRequest) {
+        let pause = context.rng.around(context.config.think_time);
+        (self.rested(), IoRequest::Sleep(context.now + Duration::from_nanos(pause.0)))
+    }
+
     /// Starts a transaction.
-    pub fn begin(&mut self, op: TxnOp, context: &mut ClientContext<'_>) -> AnyMachine {
+    pub fn begin(&mut self, op: TxnOp, context: &mut ClientContext<'_>) -> Work {
         let config = context.config;
         let pessimistic = op != TxnOp::Survey && context.rng.chance(config.pessimistic_per_mille);
         self.crash_after =
@@ -226,17 +231,11 @@ impl Client {
             probes: None,
         });
         self.stage = Stage::Begin;
-        AnyMachine::FetchTimestamp(FetchTimestamp::default())
+        Work::FetchTimestamp
     }
 
-    fn open(&mut self, work: AnyMachine, is_main: bool, now: Instant) -> u64 {
-        self.last_driver += 1;
-        let driver = MachineDriver::new(work, &self.settings, self.deadline(now));
-        self.drivers.insert(self.last_driver, driver);
-        if is_main {
-            self.main = Some(self.last_driver);
-        }
-        self.last_driver
+    fn start(&mut self, work: Work) -> JobId {
+        self.jobs.start(|driver| work.run(driver, self.settings))
     }
 
     fn deadline(&self, now: Instant) -> Instant {
@@ -277,57 +276,52 @@ impl Client {
         }
         self.crash_after = None;
         self.life += 1;
-        self.drivers.clear();
         self.main = None;
         self.stage = Stage::Rest;
-        self.core = Core::new(self.settings, self.id + 1000 * self.life);
+        self.jobs = ClientProcess::new(self.id + 1000 * self.life);
         *context.history.counts.crashes.entry(self.sent).or_default() += 1;
         if let Some(current) = self.current.take().filter(|current| current.record.start_ts > 0) {
             self.close(current, End::Unknown, context);
         }
-        let pause = context.rng.around(context.config.think_time);
         // Requests already sent still arrive; their responses are dropped.
-        let until = context.now + Duration::from_nanos(pause.0);
-        io_requests.push((self.rested(), IoRequest::Sleep(until)));
+        io_requests.push(self.pause(context));
     }
 
-    fn execution(&self, commands: Vec<Command>, caller: u64, now: Instant) -> AnyMachine {
+    fn execution(&self, commands: Vec<Command>, caller: u64, now: Instant) -> Work {
         let execution = Execution::new(commands, caller, &self.settings, self.deadline(now));
-        AnyMachine::Execution(Box::new(execution))
+        Work::Execution(Box::new(execution))
     }
 
-    /// The main state machine has finished. Returns the next one, or `None` at the end of the
+    /// The main job has finished. Returns the next one, or `None` at the end of the
     /// transaction.
     fn ended(
         &mut self,
-        ended: MachineOutput,
+        ended: WorkOutput,
         context: &mut ClientContext<'_>,
-        background: &mut Vec<AnyMachine>,
-    ) -> Result<Option<AnyMachine>, String> {
+        background: &mut Vec<Work>,
+    ) -> Result<Option<Work>, String> {
         let stage = std::mem::replace(&mut self.stage, Stage::Rest);
         match (stage, ended) {
-            (Stage::Begin, MachineOutput::Asked(Ok(start_ts))) => Ok(self.begun(start_ts, context)),
-            (Stage::Begin, MachineOutput::Asked(Err(_))) => {
+            (Stage::Begin, WorkOutput::Asked(Ok(start_ts))) => Ok(self.begun(start_ts, context)),
+            (Stage::Begin, WorkOutput::Asked(Err(_))) => {
                 self.current = None;
                 Ok(None)
             }
-            (Stage::Read, MachineOutput::Executed(outcome)) => {
-                self.read(outcome, context, background)
-            }
-            (Stage::Scan(cursor), MachineOutput::Executed(outcome)) => {
+            (Stage::Read, WorkOutput::Executed(outcome)) => self.read(outcome, context, background),
+            (Stage::Scan(cursor), WorkOutput::Executed(outcome)) => {
                 self.on_page_read(cursor, outcome, context, background)
             }
-            (Stage::Lock(keys, values), MachineOutput::Acquired(ended)) => {
-                self.locked((keys, values), ended, context, background)
+            (Stage::Lock(keys, values), WorkOutput::Acquired(ended)) => {
+                self.locked((keys, values), *ended, context, background)
             }
-            (Stage::Probe(probe, change), MachineOutput::Executed(outcome)) => {
+            (Stage::Probe(probe, change), WorkOutput::Executed(outcome)) => {
                 self.probed((probe, change), &outcome.result, context)
             }
-            (Stage::Maintain, MachineOutput::Executed(outcome)) => {
+            (Stage::Maintain, WorkOutput::Executed(outcome)) => {
                 self.maintained(outcome, context, background)
             }
-            (Stage::Sleep, MachineOutput::Rested) => Ok(Some(self.commit(context))),
-            (Stage::Commit, MachineOutput::Committed(ended)) => {
+            (Stage::Sleep, WorkOutput::Rested) => Ok(Some(self.commit(context))),
+            (Stage::Commit, WorkOutput::Committed(ended)) => {
                 self.committed(ended, context, background)?;
                 Ok(None)
             }

@@ -4,9 +4,9 @@
 use super::steps::Next;
 use super::{Client, ClientContext, Stage, ttl_ms};
 use crate::checkers::replay::End;
-use crate::txn::driver::AnyMachine;
 use crate::txn::operation::{Change, TxnOp};
 use crate::txn::probe::{Probe, ProbedChange};
+use crate::txn::work::Work;
 use client::Result;
 use client::core::txn::execution::Outcome;
 use client::core::txn::{Answer, Command};
@@ -34,7 +34,7 @@ impl Client {
     }
 
     /// The next probe before the commit, if there is one.
-    pub(super) fn next_probe(&mut self, context: &mut ClientContext<'_>) -> Option<AnyMachine> {
+    pub(super) fn next_probe(&mut self, context: &mut ClientContext<'_>) -> Option<Work> {
         let change = self.probed_change(context)?;
         let current = self.current.as_mut().expect("a transaction is under way");
         if current.probes.is_none() {
@@ -72,7 +72,7 @@ impl Client {
         &mut self,
         outcome: Outcome,
         context: &mut ClientContext<'_>,
-        background: &mut Vec<AnyMachine>,
+        background: &mut Vec<Work>,
     ) -> Next {
         let answers = match outcome.result {
             Ok(answers) => answers,

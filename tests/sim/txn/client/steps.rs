@@ -4,9 +4,9 @@ use super::{Client, ClientContext, Current, Stage, ttl_ms};
 use crate::checkers::replay::{End, Read};
 use crate::rng::Rng;
 use crate::time::Nanos;
-use crate::txn::driver::{AnyMachine, Sleep};
 use crate::txn::keys::Seen;
 use crate::txn::operation::{self, TxnOp};
+use crate::txn::work::Work;
 use bytes::Bytes;
 use client::core::Pair;
 use client::core::txn::acquire::{self, Acquire, LockRequest};
@@ -19,18 +19,14 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 /// The next state machine; `None` at the end of the transaction.
-pub(super) type Next = Result<Option<AnyMachine>, String>;
+pub(super) type Next = Result<Option<Work>, String>;
 
 impl Client {
     pub(super) fn current(&mut self) -> &mut Current {
         self.current.as_mut().expect("a transaction is under way")
     }
 
-    pub(super) fn begun(
-        &mut self,
-        start_ts: u64,
-        context: &mut ClientContext<'_>,
-    ) -> Option<AnyMachine> {
+    pub(super) fn begun(&mut self, start_ts: u64, context: &mut ClientContext<'_>) -> Option<Work> {
         let current = self.current();
         current.record.start_ts = start_ts;
         let needs = current.op.needs();
@@ -56,7 +52,7 @@ impl Client {
         Some(self.read_needed_keys(context))
     }
 
-    fn read_needed_keys(&mut self, context: &mut ClientContext<'_>) -> AnyMachine {
+    fn read_needed_keys(&mut self, context: &mut ClientContext<'_>) -> Work {
         let current = self.current();
         let needs = current.op.needs();
         let start_ts = current.record.start_ts;
@@ -68,7 +64,7 @@ impl Client {
         self.execution(commands, start_ts, context.now)
     }
 
-    fn next_page(&mut self, cursor: Cursor, context: &mut ClientContext<'_>) -> AnyMachine {
+    fn next_page(&mut self, cursor: Cursor, context: &mut ClientContext<'_>) -> Work {
         let page = cursor.page(context.rng.between(1, 40)).expect("it is not over");
         let start_ts = self.current().record.start_ts;
         self.stage = Stage::Scan(cursor);
@@ -79,7 +75,7 @@ impl Client {
         &mut self,
         outcome: Outcome,
         context: &mut ClientContext<'_>,
-        background: &mut Vec<AnyMachine>,
+        background: &mut Vec<Work>,
     ) -> Next {
         let answers = match outcome.result {
             Ok(answers) => answers,
@@ -109,7 +105,7 @@ impl Client {
         mut cursor: Cursor,
         outcome: Outcome,
         context: &mut ClientContext<'_>,
-        background: &mut Vec<AnyMachine>,
+        background: &mut Vec<Work>,
     ) -> Next {
         let mut answers = match outcome.result {
             Ok(answers) => answers,
@@ -151,7 +147,7 @@ impl Client {
 
     /// Locks the next batch of keys; then computes the writes and locks their keys; then perhaps
     /// pauses; then commits.
-    pub(super) fn go_on(&mut self, context: &mut ClientContext<'_>) -> Option<AnyMachine> {
+    pub(super) fn go_on(&mut self, context: &mut ClientContext<'_>) -> Option<Work> {
         let current = self.current.as_mut().expect("a transaction is under way");
         if current.changes.is_none() && current.to_lock.is_empty() {
             let start_ts = current.record.start_ts;
@@ -176,7 +172,7 @@ impl Client {
             };
             self.stage = Stage::Lock(keys, values);
             let acquire = Acquire::new(body, &self.settings, self.deadline(context.now));
-            return Some(AnyMachine::Acquire(Box::new(acquire)));
+            return Some(Work::Acquire(Box::new(acquire)));
         }
         if current.primary.is_none() && current.changes.as_ref().is_some_and(Vec::is_empty) {
             let start_ts = current.record.start_ts;
@@ -193,7 +189,7 @@ impl Client {
                 if long { context.config.lock_ttl.times(2) } else { context.config.think_time };
             let span = context.rng.span(Nanos::ZERO, longest);
             self.stage = Stage::Sleep;
-            return Some(AnyMachine::Sleep(Sleep(context.now + Duration::from_nanos(span.0))));
+            return Some(Work::Sleep(context.now + Duration::from_nanos(span.0)));
         }
         Some(self.commit(context))
     }
@@ -203,7 +199,7 @@ impl Client {
         (keys, values): (Vec<Bytes>, bool),
         ended: acquire::AcquireOutcome,
         context: &mut ClientContext<'_>,
-        background: &mut Vec<AnyMachine>,
+        background: &mut Vec<Work>,
     ) -> Next {
         background
             .extend(ended.release.map(|release| self.execution(vec![release], 0, context.now)));
@@ -226,7 +222,7 @@ impl Client {
             let deadline = self.deadline(context.now);
             let primary = primary.expect("there is a lock");
             let beat = HeartBeat::new(primary, start_ts, ttl, &self.settings, deadline);
-            background.push(AnyMachine::Beat(Box::new(beat)));
+            background.push(Work::Beat(Box::new(beat)));
         }
         Ok(self.go_on(context))
     }
