@@ -61,6 +61,12 @@ fn retention_keeps_the_last_restorable_moment() {
     assert_eq!(backups::run(4295).err(), None);
 }
 
+/// A backup process plans a new base, and its reads wait until a recovery has ended.
+#[test]
+fn a_loss_just_before_a_base_is_named() {
+    assert_eq!(backups::run(15).err(), None);
+}
+
 /// The scheduler's leader gets no lease for the rest of its term.
 #[test]
 fn timestamps_are_served_after_the_lease_has_ended() {

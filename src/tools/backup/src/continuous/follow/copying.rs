@@ -23,7 +23,8 @@ use crate::notice::{ChainEnd, Notice};
 use crate::raw_feed::RawFeed;
 
 impl<'a> Follower<'a> {
-    /// Begins a new chain, whose base is still to be copied.
+    /// Begins a new chain, whose base is still to be copied. It begins none if the cluster forgets
+    /// the backup meanwhile.
     pub(super) async fn begin_base(&mut self) -> Result {
         // From now on the stores note changed raw keys, and the versions are held.
         let now = self.cluster.timestamp().await?;
@@ -39,7 +40,14 @@ impl<'a> Follower<'a> {
         let raw_state = RawState { read_after: 0, has_data: !raw_tasks.is_empty() };
 
         let id = self.cluster.timestamp().await?;
-        self.registration.begin(id).await?;
+        self.registration.own.read = id;
+        let history = self.registration.report(now).await?;
+        // The reads above may have waited through a loss. The new chain sees only later ones.
+        self.record_loss_after_last_chain(&history)?;
+        if let Some(end) = self.registration.check(&history, now) {
+            return self.record_end(self.directory.last_file(), &end);
+        }
+
         let base = Part::base(id, id);
         let outline = Outline { raw: Some(raw_state), ..Outline::default() };
         let state = layout.plan_base(base, &outline, raw_tasks);

@@ -199,11 +199,8 @@ impl<'a> Follower<'a> {
             )));
         }
         let history = breaks::read(self.cluster).await?;
+        self.record_loss_after_last_chain(&history)?;
         if last > 0 {
-            // A loss may have followed whatever has ended the last chain.
-            if let Some(loss) = breaks::loss_after(&history, last, &self.prefix()) {
-                self.record_end(last, &ChainEnd::Break(loss.into()))?;
-            }
             self.host.notice(Notice::NotCovered(last));
         }
         if let Some(open) = ending_break(&history, now, &self.prefix()) {
@@ -213,6 +210,15 @@ impl<'a> Follower<'a> {
             )));
         }
         self.directory.change_catalogue(|catalogue| self.timekeeper.record_wall_time(catalogue))
+    }
+
+    /// Records a loss behind the last file as the end of the last chain, in place of any other.
+    pub(super) fn record_loss_after_last_chain(&mut self, history: &HistoryResponse) -> Result {
+        let last = self.directory.last_file();
+        match breaks::loss_after(history, last, &self.prefix()) {
+            Some(loss) if last > 0 => self.record_end(last, &ChainEnd::Break(loss.into())),
+            _ => Ok(()),
+        }
     }
 }
 
