@@ -234,7 +234,7 @@ impl Cluster {
     fn resume_call(&mut self, attempt: u64, reply: Option<ClientReply>) {
         let Some(waiter) = self.calls.waiting.remove(&attempt) else { return };
         if !self.calls.is_awaited(&waiter) {
-            // This only frees the place of the request.
+            // This only removes the abandoned request from the port.
             return self.calls.client(waiter.client).process.deliver(waiter.request, IoEvent::Time);
         }
         let now = self.now();

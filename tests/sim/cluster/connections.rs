@@ -1,4 +1,4 @@
-//! When the connection of a raw client breaks.
+//! Decides when the connection of a raw client breaks.
 //!
 //! An attempt has no time limit but the deadline of its call. So a store that leaves a request
 //! unanswered, while the other peers name no successor, shows as a call that does not end.

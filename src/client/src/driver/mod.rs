@@ -34,7 +34,7 @@ const CONCURRENT_PARTS_MAX: usize = 16;
 /// Most client ids that are allocated at once.
 const CLIENT_IDS_MAX: u32 = 16;
 
-/// The core of a client, and its way to the cluster.
+/// The core of a client and its transport.
 #[derive(Debug)]
 pub struct Driver<T> {
     /// The network and the clock.

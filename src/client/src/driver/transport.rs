@@ -25,7 +25,7 @@ pub struct NoResponse {
 pub type Response<T> = Result<<<T as Transport>::Sent as SentRequest>::Response, NoResponse>;
 
 /// The network and the clock of a client. A failed call of the scheduler returns its reason, and
-/// the driver decides whether to repeat it.
+/// the driver decides whether to repeat it. Only timestamps are repeated here.
 pub trait Transport: Send + Sync + 'static {
     /// What [`Transport::send`] returns.
     type Sent: SentRequest;

@@ -1,6 +1,6 @@
 //! One request to one region, retried until it has an outcome.
 //!
-//! A `Call` is a state machine. Its driver (the gRPC half of this crate, or a simulator) calls
+//! A `Call` is a state machine. The driver of the client, whichever transport it has, calls
 //! `poll` to learn the next step, carries it out, passes the result to the matching `on_…` method,
 //! and polls again.
 //!
