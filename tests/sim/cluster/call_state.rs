@@ -1,6 +1,5 @@
 //! State of the raw clients and their calls.
 
-use super::connections::Connection;
 use crate::call::{Call, Outcome};
 use crate::checkers::Moment;
 use crate::config::{ReadMode, SimConfig};
@@ -73,6 +72,15 @@ pub(super) struct RawClient {
     pub(super) open: BTreeMap<JobId, OpenCall>,
     /// Whether the client gives its only call up if the first attempt does not end it.
     pub(super) single_attempt: bool,
+}
+
+/// The connection of one attempt.
+#[derive(Debug)]
+pub(super) struct Connection {
+    pub(super) store: usize,
+    /// Which process of the store has it.
+    pub(super) incarnation: u64,
+    pub(super) opened_at: Nanos,
 }
 
 /// What a client waits for.

@@ -4,23 +4,13 @@
 //! unanswered, while the other peers name no successor, shows as a call that does not end.
 
 use super::Cluster;
-use super::call_state::{Awaited, Waiter};
+use super::call_state::{Awaited, Connection, Waiter};
 use crate::event::Event;
-use crate::time::Nanos;
 use client::core::silence::{DEAD_AFTER, SHORT_SILENCE_MIN};
 use std::time::Duration;
 
 /// The interval at which the connection of an unanswered attempt is checked.
 pub(super) const CHECK_INTERVAL: Duration = SHORT_SILENCE_MIN;
-
-/// The connection of one attempt.
-#[derive(Debug)]
-pub(super) struct Connection {
-    store: usize,
-    /// Which process of the store has it.
-    incarnation: u64,
-    opened_at: Nanos,
-}
 
 impl Cluster {
     pub(super) fn connect(&self, store: usize) -> Connection {
