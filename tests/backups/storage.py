@@ -202,10 +202,10 @@ def two_followers(case: Case) -> None:
     both = [case.start("backup", "follow", case.url) for _ in range(2)]
     wait_until("one follower has ended", lambda: not all(follower.is_running() for follower in both))
     refused, first = sorted(both, key=lambda follower: follower.is_running())
-    refused.ends(1, "another follower is writing there")
+    refused.ends(1, "another backup process is writing there")
     case.relay.unanswered = [b"PUT ", b"follow.lease"]
     wait_until("the answer to a renewal is lost", lambda: not case.relay.unanswered)
-    case.start("backup", "follow", case.url).ends(1, "another follower is writing there")
+    case.start("backup", "follow", case.url).ends(1, "another backup process is writing there")
     wait_until("the follower has a base", lambda: first.has_said("following"))
     case.check_progress(first)
 

@@ -120,7 +120,7 @@ async fn neither_a_destroyed_range_nor_a_stop_needs_a_new_base() {
     let followed = Followed { cluster: &cluster, dir };
     cluster.run("mput k/a 1 k/b 2 other 3 --txn").ends(0);
     let follower = followed.follow(&["--prefix", "k/"]);
-    cluster.run(&format!("backup follow {dir}")).ends(1).says("another follower");
+    cluster.run(&format!("backup follow {dir}")).ends(1).says("another backup process");
     client.destroy_range("other", "").await.unwrap();
     let before = followed.check_now(&client).await;
     client.destroy_range("k/b", "k/c").await.unwrap();

@@ -58,7 +58,7 @@ pub(super) struct Connection {
     page_pairs_max: u64,
     /// When the last write of entries was sent.
     last_write: Cell<Nanos>,
-    /// The moments that a follower has reported as restorable.
+    /// The moments that a backup process has reported as restorable.
     reported_moments: RefCell<BTreeSet<u64>>,
 }
 

@@ -1,4 +1,4 @@
-//! Starts a follower again and again, until one stops after all faults and operations.
+//! Starts a backup process again and again, until one stops after all faults and operations.
 //!
 //! After each run:
 //! - The whole directory verifies, and names a loss that lies before its last moment.
@@ -39,7 +39,7 @@ pub(super) struct Runs<'a> {
     covered: RefCell<CoveredTime>,
     /// The moments that were reported as restorable, and have not expired.
     promised: RefCell<BTreeSet<u64>>,
-    /// The barrier of a stopped follower expires if the scheduler's clock jumps.
+    /// The barrier of a stopped backup process expires if the scheduler's clock jumps.
     was_stopped: Cell<bool>,
 }
 
@@ -110,7 +110,7 @@ fn last_moment(listed: &[Listed]) -> Option<u64> {
 }
 
 impl Runs<'_> {
-    /// Runs one follower, and stops it at `end`. Returns `None` if a fault has ended it.
+    /// Runs one backup process, and stops it at `end`. Returns `None` if a fault has ended it.
     async fn follow_until(&self, end: impl Future) -> Result<Option<Stopped>, Failure> {
         let world = &self.source.world;
         let cluster =
@@ -125,13 +125,13 @@ impl Runs<'_> {
         self.check_chain_ends()?;
         match outcome {
             Some(Err(error)) if !error.is_retryable() => {
-                Err(Failure::new(CONTINUES, format!("a follower ends with: {error}")))
+                Err(Failure::new(CONTINUES, format!("a backup process ends with: {error}")))
             }
             outcome => Ok(outcome.and_then(Result::ok)),
         }
     }
 
-    /// Runs a follower, and counts the time that its files cover.
+    /// Runs a backup process, and counts the time that its files cover.
     async fn follow_observed(
         &self,
         cluster: &Connection,
@@ -159,7 +159,7 @@ impl Runs<'_> {
         let options = self.options.clone();
         let mut follower = Follower::open(cluster, &self.machine.host, path, options).await?;
         if let Either::Left((error, _)) = select(Box::pin(follower.run()), Box::pin(end)).await {
-            assert!(!error.is_retryable(), "a follower does not outlast this: {error}");
+            assert!(!error.is_retryable(), "a backup process does not outlast this: {error}");
             return Err(error);
         }
         self.was_stopped.set(true);

@@ -1,4 +1,4 @@
-//! The operations after which a follower needs a new base.
+//! The operations after which a backup process needs a new base.
 
 use std::pin::pin;
 

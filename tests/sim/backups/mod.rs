@@ -4,7 +4,7 @@
 //!    its history (`losses`, `destruction`, `restores`), while *readers* depend on that history
 //!    (`saves`, `follower`, `client_reads`, `restores`). `pairs` counts which of them have met.
 //! 2. `ledger`: all that a reader has got must be a state that the cluster once had. `retention`
-//!    checks which moments a follower removes.
+//!    checks which moments a backup process removes.
 //! 3. `target`: one backup is restored into a second cluster, which has faults too.
 //!
 //! The commands themselves are killed and suspended, their wall clocks step, and their disks fail,

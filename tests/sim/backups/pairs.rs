@@ -10,7 +10,7 @@ pub enum Operation {
     LostWrites,
     /// A recovery of a region that has no peer left.
     LostRanges,
-    /// A recovery after an outage that is longer than any follower keeps its moments.
+    /// A recovery after an outage that is longer than any backup process keeps its moments.
     LateRecovery,
     LostSchedulers,
     CopiedBack,
@@ -42,7 +42,7 @@ impl Operation {
         matches!(self, Self::LostWrites | Self::LostRanges | Self::LateRecovery | Self::CopiedBack)
     }
 
-    /// Whether a follower may need a new base afterwards.
+    /// Whether a backup process may need a new base afterwards.
     pub(super) fn ends_chains(self) -> bool {
         self.loses_data() || self == Self::LostSchedulers
     }
@@ -53,7 +53,7 @@ impl Operation {
 pub enum Reader {
     Save,
     ResumedSave,
-    /// A follower with retention.
+    /// A backup process with retention.
     Follower,
     /// A running restore. Beside another restore, it is of another moment.
     Restore,

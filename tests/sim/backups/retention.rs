@@ -1,5 +1,5 @@
-//! The drill's own account of the time that a follower has covered. It is taken from the virtual
-//! times at which files appear, and not from timestamps or from the catalogue.
+//! The drill's own account of the time that a backup process has covered. It is taken from the
+//! virtual times at which files appear, and not from timestamps or from the catalogue.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,7 +14,7 @@ const JITTER: Duration = Duration::from_secs(1);
 pub(super) struct CoveredTime {
     /// The most that each file of changes may count, by its last moment.
     files: BTreeMap<u64, Duration>,
-    /// The time of the last file, or of the follower's start.
+    /// The time of the last file, or of the backup process's start.
     since: Duration,
 }
 

@@ -38,9 +38,9 @@ pub struct Counts {
     pub resumed_saves: u64,
     /// Chains that began after an earlier one had ended.
     pub later_chains: u64,
-    /// Backlogs that a follower has begun to copy.
+    /// Backlogs that a backup process has begun to copy.
     pub backlogs: u64,
-    /// Bases and backlogs that another follower has gone on with.
+    /// Bases and backlogs that another backup process has gone on with.
     pub resumed_copies: u64,
     /// Moments of the continuous backup that were checked.
     pub moments: u64,

@@ -27,7 +27,7 @@ pub enum Error {
     #[error("{0}")]
     Unreadable(String),
     /// Another backup process has locked the directory.
-    #[error("{0}: another follower is writing there")]
+    #[error("{0}: another backup process is writing there")]
     DirectoryInUse(String),
     /// The cluster has only a part of some backup.
     #[error("{0}")]

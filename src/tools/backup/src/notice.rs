@@ -123,7 +123,7 @@ impl fmt::Display for Notice<'_> {
             Notice::InexactMoment(gap) => write!(f, "warning: this moment is not exact: {gap}"),
             Notice::ClockWasWrong => f.write_str(
                 "warning: a wrong clock had moved the cluster's timestamps at that time; the \
-                 moment is chosen by the wall times that the follower has recorded",
+                 moment is chosen by the wall times that the backup process has recorded",
             ),
             Notice::CatalogueLost => f.write_str(
                 "warning: the catalogue is missing or damaged, so wall times are those of the \
@@ -243,7 +243,7 @@ pub enum ChainEnd {
     #[error("the backup was ended, or the cluster was recovered from older copies")]
     NotRegistered,
     /// The barrier of a backup process before version 0.1.2 has expired, or was ended by a break.
-    #[error("the barrier of the last follower was gone")]
+    #[error("the barrier of the last backup process was gone")]
     BarrierLost,
     /// A range was to be destroyed, but has too many keys to scan them into one file.
     #[error("a destroyed range still had much data")]
@@ -282,7 +282,7 @@ impl fmt::Display for Removal {
             Removal::Expired => "its moments are older than --keep",
             Removal::Merged => "it was merged into a longer file",
             Removal::Redundant => "other bases serve its moments",
-            Removal::Unfinished => "an earlier follower has not finished it",
+            Removal::Unfinished => "an earlier backup process has not finished it",
         })
     }
 }

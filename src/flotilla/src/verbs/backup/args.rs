@@ -35,8 +35,8 @@ pub(crate) struct FollowArgs {
     /// Only keys with this prefix
     #[arg(long, short, value_parser = NonEmptyStringValueParser::new())]
     pub(super) prefix: Option<String>,
-    /// Keep the moments of this time, such as 7d, and remove older ones. Time that the follower has
-    /// not covered does not count [default: keep all]
+    /// Keep the moments of this time, such as 7d, and remove older ones. Time that the backup
+    /// process has not covered does not count [default: keep all]
     #[arg(long, value_name = "DURATION", value_parser = parse_keep)]
     pub(super) keep: Option<Duration>,
     /// If the cluster or the storage is unavailable at the start, wait for it instead of failing

@@ -86,7 +86,7 @@ async fn start_step<T>(
         signal = stop => signal?,
         outcome = Box::pin(attempts) => return outcome.map(Some),
     };
-    note("stopped before the follower has started");
+    note("stopped before the backup process has started");
     Ok(None)
 }
 

@@ -84,7 +84,7 @@ pub(super) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
         Verb::End(args) => {
             let id = backup::continuous::end(&connect(context).await?, host, &args.backup).await?;
             note(&format!(
-                "ended the backup {id}; a follower that still runs would begin it again"
+                "ended the backup {id}; a backup process that still runs would begin it again"
             ));
             Ok(())
         }

@@ -227,7 +227,7 @@ impl Compaction<'_> {
     fn check_cancelled(&self) -> Result {
         if self.is_cancelled.load(Ordering::Relaxed) {
             let error = std::io::ErrorKind::Interrupted.into();
-            return Err(Error::Io { context: "the follower has ended".to_owned(), error });
+            return Err(Error::Io { context: "the backup process has ended".to_owned(), error });
         }
         Ok(())
     }

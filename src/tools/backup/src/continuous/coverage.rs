@@ -13,7 +13,7 @@ use crate::host::Host;
 use crate::notice::Notice;
 
 /// The reason for the end of a chain that was written without a catalogue.
-pub(super) const UNKNOWN_END: &str = "the follower needed a new base";
+pub(super) const UNKNOWN_END: &str = "the backup process needed a new base";
 
 /// Consecutive moments that are all restorable.
 #[derive(Clone, Debug, PartialEq, Eq)]

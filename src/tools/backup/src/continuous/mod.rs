@@ -10,8 +10,8 @@
 //!   of a chain are *restorable*.
 //! - The *catalogue* says what the files do not: why chains have ended, and how their timestamps
 //!   relate to real time ([`catalogue`]).
-//! - The *backup process* writes all of them ([`follow`]). Types and messages call it the
-//!   *follower*.
+//! - The *backup process* writes all of them ([`follow`]). Its type is named
+//!   [`follow::Follower`], after its verb.
 //!
 //! Invariants:
 //! 1. A base or a file of changes never changes once it has its name. A file that a kept moment

@@ -135,11 +135,13 @@ impl Gap {
 impl fmt::Display for Gap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.cause {
-            GapCause::DestroyedRange => "a range was destroyed before the follower had read it",
+            GapCause::DestroyedRange => {
+                "a range was destroyed before the backup process had read it"
+            }
             GapCause::UnfinishedRestore => {
                 "a restore, an import or an edit of etcd's data was unfinished"
             }
-            GapCause::RawDataNotRead => "the follower had no current raw data",
+            GapCause::RawDataNotRead => "the backup process had no current raw data",
             GapCause::BaseNotExact => "data may have changed while the base was saved",
         })?;
         if self.keys != KeyRange::default() {

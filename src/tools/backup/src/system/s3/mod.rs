@@ -174,7 +174,7 @@ impl Files for S3Files {
 
 impl Versioned for S3Files {
     fn set_lock_note(&self, note: String) {
-        self.fence.lock().lease().expect("only a follower writes a head").set_note(note);
+        self.fence.lock().lease().expect("only a backup process writes a head").set_note(note);
     }
 
     fn lock_note(&self, directory: &Path) -> io::Result<String> {

@@ -115,7 +115,7 @@ impl Lease {
         if bucket.call(Limits::SMALL, || objects.create(number, &record)).await? {
             bucket.call(Limits::SMALL, || objects.remove(number)).await?;
             return Err(io::Error::other(
-                "the storage ignores If-None-Match, which a follower needs",
+                "the storage ignores If-None-Match, which a backup process needs",
             ));
         }
         let mut numbers = bucket.call(Limits::SMALL, || objects.list()).await?;
@@ -124,7 +124,7 @@ impl Lease {
             Some(newest) if newest > number => return Err(ErrorKind::WouldBlock.into()),
             _ => {
                 return Err(io::Error::other(
-                    "the storage does not list new objects at once, which a follower needs",
+                    "the storage does not list new objects at once, which a backup process needs",
                 ));
             }
         }
@@ -277,7 +277,7 @@ async fn wait_until_free(
             return Ok(found);
         }
         if objects.bucket.is_stopping() {
-            return Err(unavailable("the lease of an earlier follower has not expired yet"));
+            return Err(unavailable("the lease of an earlier backup process has not expired yet"));
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -290,7 +290,7 @@ async fn create_own(objects: &LeaseObjects, number: u64, record: &Record) -> io:
 }
 
 fn lost() -> io::Error {
-    io::Error::other("the lease is lost: another follower has taken over, or it was removed")
+    io::Error::other("the lease is lost: another backup process has taken over, or it was removed")
 }
 
 /// Keeps a lease until it is dropped.

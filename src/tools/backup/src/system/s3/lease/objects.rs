@@ -112,7 +112,7 @@ impl LeaseObjects {
             Ok(_) => Ok(true),
             Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(false),
             Err(error) if error.kind() == ErrorKind::Unsupported => Err(io::Error::other(format!(
-                "a follower needs writes with If-None-Match, but {error}"
+                "a backup process needs writes with If-None-Match, but {error}"
             ))),
             Err(error) => Err(error),
         }
