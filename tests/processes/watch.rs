@@ -160,6 +160,23 @@ async fn the_cursor_of_a_terminated_watch_resumes_at_the_change_whose_command_wa
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_break_in_history_ends_a_pessimistic_transaction_only_after_its_lock() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(patient()).await;
+    cluster.run("put k/a 1 --txn").ends(0);
+    let mut locks_before = client.begin(TxnOptions::pessimistic()).await.unwrap();
+    let mut locks_after = client.begin(TxnOptions::pessimistic()).await.unwrap();
+    let destroyed = locks_before.get_for_update("k/a").await.unwrap().unwrap();
+    locks_before.put("k/a", destroyed).await.unwrap();
+
+    client.destroy_range("k/", "k0").await.unwrap();
+    assert!(locks_before.commit().await.unwrap_err().is_history_break());
+    assert_eq!(locks_after.get_for_update("k/a").await, Ok(None));
+    locks_after.put("k/a", "2").await.unwrap();
+    locks_after.commit().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_break_in_history_ends_the_watches_snapshots_and_transactions_of_its_keys() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client(patient()).await;

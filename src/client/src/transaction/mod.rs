@@ -31,6 +31,8 @@ use proto::kvrpcpb::{DiskFullOpt, Mutation, Op};
 
 use self::locks::{LockAttempt, LockHeartbeat};
 use crate::client::{Client, check_key, check_value};
+use crate::core::breaks::check_snapshot;
+use crate::core::route_key::successor;
 use crate::core::txn::acquire::{LOCK_TTL, LockRequest};
 use crate::core::txn::buffer::Buffer;
 use crate::core::txn::commit::{Commit, Plan};
@@ -106,6 +108,8 @@ pub struct Transaction {
     is_serializable: bool,
     /// Keys with a pessimistic lock.
     locked: BTreeSet<Bytes>,
+    /// Earliest timestamp at which a key of `locked` was locked.
+    first_locked_at: Option<u64>,
     /// Latest timestamp at which a key of `locked` was locked.
     for_update_ts: u64,
     /// The primary key, once there is a pessimistic lock.
@@ -141,6 +145,7 @@ impl Client {
             reads: Some(Mutex::default()),
             is_serializable: false,
             locked: BTreeSet::new(),
+            first_locked_at: None,
             for_update_ts: 0,
             primary: None,
             heartbeat: None,
@@ -269,7 +274,6 @@ impl Transaction {
                 self.note_reads(&keys);
                 self.snapshot.batch_get(keys.clone()).await?.into_iter().collect()
             }
-            // These are the newest values, so an earlier break does not concern them.
             Mode::Pessimistic => self.acquire(&keys, false, true).await?,
         };
         for key in &keys {
@@ -374,6 +378,7 @@ impl Transaction {
             .await
         {
             Ok(acquired) => {
+                self.first_locked_at.get_or_insert(acquired.for_update_ts);
                 self.for_update_ts = self.for_update_ts.max(acquired.for_update_ts);
                 self.conflicted = false;
                 self.locked.extend(keys);
@@ -401,8 +406,8 @@ impl Transaction {
     }
 
     /// Commits all writes atomically. Returns the commit timestamp, or the start timestamp if there
-    /// are no writes. It fails if the transaction has read keys whose history has been
-    /// [broken](Error::is_history_break) since its start, even if it has only read.
+    /// are no writes. It fails if the transaction has read or locked keys whose history has been
+    /// [broken](Error::is_history_break) since, even if it writes nothing.
     ///
     /// If the future is dropped, the outcome is unknown: the commit may go on in the background.
     pub async fn commit(mut self) -> Result<u64> {
@@ -410,8 +415,11 @@ impl Transaction {
     }
 
     async fn finish(&mut self) -> Result<u64> {
-        let reads = self.reads.take().map(Mutex::into_inner).unwrap_or_default();
-        let history = self.check_history(&reads).await;
+        let reads = self.reads.take().map(Mutex::into_inner);
+        let history = match &reads {
+            Some(reads) => self.check_history(reads).await,
+            None => Ok(()),
+        };
         self.ended = true;
         let pessimistic = self.options.mode == Mode::Pessimistic;
         if history.is_err() || self.buffer.is_empty() || (pessimistic && self.buffer.only_locks()) {
@@ -419,7 +427,7 @@ impl Transaction {
             self.release_in_background();
             return history.map(|()| self.start_ts());
         }
-        let validated = if self.is_serializable { reads } else { ReadSet::default() };
+        let validated = reads.filter(|_| self.is_serializable).unwrap_or_default();
         let primary = match self.primary.clone() {
             Some(primary) => primary,
             None => self.buffer.primary().expect("there are writes"),
@@ -452,14 +460,17 @@ impl Transaction {
 
     /// Reads do not look for breaks, so that they need no scheduler. The commit does that for them.
     async fn check_history(&self, reads: &ReadSet) -> Result<()> {
-        if reads.is_empty() {
+        if reads.is_empty() && self.locked.is_empty() {
             return Ok(());
         }
         let client = self.snapshot.client_until_deadline();
-        match client.breaks_since(self.start_ts()).await? {
-            Some(breaks) => reads.check_history(&breaks, self.start_ts()),
-            None => Ok(()),
-        }
+        let Some(breaks) = client.breaks_since(self.start_ts()).await? else { return Ok(()) };
+        reads.check_history(&breaks, self.start_ts())?;
+
+        // A lock reads the newest value, so only a later break concerns it. That removes the lock.
+        let Some(locked_at) = self.first_locked_at else { return Ok(()) };
+        let check = |key: &Bytes| check_snapshot(&breaks, locked_at, key, &successor(key));
+        self.locked.iter().try_for_each(check)
     }
 
     /// The buffered writes, and a lock mutation for each locked key that is not in the buffer
