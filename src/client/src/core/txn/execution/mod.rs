@@ -220,12 +220,16 @@ impl Execution {
             Command::Prewrite(request) => Some(request.start_version),
             _ => None,
         });
-        let locked_at = self.lock_holder.or(prewritten);
-        let wait_max = |start_ts| match start_ts > lock.lock_version {
-            true => WAIT_FOR_OLDER_MAX,
-            false => WAIT_FOR_YOUNGER_MAX,
+        let Some(start_ts) = self.lock_holder.or(prewritten) else { return false };
+        let wait_max = if start_ts <= lock.lock_version {
+            WAIT_FOR_YOUNGER_MAX
+        } else if self.lock_holder.is_some() {
+            // The older transaction would most likely commit first, which fails this validation.
+            Duration::ZERO
+        } else {
+            WAIT_FOR_OLDER_MAX
         };
-        !self.fanout.is_lost() && locked_at.is_some_and(|start_ts| waited >= wait_max(start_ts))
+        !self.fanout.is_lost() && waited >= wait_max
     }
 
     fn is_done(&self) -> bool {

@@ -1,5 +1,6 @@
 //! Reads and writes that meet locks, with prepared answers.
 
+use proto::flotillapb::{ChangesRequest, ChangesResponse};
 use proto::kvrpcpb::{
     Action, BatchGetResponse, CheckSecondaryLocksResponse, CheckTxnStatusResponse, GetResponse,
     Mutation, PessimisticLockRequest, PessimisticLockResponse, PessimisticRollbackResponse,
@@ -191,6 +192,37 @@ fn a_prewrite_that_holds_locks_does_not_wait_long() {
     let (error, waited) = prewrite_against(899, &["k"], false);
     assert!(matches!(error, Error::Locked { .. }), "{error}");
     assert_eq!(waited, Settings::default().budget);
+}
+
+/// Validates a read of `k` for the start timestamp 900, and meets a live lock of `holder`. Returns
+/// the error and the time until then.
+fn validation_against(holder: u64) -> (Error, Duration) {
+    let mut driver = TestDriver::new(&[]);
+    let live = lock("k", "p", holder << 18, ALIVE_MS);
+    let reads = std::iter::once(Command::Changes(ChangesRequest::default()));
+    let settings = Settings::default();
+    let execution =
+        Execution::of_lock_holder(900 << 18, reads, 950 << 18, &settings, driver.deadline());
+    let outcome = driver.drive(execution, |command, _| {
+        answered(match command {
+            Command::Changes(_) => {
+                Answer::Changes(ChangesResponse { locks: vec![live.clone()], ..Default::default() })
+            }
+            Command::CheckTxnStatus(_) => Answer::CheckTxnStatus(alive(live.clone())),
+            other => panic!("unexpected {other:?}"),
+        })
+    });
+    (outcome.result.unwrap_err(), driver.now.since(Instant(0)))
+}
+
+#[test]
+fn a_validation_waits_only_for_younger_transactions() {
+    let (error, waited) = validation_against(899);
+    assert!(error.is_conflict(), "{error}");
+    assert_eq!(waited, Duration::ZERO);
+    let (error, waited) = validation_against(901);
+    assert!(error.is_conflict(), "{error}");
+    assert!(waited >= WAIT_FOR_YOUNGER_MAX, "{waited:?}");
 }
 
 /// The lost attempt may have committed, and the lock may belong to a later transaction.
