@@ -45,6 +45,10 @@ async fn a_follower_forwards_calls_to_stores_of_its_cluster_only() {
 
     let from = cluster.ids()[0];
     let to = cluster.ids()[1];
+    let call = forwarded(get(None), &cluster.address(to).to_string());
+    let found = cluster.client(from).await.raw_get(call).await.unwrap().into_inner();
+    assert_eq!(found.value, "v", "a plain call needs no region");
+
     let requests = vec![Request { cmd: Some(Cmd::GetHealthFeedback(Default::default())) }];
     let batches = stream::iter([BatchCommandsRequest { requests, request_ids: vec![1] }]);
     let call = forwarded(batches, &cluster.address(to).to_string());

@@ -123,9 +123,8 @@ impl Relay {
         let call = UnaryCall::read(request).await?;
         // A request without a context is for any store, which also reports a malformed one.
         let named: AnyRequest = call.decode().unwrap_or_default();
-        let method = data_method(call.parts.uri.path()).unwrap_or_default();
         if named.region().is_none()
-            && let Some(execute) = plain::method(method)
+            && let Some(execute) = plain_method(&call.parts.uri)
         {
             return execute(&self.cluster, &caller(&call.parts.extensions)?, &call).await;
         }
@@ -171,8 +170,8 @@ impl Relay {
         Ok(sent?)
     }
 
-    /// The call is not decoded, so streams work as unary calls do. Neither store counts the
-    /// commands of such a stream against a rate, which is why restricted clients are refused.
+    /// A stream is passed on without being decoded. Neither store counts its commands against a
+    /// rate, which is why restricted clients are refused.
     async fn pass_to_named_store(
         self,
         mut request: Request<Body>,
@@ -186,6 +185,15 @@ impl Relay {
         if !is_store.map_err(|error| Status::unavailable(error.to_string()))? {
             let reason = format!("{FORWARD_KEY}: {target:?} is no store of this cluster");
             return Err(Status::invalid_argument(reason));
+        }
+        if let Some(execute) = plain_method(request.uri()) {
+            let call = UnaryCall::read(request).await?;
+            let named: AnyRequest = call.decode().unwrap_or_default();
+            if named.region().is_none() {
+                // Any server can execute a plain call, except one to which it was passed on.
+                return execute(&self.cluster, &caller, &call).await;
+            }
+            request = call.into_request();
         }
         let upstream = Upstream::to(&target, &caller, &self.cluster.security).await?;
         Ok(upstream.send(request).await?)
@@ -228,6 +236,10 @@ impl Relay {
 
 fn data_method(path: &str) -> Option<&str> {
     path.strip_prefix("/tikvpb.Tikv/").or_else(|| path.strip_prefix("/flotilla.Kv/"))
+}
+
+fn plain_method(uri: &Uri) -> Option<plain::Method> {
+    data_method(uri.path()).and_then(plain::method)
 }
 
 fn caller(extensions: &Extensions) -> Result<Caller, Status> {

@@ -25,7 +25,7 @@ use tonic::codegen::http::{HeaderName, HeaderValue, Request, Response, Uri, Vers
 pub(crate) const RELAYED: HeaderName = HeaderName::from_static("flotilla-relayed");
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// A connection with open calls is pinged after this silence.
+/// A connection with open calls, or one to the leading scheduler, is pinged after this silence.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// The time for the answer. The caller's own pings reach only the relay, so they notice nothing.
 const PING_TIMEOUT: Duration = Duration::from_secs(4);
@@ -177,6 +177,8 @@ async fn open(
         .timer(TokioTimer::new())
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT)
+        // A call for the leading scheduler would time out before a ping shows a dead connection.
+        .keep_alive_while_idle(kind != ConnectionKind::Client)
         .initial_stream_window_size(kind.window_bytes().unwrap_or(STREAM_WINDOW_BYTES))
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .handshake(TokioIo::new(stream));
@@ -186,4 +188,35 @@ async fn open(
     let probe = Request::get(format!("http://{address}/livez")).body(Body::empty())?;
     sender.send_request(probe).await?;
     Ok(sender)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+    use tokio::time::{Instant, sleep, timeout};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_idle_connection_to_the_leading_scheduler_ends_when_that_falls_silent() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let server = tokio::spawn(async move {
+            let (stream, _) = listener.accept().await.unwrap();
+            let mut connection = h2::server::handshake(stream).await.unwrap();
+            let (_, mut probe) = connection.accept().await.unwrap().unwrap();
+            probe.send_response(Response::new(()), true).unwrap();
+            // This sends the response. The connection then stays open, but nobody serves it.
+            let _ = timeout(PING_INTERVAL, connection.accept()).await;
+            connection
+        });
+        let sender = open(&address, &Security::default(), ConnectionKind::Server).await.unwrap();
+        let _silent = server.await.unwrap();
+
+        let deadline = Instant::now() + 10 * PING_TIMEOUT;
+        while !sender.is_closed() {
+            assert!(Instant::now() < deadline, "the connection is still taken for usable");
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
 }

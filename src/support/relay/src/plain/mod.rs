@@ -25,7 +25,7 @@ use crate::envelope::unary_response;
 /// The bytes of keys and values in one response.
 const RESULT_BYTES_MAX: usize = 64 << 20;
 
-type Method = for<'a> fn(
+pub(crate) type Method = for<'a> fn(
     &'a Cluster,
     &'a Caller,
     &'a UnaryCall,
