@@ -114,6 +114,9 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     };
     let summary = progress.finish();
     note(&summary);
+    if matches!(outcome, Err(Failure::Client(_) | Failure::Interrupted)) {
+        note("any part of the records may have been written: repeat the whole load");
+    }
     match (outcome, read_as) {
         (Err(Failure::Input(error)), Some(read_as)) => {
             Err(Failure::Input(format!("{error}; {read_as}")))
