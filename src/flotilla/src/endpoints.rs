@@ -144,7 +144,7 @@ pub(crate) async fn connect<T>(
         let may_pass = waited < START_WAIT.min(options.timeout)
             && join_all(discover(&options.endpoints).into_iter().map(ask)).await.contains(&true);
         if !may_pass {
-            let advice = Box::pin(advice(&options.endpoints, security)).await;
+            let advice = Box::pin(advice(&options.endpoints, security, options.timeout)).await;
             return Err(Error::Unreachable(format!("{reason}\n{advice}")).into());
         }
         sleep(RETRY_PAUSE).await;
@@ -181,46 +181,13 @@ fn is_flotilla(metrics: &str) -> bool {
 }
 
 /// What the user can do if no scheduler answers at the addresses from [`discover`]. A frequent
-/// cause is that only a store is running, such as one started with `--standalone`.
-pub(crate) async fn advice(given: &[String], security: &Security) -> String {
-    for address in discover(given) {
-        let metrics = security.get(&address, "/metrics").await.unwrap_or_default();
-        if metrics.contains("\netcd_server_version") && metrics.contains("\ngo_goroutines") {
-            return format!("{address} is etcd, not Flotilla: --endpoints connects to a cluster");
-        }
-        // Of Flotilla's servers, only the further ports of a node have this series.
-        if metrics.contains("\netcd_disk_wal_fsync") {
-            return format!(
-                "{address} serves only etcd's clients: give the node's peer URL as --endpoints"
-            );
-        }
-        if metrics.lines().any(|line| line == "flotilla_scheduler_awaits_cluster 1") {
-            return format!("the node at {address} is empty, and waits for a cluster");
-        }
-        // This comes before the other roles, because a node is also a gateway and a store.
-        if metrics.lines().any(|line| line == "flotilla_scheduler_has_leader 0") {
-            return format!(
-                "the scheduler at {address} runs, but has no leader: start a majority of the \
-                 schedulers; `flotilla doctor` names those that are missing"
-            );
-        }
-        let has = |name: &str| metrics.contains(&format!("\nflotilla_{name}"));
-        if has("writes_total") && (has("scheduler_") || has("etcd_")) {
-            return format!("the node at {address} runs; `flotilla doctor` says what it lacks");
-        }
-        if has("etcd_") {
-            return format!(
-                "{address} is a gateway for etcd's clients, but commands connect to a scheduler \
-                 (--endpoints)"
-            );
-        }
-        if is_store(&address, security).await {
-            return format!(
-                "{address} is a store, but commands connect to a scheduler (--endpoints). A store \
-                 started with --standalone has no scheduler and cannot be used by commands: \
-                 `flotilla playground --stores 1` runs a single store that can"
-            );
-        }
+/// cause is that only a store is running, such as one started with `--standalone`. All
+/// addresses are asked side by side, for at most `limit`.
+pub(crate) async fn advice(given: &[String], security: &Security, limit: Duration) -> String {
+    let ask = async |address: String| timeout(limit, advice_at(&address, security)).await;
+    let answers = join_all(discover(given).into_iter().map(ask)).await;
+    if let Some(advice) = answers.into_iter().find_map(|answer| answer.ok().flatten()) {
+        return advice;
     }
     if !given.iter().all(String::is_empty) {
         return "check that --endpoints has the addresses of the schedulers".to_owned();
@@ -230,6 +197,48 @@ pub(crate) async fn advice(given: &[String], security: &Security) -> String {
          store started with --standalone, which has no scheduler)"
             .to_owned()
     })
+}
+
+/// What the user can do about the server at one address, if one answers there.
+async fn advice_at(address: &str, security: &Security) -> Option<String> {
+    let metrics = security.get(address, "/metrics").await.unwrap_or_default();
+    if metrics.contains("\netcd_server_version") && metrics.contains("\ngo_goroutines") {
+        return Some(format!("{address} is etcd, not Flotilla: --endpoints connects to a cluster"));
+    }
+    // Of Flotilla's servers, only the further ports of a node have this series.
+    if metrics.contains("\netcd_disk_wal_fsync") {
+        return Some(format!(
+            "{address} serves only etcd's clients: give the node's peer URL as --endpoints"
+        ));
+    }
+    if metrics.lines().any(|line| line == "flotilla_scheduler_awaits_cluster 1") {
+        return Some(format!("the node at {address} is empty, and waits for a cluster"));
+    }
+    // This comes before the other roles, because a node is also a gateway and a store.
+    if metrics.lines().any(|line| line == "flotilla_scheduler_has_leader 0") {
+        return Some(format!(
+            "the scheduler at {address} runs, but has no leader: start a majority of the \
+             schedulers; `flotilla doctor` names those that are missing"
+        ));
+    }
+    let has = |name: &str| metrics.contains(&format!("\nflotilla_{name}"));
+    if has("writes_total") && (has("scheduler_") || has("etcd_")) {
+        return Some(format!("the node at {address} runs; `flotilla doctor` says what it lacks"));
+    }
+    if has("etcd_") {
+        return Some(format!(
+            "{address} is a gateway for etcd's clients, but commands connect to a scheduler \
+             (--endpoints)"
+        ));
+    }
+    if is_store(address, security).await {
+        return Some(format!(
+            "{address} is a store, but commands connect to a scheduler (--endpoints). A store \
+             started with --standalone has no scheduler and cannot be used by commands: \
+             `flotilla playground --stores 1` runs a single store that can"
+        ));
+    }
+    None
 }
 
 /// Names a server that listens on the default port at another address of this machine.

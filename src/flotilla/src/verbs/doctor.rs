@@ -46,9 +46,7 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     let report = collector.examine(args.stuck_after).await;
     print(context, &report)?;
     if report.reaches_no_scheduler {
-        let advice = endpoints::advice(&options.endpoints, &network.security);
-        let advice = tokio::time::timeout(ADVICE_TIMEOUT, advice).await;
-        let advice = advice.unwrap_or_else(|_| "no scheduler answers".to_owned());
+        let advice = endpoints::advice(&options.endpoints, &network.security, ADVICE_TIMEOUT).await;
         return Err(client::Error::Unreachable(advice).into());
     }
     match report.finding_count() {
