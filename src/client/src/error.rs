@@ -28,7 +28,7 @@ pub enum Error {
     #[error("cannot reach the cluster: {0}")]
     Unreachable(String),
     /// The time budget was used up. Nothing was applied, and a retry may help.
-    #[error("no answer within {budget:?}: {last}")]
+    #[error("no answer within {:?}: {last}", rounded(*budget))]
     Timeout {
         /// Time budget of the call.
         budget: Duration,
@@ -130,6 +130,12 @@ pub enum Class {
     Conflict,
     /// The write may have been applied: read before writing again.
     Undetermined,
+}
+
+/// The budget of a step is what its call had left, which has many digits.
+fn rounded(budget: Duration) -> Duration {
+    let millis = budget.as_micros().div_ceil(1000);
+    Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX))
 }
 
 impl Error {

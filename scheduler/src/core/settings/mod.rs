@@ -197,7 +197,7 @@ fn parse_number(name: &str, typed: &str) -> Result<u64, &'static str> {
         ms.ok_or("a whole number of milliseconds, or a duration such as 10s, 2m or 1h")
     } else if units::is_size(name) {
         let bytes = units::size(typed).and_then(|bytes| bytes.try_into().ok());
-        bytes.ok_or("a whole number of bytes, or a size such as 64KiB or 256MiB")
+        bytes.ok_or("a whole number of bytes, or of KiB, MiB, GiB or TiB, such as 256MiB")
     } else {
         Err("a whole number")
     }

@@ -47,6 +47,7 @@ pub fn size(typed: &str) -> Option<i64> {
         "K" | "KiB" => 10,
         "M" | "MiB" => 20,
         "G" | "GiB" => 30,
+        "T" | "TiB" => 40,
         _ => return None,
     };
     digits.replace('_', "").parse::<i64>().ok()?.checked_mul(1 << shift)
@@ -60,6 +61,15 @@ pub fn is_size(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sizes_have_binary_units() {
+        let sizes = ["7", "64KiB", "256M", "2GiB", "1TiB", "1MB"].map(size);
+        assert_eq!(
+            sizes,
+            [Some(7), Some(64 << 10), Some(256 << 20), Some(2 << 30), Some(1 << 40), None]
+        );
+    }
 
     #[test]
     fn durations_have_units() {
