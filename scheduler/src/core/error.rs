@@ -15,7 +15,10 @@ pub enum Error {
     #[error("store {0} is not registered")]
     StoreUnknown(StoreId),
     /// The store was removed for good; an empty data directory gets a new id.
-    #[error("store {0} was removed from the cluster for good; its id cannot come back")]
+    #[error(
+        "store {0} was removed from the cluster for good; to add its machine again, start it with \
+         an empty data directory"
+    )]
     StoreTombstone(StoreId),
     /// A live store has this address.
     #[error(

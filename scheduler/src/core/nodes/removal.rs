@@ -108,7 +108,10 @@ impl Scheduler {
                 && store.meta.address == *address
         };
         let Some(old) = self.stores.iter().rfind(is_named) else {
-            return format!("there is no other node at {address}");
+            return format!(
+                "there is no other node at {address}, so none is replaced; `flotilla node ls` \
+                 lists the nodes"
+            );
         };
         let node = self.nodes.get(old.meta.id);
         if node.is_some_and(|node| self.is_leaving(node) && node.successor == 0) {

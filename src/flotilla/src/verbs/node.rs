@@ -144,7 +144,12 @@ async fn remove(
     let leaving = find(&listed, typed)?;
     let address = &leaving[0].address;
     let shown = if address.is_empty() { &leaving[0].name } else { address };
-    let action = format!("This ends the node at {shown}; its data directory cannot be used again.");
+    let is_left =
+        |one: &&MachineView| one.store_id != 0 && one.state == "up" && !leaving.contains(one);
+    let leaves_too_few = listed.iter().filter(is_left).count() < SAFE_STORES_MIN;
+    let risk = if leaves_too_few { " The cluster then survives no failure." } else { "" };
+    let action =
+        format!("This ends the node at {shown}; its data directory cannot be used again.{risk}");
     context.confirm(yes, &action)?;
 
     // The user may have taken long to confirm.
@@ -160,9 +165,7 @@ async fn remove(
             admin.await_node_removal(machine.store_id, &deadline).await?;
         }
     }
-    let is_left =
-        |one: &&MachineView| one.store_id != 0 && one.state == "up" && !leaving.contains(one);
-    if listed.iter().filter(is_left).count() < SAFE_STORES_MIN {
+    if leaves_too_few {
         note("the cluster now survives no failure: add a node with `flotilla node --join`");
     }
     let json = json!({ "address": address, "state": "removed" });

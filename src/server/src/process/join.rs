@@ -327,7 +327,8 @@ async fn register(
             Err(RunError::Scheduler(SchedulerError::AddressTaken(reason))) => {
                 if attempts.is_multiple_of(ATTEMPTS_PER_LOG_LINE) {
                     slog::warn!(log, "waiting for the address: another store is registered \
-                        under it; if its data are lost, replace it by this one: flotilla store replace <other> --with <this>";
+                        under it. A node replaces that by itself. Otherwise, if its data are lost, \
+                        run: flotilla store replace <other> --with <this>";
                         "address" => &store.address, "this" => store.id, "reason" => reason);
                 }
                 attempts = attempts.wrapping_add(1);

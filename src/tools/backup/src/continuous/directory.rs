@@ -443,7 +443,7 @@ impl Directory {
         first_base.is_none_or(|base| base.up_to <= at)
     }
 
-    /// An error that names the moments which can be restored.
+    /// An error that names the moments which the files cover. Some of them may lie in gaps.
     fn error(&self, problem: &str) -> Error {
         let mut message = format!("{}: {problem}", text::path(&self.path));
         for span in self.spans().into_iter().rev().take(SHOWN_SPANS_MAX) {
@@ -451,6 +451,7 @@ impl Directory {
             let times = format!("{} to {}", self.time(first), self.time(last));
             message += &format!("\n  covered: {times} ({first} to {last})");
         }
+        message += "\n  `flotilla backup list` shows the moments that can be restored exactly";
         Error::Unreadable(message)
     }
 }

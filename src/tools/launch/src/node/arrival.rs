@@ -30,8 +30,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 const FIRST_LOG_DELAY: Duration = Duration::from_millis(500);
 
-const AWAITS_INIT: &str = "the node is empty, and has found no cluster: start the other nodes, or \
-                           run `flotilla init` if this is a new cluster";
+const AWAITS_INIT: &str = "the node is empty, and has found no cluster: start the other nodes, \
+                           list a running one in --join, or run `flotilla init` if this is a new \
+                           cluster";
 
 /// A request of `flotilla init`. The reply is the number of the first nodes.
 pub(super) struct Init {
