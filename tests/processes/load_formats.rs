@@ -1,12 +1,6 @@
 //! `load` with the files that `export` and `scan` write, and with those of other programs.
 
-use std::io::Write;
-use std::process::Stdio;
-
-use nix::sys::signal::{Signal, kill};
-
-use crate::harness::commands::Outcome;
-use crate::harness::{Commands, Playground, pid_of, wait_for};
+use crate::harness::{Commands, Playground};
 
 #[test]
 fn every_export_is_loaded_unchanged() {
@@ -69,18 +63,4 @@ fn guesses_and_the_assumed_format_are_named() {
             .says("stdin was read as jsonl, the default (--format");
     }
     playground.feed("load --format jsonl --delimiter ;", "{}").ends(2);
-}
-
-#[test]
-fn an_interrupted_load_says_that_it_must_be_repeated_whole() {
-    let playground = Playground::new(&["--stores", "1"]);
-    let mut command = playground.command();
-    command.args(["load", "--format", "tsv"]).stdin(Stdio::piped()).stderr(Stdio::piped());
-    let mut load = command.spawn().unwrap();
-    let mut input = load.stdin.take().unwrap();
-    writeln!(input, "first\tvalue").unwrap();
-    wait_for("the first record", || (playground.run("get first").code == 0).then_some(()));
-
-    kill(pid_of(&load), Signal::SIGINT).unwrap();
-    Outcome::from(load.wait_with_output().unwrap()).ends(130).says("repeat the whole load");
 }

@@ -188,10 +188,12 @@ fn timeouts_have_exit_codes(playground: &Playground) {
     let get = run(&["get", "k"]);
     let put = run(&["put", "k", "unsent"]);
     let plain = run(&["put", "k", "unsent", "--plain-writes"]);
+    let load = run(&["load", "--generate", "1"]);
     playground.signal_stores(Signal::SIGCONT);
     assert_eq!(get.0, 5, "{}", get.1);
     assert_eq!(put.0, 5, "the session was not opened, so nothing was written: {}", put.1);
     assert_eq!(plain.0, 5, "no stream was accepted, so nothing was sent: {}", plain.1);
+    assert!(load.0 != 0 && load.1.contains("repeat the whole load"), "{load:?}");
     sent.ends(9).says("undetermined");
     let value = playground.ok(&["get", "k"]);
     assert!(value == "before\n" || value == "during\n", "{value}");

@@ -81,11 +81,7 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     if let Some(preview) = args.preview(&context.options) {
         let admin = context.admin().await?;
         let placing = placement::place(&admin, preview, prefix.clone(), context.space(None));
-        let outcome = tokio::select! {
-            outcome = placing => outcome,
-            _ = tokio::signal::ctrl_c() => return Err(Failure::Interrupted),
-        };
-        if let Err(error) = outcome {
+        if let Err(error) = placing.await {
             note(&admin::placement::failure_note(&error));
         }
     }
@@ -107,16 +103,10 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
         progress: progress.clone(),
     };
     let source = args.input.name();
-    let loading = writer.feed(records, prefix, args.skip_bad, source.to_owned());
-    let outcome = tokio::select! {
-        outcome = loading => outcome,
-        _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted),
-    };
-    let summary = progress.finish();
-    note(&summary);
-    if matches!(outcome, Err(Failure::Client(_) | Failure::Interrupted)) {
-        note("any part of the records may have been written: repeat the whole load");
-    }
+    let mut report = Report { progress: progress.clone(), is_cut_off: true };
+    let outcome = writer.feed(records, prefix, args.skip_bad, source.to_owned()).await;
+    report.is_cut_off = matches!(outcome, Err(Failure::Client(_) | Failure::Interrupted));
+    drop(report);
     match (outcome, read_as) {
         (Err(Failure::Input(error)), Some(read_as)) => {
             Err(Failure::Input(format!("{error}; {read_as}")))
@@ -126,6 +116,22 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
             Ok(())
         }
         (outcome, _) => outcome,
+    }
+}
+
+/// Prints how far a load has got when it is dropped, which Ctrl-C does to the whole load.
+struct Report {
+    progress: Progress,
+    /// Whether the load has ended at no certain place of its input.
+    is_cut_off: bool,
+}
+
+impl Drop for Report {
+    fn drop(&mut self) {
+        note(&self.progress.finish());
+        if self.is_cut_off {
+            note("any part of the records may have been written: repeat the whole load");
+        }
     }
 }
 
