@@ -68,8 +68,11 @@ func TestChangingTheBinaryMovesEtcdsDataIn(t *testing.T) {
 	ctx := begin(t)
 	members := newMembers(t, 3)
 	old := startAll(members, etcdBin)
+	eventually(t, "the first member knows that the others have started", func() bool {
+		return !slices.ContainsFunc(old[0].members(ctx), func(m *pb.Member) bool { return m.Name == "" })
+	})
 	// The first member lacks the last write, and kubeadm gives it a list of its own.
-	old[0].kill()
+	stopEtcd(members[0])
 	members[0].initialCluster = []string{members[0].entry()}
 	old[1].awaitWrite(ctx, t)
 	old[1].put(ctx, "last", "write", 0)
