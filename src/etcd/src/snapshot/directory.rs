@@ -7,7 +7,7 @@ use std::path::Path;
 use internal::internalpb::EtcdData;
 
 use super::load::EtcdFile;
-use super::members::{RecordedMember, parse_started, retain_known_to_raft};
+use super::members::{self, RecordedMember};
 use super::wal::Log;
 
 /// Where the database and the log are within a data directory.
@@ -22,6 +22,8 @@ pub struct EtcdDirectory {
     pub member_id: u64,
     /// The members that have started; none if the directory does not tell them.
     pub members: Vec<RecordedMember>,
+    /// The members with a vote, also those of which the directory does not know a start.
+    pub voters: Vec<RecordedMember>,
 }
 
 impl EtcdDirectory {
@@ -37,26 +39,31 @@ impl EtcdDirectory {
             is_restored: !log.has_run,
             is_of_version_3_4: !database.has_term,
         };
-        let members = if data.is_restored {
-            // Version 3.4 puts the members of a restored cluster only into the log.
-            let added = Vec::from_iter(log.member_changes.into_iter().map(|added| added.context));
-            parse_started(&added).unwrap_or_default()
-        } else {
-            let mut members = parse_started(&database.members).unwrap_or_default();
+        let mut members = Vec::new();
+        let mut changes = log.member_changes;
+        // Version 3.4 puts the members of a restored cluster only into the log.
+        if !data.is_restored {
+            members = members::parse(&database.members).unwrap_or_default();
             if !database.has_format_version {
-                retain_known_to_raft(&mut members, &dir.join(SNAPSHOTS_PATH), log_dir)
+                members::retain_known_to_raft(&mut members, &dir.join(SNAPSHOTS_PATH), log_dir)
                     .map_err(unreadable_log)?;
             }
-            members
-        };
-        Ok(EtcdDirectory { database, data, member_id: log.metadata.member_id, members })
+            // The applied index of version 3.4 may be behind the removals in its database.
+            changes.retain(|index, change| {
+                *index > database.applied_index && !database.has_removed(change.member_id)
+            });
+        }
+        let unapplied = Vec::from_iter(changes.into_values());
+        members::add_logged(&mut members, &unapplied);
+        let voters = members::voters(&members, &unapplied);
+        members.retain(|member| !member.name.is_empty());
+        Ok(EtcdDirectory { database, data, member_id: log.metadata.member_id, members, voters })
     }
 
     /// Whether the member was removed from its cluster. A restore may have given its id to another.
     pub fn is_removed(&self) -> bool {
-        let id = format!("{:x}", self.member_id);
         let is_listed = self.members.iter().any(|member| member.id == self.member_id);
-        !is_listed && self.database.removed_members.iter().any(|removed| *removed == id)
+        !is_listed && self.database.has_removed(self.member_id)
     }
 }
 
@@ -83,6 +90,11 @@ pub(crate) fn describe_lag(data: &EtcdData) -> &'static str {
 }
 
 impl EtcdFile {
+    fn has_removed(&self, member_id: u64) -> bool {
+        let id = format!("{member_id:x}");
+        self.removed_members.iter().any(|removed| *removed == id)
+    }
+
     /// Takes a file, or etcd's data directory. It changes neither.
     pub fn open(path: &Path) -> io::Result<EtcdFile> {
         if !path.is_dir() {

@@ -3,6 +3,9 @@
 //! Since version 3.6 the database lists them. Before, it has only a copy of the list, in which a
 //! restore by version 3.4 leaves the members of the earlier cluster. Raft has never heard of those,
 //! so a member of such a database counts only if a snapshot of Raft or the log names it.
+//!
+//! After a crash, the database lacks the last changes of the list. The additions among them count,
+//! and the removals do not: with too few members, a stale one could found a cluster alone.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,7 +16,7 @@ use bytes::Bytes;
 use prost::Message;
 use serde::Deserialize;
 
-use super::wal::{Log, newest_files};
+use super::wal::{Log, MemberChange, newest_files};
 
 /// A member as etcd records it.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
@@ -55,12 +58,24 @@ struct Configuration {
     learners: Vec<u64>,
 }
 
-/// Takes records in JSON, and returns the members that have started.
-pub(super) fn parse_started(records: &[Bytes]) -> Option<Vec<RecordedMember>> {
-    let parsed = records.iter().map(|json| serde_json::from_slice(json).ok());
-    let mut members: Vec<RecordedMember> = parsed.collect::<Option<_>>()?;
-    members.retain(|member| !member.name.is_empty());
-    Some(members)
+/// Takes records in JSON. Returns `None` if one is damaged.
+pub(super) fn parse(records: &[Bytes]) -> Option<Vec<RecordedMember>> {
+    records.iter().map(|json| serde_json::from_slice(json).ok()).collect()
+}
+
+/// Adds the members that only the log has.
+pub(super) fn add_logged(members: &mut Vec<RecordedMember>, changes: &[MemberChange]) {
+    for change in changes.iter().filter(|change| change.adds_member()) {
+        if members.iter().all(|member| member.id != change.member_id) {
+            members.extend(serde_json::from_slice(&change.context).ok());
+        }
+    }
+}
+
+/// The members that vote, or will once the changes are applied.
+pub(super) fn voters(members: &[RecordedMember], changes: &[MemberChange]) -> Vec<RecordedMember> {
+    let is_promoted = |id| changes.iter().any(|it| it.adds_voter() && it.member_id == id);
+    members.iter().filter(|member| !member.is_learner || is_promoted(member.id)).cloned().collect()
 }
 
 /// Drops the members of earlier clusters. It reads only as many files as it takes to tell.
@@ -83,7 +98,7 @@ pub(super) fn retain_known_to_raft(
         && let Some(path) = logs.next()
     {
         let changes = Log::read_file(&path)?.member_changes;
-        unknown.retain(|id| changes.iter().all(|change| change.member_id != *id));
+        unknown.retain(|id| changes.values().all(|change| change.member_id != *id));
     }
     members.retain(|member| !unknown.contains(&member.id));
     Ok(())
@@ -96,7 +111,7 @@ mod tests {
     #[test]
     fn a_member_counts_only_if_raft_knows_it() {
         let records = (1..=3).map(|id| format!(r#"{{"id":{id},"name":"m","peerURLs":[]}}"#).into());
-        let mut members = parse_started(&Vec::from_iter(records)).unwrap();
+        let mut members = parse(&Vec::from_iter(records)).unwrap();
         let dir = tempfile::tempdir().unwrap();
         // A checksum, and a snapshot with the voter 1 and the learner 3.
         let file = [0x08, 0, 0x12, 8, 0x12, 6, 0x0a, 4, 0x08, 1, 0x10, 3];

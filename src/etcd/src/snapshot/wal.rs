@@ -3,6 +3,7 @@
 //! etcd commits its database only now and then, and at a clean stop. After a crash, writes that it
 //! has acknowledged may be only in this log.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -19,6 +20,8 @@ const METADATA_RECORD: i64 = 1;
 const ENTRY_RECORD: i64 = 2;
 const NORMAL_ENTRY: i32 = 0;
 const MEMBER_ENTRY: i32 = 1;
+const ADD_VOTER: i32 = 0;
+const ADD_LEARNER: i32 = 3;
 
 /// A request with one of these fields of etcd's `InternalRaftRequest` changes no key, lease or
 /// account. They are the old API, reads, compactions, alarms, checkpoints of leases, logins, and
@@ -54,11 +57,24 @@ struct Entry {
 
 #[derive(Message)]
 pub(super) struct MemberChange {
+    #[prost(int32, tag = 2)]
+    kind: i32,
     #[prost(uint64, tag = 3)]
     pub(super) member_id: u64,
     /// The member in JSON, if one is added.
     #[prost(bytes = "bytes", tag = 4)]
     pub(super) context: Bytes,
+}
+
+impl MemberChange {
+    pub(super) fn adds_member(&self) -> bool {
+        self.kind == ADD_VOTER || self.kind == ADD_LEARNER
+    }
+
+    /// The promotion of a learner adds a voter too.
+    pub(super) fn adds_voter(&self) -> bool {
+        self.kind == ADD_VOTER
+    }
 }
 
 /// What the newest files of a log contain, back to the last write.
@@ -70,7 +86,8 @@ pub(super) struct Log {
     /// Whether the log has a normal entry, which every elected leader appends. False for a
     /// directory that `etcdutl snapshot restore` has made and in which no leader was elected yet.
     pub(super) has_run: bool,
-    pub(super) member_changes: Vec<MemberChange>,
+    /// By the index of their entries. A later leader may have written an index again.
+    pub(super) member_changes: BTreeMap<u64, MemberChange>,
 }
 
 impl Log {
@@ -105,7 +122,7 @@ impl Log {
         } else if record.kind == ENTRY_RECORD {
             let entry = Entry::decode(record.data)?;
             if entry.kind == MEMBER_ENTRY {
-                self.member_changes.push(MemberChange::decode(entry.data)?);
+                self.member_changes.insert(entry.index, MemberChange::decode(entry.data)?);
             } else if entry.kind == NORMAL_ENTRY {
                 self.has_run = true;
                 if may_write(entry.data)? {

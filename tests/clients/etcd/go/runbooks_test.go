@@ -95,6 +95,68 @@ func TestChangingTheBinaryMovesEtcdsDataIn(t *testing.T) {
 	expect(t, "after a restart", members[0].spawn(flotillaBin).awaitKey(ctx, t, "last"), "changed")
 }
 
+// lateCommits leaves the changes of a member that is killed only in its log.
+const lateCommits = "--backend-batch-interval=1h"
+
+func TestAFounderWhoseDatabaseLacksTheOthersMovesInWithThem(t *testing.T) {
+	ctx := begin(t)
+	members := newMembers(t, 3)
+	stale := members[0]
+	stale.spawn(etcdBin, lateCommits)
+	others := startAll(members[1:], etcdBin)
+	stale.awaitLog("published local member")
+	stale.process.kill()
+	stale.initialCluster = []string{stale.entry()}
+	others[0].awaitWrite(ctx, t)
+	others[0].put(ctx, "last", "write", 0)
+	stopEtcd(members[1:]...)
+
+	node := stale.spawn(flotillaBin)
+	members[1].spawn(flotillaBin)
+	members[2].spawn(flotillaBin)
+	expect(t, "the first answer", node.awaitKey(ctx, t, "last"), "write")
+}
+
+func TestAMemberWhoseDatabaseLacksTheAddedVotersFoundsNoCluster(t *testing.T) {
+	ctx := begin(t)
+	members := newMembers(t, 1)
+	stale := members[0]
+	first := stale.start(etcdBin, lateCommits, "--strict-reconfig-check=false")
+	var last *server
+	for len(members) < 3 {
+		m := newcomer(members)
+		first.add(ctx, m)
+		last = m.start(etcdBin, "--initial-cluster-state=existing")
+		members = append(members, m)
+	}
+	stale.process.kill()
+	last.awaitWrite(ctx, t)
+	last.put(ctx, "last", "write", 0)
+	stopEtcd(members[1:]...)
+
+	stale.spawn(flotillaBin)
+	stale.awaitLog("start etcd once more")
+
+	startAll(members, etcdBin)
+	stopEtcd(members...)
+	nodes := startAll(members, flotillaBin)
+	expect(t, "the first answer", nodes[0].awaitKey(ctx, t, "last"), "write")
+}
+
+func TestALoneMemberWithAVoterThatNeverRanMovesInByForce(t *testing.T) {
+	ctx := begin(t)
+	members := newMembers(t, 1)
+	lone := members[0]
+	old := lone.start(etcdBin)
+	old.put(ctx, "last", "write", 0)
+	old.add(ctx, newcomer(members))
+	stopEtcd(lone)
+
+	lone.spawn(flotillaBin)
+	lone.awaitLog("use --force-new-cluster")
+	expect(t, "the first answer", lone.spawn(flotillaBin, "--force-new-cluster").awaitKey(ctx, t, "last"), "write")
+}
+
 func TestValuesOfARaisedLimitMoveInAndBack(t *testing.T) {
 	ctx := beginAlone(t)
 	const raised = "--max-request-bytes=12582912"
@@ -153,7 +215,7 @@ func TestALearnerDoesNotHideAWriteThatOnlyALogHas(t *testing.T) {
 	learner.spawn(etcdBin, "--initial-cluster-state=existing")
 	learner.awaitLog("published local member")
 	stopEtcd(learner, voter)
-	voter.start(etcdBin, "--backend-batch-interval=1h").put(ctx, "acknowledged", "", 0)
+	voter.start(etcdBin, lateCommits).put(ctx, "acknowledged", "", 0)
 	voter.process.kill()
 
 	learner.spawn(flotillaBin)

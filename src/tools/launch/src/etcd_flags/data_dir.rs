@@ -16,6 +16,7 @@ pub(super) struct Inheritance {
     pub(super) data: EtcdData,
     member_id: u64,
     members: Vec<RecordedMember>,
+    voters: Vec<RecordedMember>,
 }
 
 impl Inheritance {
@@ -34,9 +35,9 @@ impl Inheritance {
             let reason = "the member was removed: empty the directory before you add it again";
             return Err(refused(std::io::Error::other(reason)));
         }
-        let EtcdDirectory { database, data, member_id, members } = directory;
+        let EtcdDirectory { database, data, member_id, members, voters } = directory;
         etcd::admin::check_adoptable(database).map_err(refused)?;
-        Ok(Some(Inheritance { data, member_id, members }))
+        Ok(Some(Inheritance { data, member_id, members, voters }))
     }
 
     /// The members as entries of `--initial-cluster`, which etcd ignores once it has data. A lone
@@ -52,14 +53,35 @@ impl Inheritance {
         Some(entries)
     }
 
+    /// Fails unless most of etcd's voters are among the first members, whose `addresses` these are.
+    /// Otherwise the rest may have gone on without them.
+    pub(super) fn check_majority(&self, addresses: &[String]) -> Result<(), String> {
+        let takes_part = |voter: &RecordedMember| {
+            voter.id == self.member_id || addresses_of(voter).any(|it| addresses.contains(&it))
+        };
+        let absent = Vec::from_iter(self.voters.iter().filter(|voter| !takes_part(voter)));
+        let present_count = self.voters.len() - absent.len();
+        if absent.is_empty() || present_count > absent.len() {
+            return Ok(());
+        }
+        let absent_addresses = Vec::from_iter(absent.into_iter().flat_map(addresses_of));
+        Err(format!(
+            "etcd's data cannot be adopted: they do not show that the voters at {} have started, \
+             which may have newer data. On all members, start etcd once more, and stop it with \
+             SIGTERM. If those voters have never run, use --force-new-cluster",
+            absent_addresses.join(", ")
+        ))
+    }
+
     /// The addresses of the members that had no vote.
     pub(super) fn learners(&self) -> Vec<String> {
-        let learners = self.members.iter().filter(|member| member.is_learner);
-        let urls = learners.flat_map(|member| &member.peer_urls);
-        urls.flat_map(|url| Address::parse_url(url))
-            .map(|it| it.connectable().to_string())
-            .collect()
+        self.members.iter().filter(|member| member.is_learner).flat_map(addresses_of).collect()
     }
+}
+
+fn addresses_of(member: &RecordedMember) -> impl Iterator<Item = String> {
+    let addresses = member.peer_urls.iter().flat_map(|url| Address::parse_url(url));
+    addresses.map(|address| address.connectable().to_string())
 }
 
 /// A log without its database means that a volume is missing. After an adoption it is left over.

@@ -62,15 +62,21 @@ impl StandIn {
         translation.set("member_name", name, "name");
         let client_urls = addresses::translate_clients(&mut translation)?;
         let inheritance = Inheritance::read(flags, &data_dir)?;
-        let is_forced = flags.is_on("force-new-cluster")?;
+        let forces_cluster = flags.is_on("force-new-cluster")?;
         let origin = match (&inheritance, FirstMembers::load(&data_dir)?) {
-            (Some(_), _) | (None, None) if is_forced => Origin::Etcd(Some(Vec::new())),
+            (Some(_), _) | (None, None) if forces_cluster => Origin::Etcd(Some(Vec::new())),
             (Some(inheritance), _) => Origin::Etcd(inheritance.initial_cluster(name)),
             (None, Some(saved)) => Origin::Saved(saved),
             (None, None) => Origin::Flags,
         };
-        let is_forced = is_forced && matches!(origin, Origin::Saved(_));
+        let is_forced = forces_cluster && matches!(origin, Origin::Saved(_));
         let placement = addresses::translate_peers(&mut translation, name, origin)?;
+        if let Some(inheritance) = &inheritance
+            && !forces_cluster
+        {
+            let checked = inheritance.check_majority(&placement.first_addresses);
+            checked.map_err(|reason| flags.error("data-dir", reason))?;
+        }
         let certificate = tls::translate(&mut translation, &client_urls, &placement, &data_dir)?;
         let Placement { first_members, first_addresses, .. } = placement;
         let initial_cluster = InitialCluster {
