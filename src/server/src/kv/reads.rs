@@ -119,21 +119,18 @@ impl KvHandlers {
             true => reads::in_bulk(|| handler.run(&reader)),
             false => handler.run(&reader),
         };
-        let outcome = match reads::without_waiting(read) {
-            Ok(outcome) => outcome,
-            Err(NeedsDisk) if handler.is_bulk() => return long(),
-            Err(NeedsDisk) => return StartedRead::Uncached(Box::new(reader.start_long_read())),
-        };
-        match outcome {
-            Err(ReadError::Interrupted) => long(),
-            Ok(response) => match response.encoded_len() {
+        match reads::without_waiting(read) {
+            Err(NeedsDisk) if handler.is_bulk() => long(),
+            Err(NeedsDisk) => StartedRead::Uncached(Box::new(reader.start_long_read())),
+            Ok(Err(ReadError::Interrupted)) => long(),
+            Ok(Err(error)) => StartedRead::Done(Err(error)),
+            Ok(Ok(response)) => match response.encoded_len() {
                 ..LARGE_BYTES => StartedRead::Done(Ok(response)),
                 bytes => match self.try_reserve(origin, bytes) {
                     Some(memory) => StartedRead::Large(response, memory),
                     None => long(),
                 },
             },
-            outcome => StartedRead::Done(outcome),
         }
     }
 

@@ -162,7 +162,7 @@ impl<I> BatchStream<I> {
         self.in_flight += 1;
         self.writing_bytes += write_bytes;
         match cmd {
-            None => request.answer(None, 0, None),
+            None => request.answer(|| None, 0, None),
             Some(cmd) => {
                 if !is_short(&cmd) {
                     self.slice.start();

@@ -123,11 +123,11 @@ macro_rules! requests {
                 // once, whatever its `delay_time` says.
                 Cmd::Empty(request) => {
                     let response = BatchCommandsEmptyResponse { test_id: request.test_id };
-                    started.answer(Some(R::Empty(response)), size_of::<u64>(), None)
+                    started.answer(|| Some(R::Empty(response)), size_of::<u64>(), None)
                 }
                 Cmd::BroadcastTxnStatus(_) => {
                     let response = BroadcastTxnStatusResponse {};
-                    started.answer(Some(R::BroadcastTxnStatus(response)), 0, None)
+                    started.answer(|| Some(R::BroadcastTxnStatus(response)), 0, None)
                 }
                 Cmd::GetHealthFeedback(_) => {
                     started.reply(R::GetHealthFeedback).send(handlers.health_feedback())

@@ -11,6 +11,7 @@
 //! Tests: below, and `kv/tests/stream.rs`.
 
 use std::collections::VecDeque;
+use std::iter::once_with;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
@@ -47,11 +48,10 @@ pub(crate) struct Message {
     pub(crate) write_bytes: usize,
 }
 
-/// The response to one request; the other fields are those of a [`Message`].
+/// Describes the response to the request `id`; the other fields are those of a [`Message`].
 #[derive(Default)]
 pub(super) struct Answer {
     pub(super) id: u64,
-    pub(super) cmd: Option<ResponseCmd>,
     pub(super) bytes: usize,
     pub(super) memory: Option<Reservation>,
     pub(super) write_bytes: usize,
@@ -90,7 +90,9 @@ impl ResponseQueue {
         self.unsent_bytes.load(Ordering::Relaxed)
     }
 
-    pub(super) fn push(&self, Answer { id, cmd, bytes, mut memory, write_bytes }: Answer) {
+    /// A command of any kind takes 1.5 KB. So it is made in its place, instead of being moved.
+    pub(super) fn push(&self, answer: Answer, make_cmd: impl FnOnce() -> Option<ResponseCmd>) {
+        let Answer { id, bytes, mut memory, write_bytes } = answer;
         if memory.is_none() && bytes >= LARGE_BYTES {
             memory.insert(self.account.another()).resize(bytes);
         }
@@ -102,12 +104,13 @@ impl ResponseQueue {
             message.memory.get_or_insert_with(|| self.account.another()).merge(memory);
         }
         let batch = &mut message.response;
-        if let Some(ResponseCmd::GetHealthFeedback(feedback)) = &cmd {
+        batch.request_ids.push(id);
+        batch.responses.extend(once_with(|| response::Response { cmd: make_cmd() }));
+        let cmd = batch.responses.last().and_then(|response| response.cmd.as_ref());
+        if let Some(ResponseCmd::GetHealthFeedback(feedback)) = cmd {
             // Go's client reads it from the message, not from the response.
             batch.health_feedback = feedback.health_feedback;
         }
-        batch.request_ids.push(id);
-        batch.responses.push(response::Response { cmd });
         self.unsent_bytes.fetch_add(bytes, Ordering::Relaxed);
         let wakeup = state.messages.take_wakeup();
         drop(state);
@@ -201,12 +204,12 @@ impl Started {
     /// Queues a response of about `bytes`. `None` answers a command that this store does not know.
     pub(super) fn answer(
         self,
-        cmd: Option<ResponseCmd>,
+        make_cmd: impl FnOnce() -> Option<ResponseCmd>,
         bytes: usize,
         memory: Option<Reservation>,
     ) {
         let Started { batch, id, write_bytes } = self;
-        batch.queue.push(Answer { id, cmd, bytes, memory, write_bytes });
+        batch.queue.push(Answer { id, bytes, memory, write_bytes }, make_cmd);
     }
 }
 
@@ -228,7 +231,7 @@ impl<R: KvResponse> ResponseSink<R> for BatchReply<R::Message> {
         let batch = &self.request.batch;
         batch.queue.times().record::<R>(batch.received_us);
         let bytes = response.encoded_len();
-        self.request.answer(Some((self.wrap)(response.into_message())), bytes, memory);
+        self.request.answer(|| Some((self.wrap)(response.into_message())), bytes, memory);
     }
 
     fn end_call(self, status: Status) {
@@ -252,8 +255,8 @@ mod tests {
         ResponseQueue::new(origin, Reservation::in_new_pool(0), Arc::default())
     }
 
-    fn answer(id: u64, bytes: usize) -> Answer {
-        Answer { id, bytes, ..Answer::default() }
+    fn answer(queue: &ResponseQueue, id: u64, bytes: usize) {
+        queue.push(Answer { id, bytes, ..Answer::default() }, || None);
     }
 
     fn take(queue: &ResponseQueue) -> Option<Vec<u64>> {
@@ -271,27 +274,27 @@ mod tests {
         let queue = queue();
         assert_eq!(take(&queue), None);
         for id in 1..=3 {
-            queue.push(answer(id, RESPONSE_BYTES_MAX / 2));
+            answer(&queue, id, RESPONSE_BYTES_MAX / 2);
         }
-        queue.push(answer(4, 3 * RESPONSE_BYTES_MAX));
-        queue.push(answer(5, 1));
+        answer(&queue, 4, 3 * RESPONSE_BYTES_MAX);
+        answer(&queue, 5, 1);
         assert_eq!(take(&queue), Some(vec![1, 2]));
         assert_eq!(take(&queue), Some(vec![3]));
         assert_eq!(take(&queue), Some(vec![4]), "a single response over the limit");
         assert_eq!(take(&queue), Some(vec![5]));
-        queue.push(answer(6, RESPONSE_BYTES_MAX));
+        answer(&queue, 6, RESPONSE_BYTES_MAX);
         assert_eq!((take(&queue), take(&queue)), (Some(vec![6]), None));
     }
 
     #[test]
     fn deferred_reads_run_when_the_queue_is_polled() {
         let queue = Arc::new(queue());
-        queue.push(answer(1, 1));
+        answer(&queue, 1, 1);
         let deferring = queue.clone();
-        queue.defer(Box::new(move || deferring.push(answer(2, 1))));
+        queue.defer(Box::new(move || answer(&deferring, 2, 1)));
         assert_eq!(take(&queue), Some(vec![1, 2]));
         queue.close();
-        queue.push(answer(3, 1));
+        answer(&queue, 3, 1);
         queue.defer(Box::new(|| unreachable!("the queue is closed")));
         assert_eq!(take(&queue), None);
     }
