@@ -50,7 +50,8 @@ impl EtcdDirectory {
             }
             // The applied index of version 3.4 may be behind the removals in its database.
             changes.retain(|index, change| {
-                *index > database.applied_index && !database.has_removed(change.member_id)
+                members::may_be_unapplied(*index, change, &data)
+                    && !database.has_removed(change.member_id)
             });
         }
         let unapplied = Vec::from_iter(changes.into_values());

@@ -13,6 +13,7 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
+use internal::internalpb::EtcdData;
 use prost::Message;
 use serde::Deserialize;
 
@@ -63,11 +64,24 @@ pub(super) fn parse(records: &[Bytes]) -> Option<Vec<RecordedMember>> {
     records.iter().map(|json| serde_json::from_slice(json).ok()).collect()
 }
 
+/// Whether a database may lack the change in the entry `index`. A restore by version 3.4 counts the
+/// additions of the founders as applied, without storing them. Only founders are added with a name.
+pub(super) fn may_be_unapplied(index: u64, change: &MemberChange, data: &EtcdData) -> bool {
+    let adds_founder = change.member().is_some_and(|member| !member.name.is_empty());
+    index > data.applied_index || (data.is_of_version_3_4 && adds_founder)
+}
+
+impl MemberChange {
+    fn member(&self) -> Option<RecordedMember> {
+        serde_json::from_slice(&self.context).ok()
+    }
+}
+
 /// Adds the members that only the log has.
 pub(super) fn add_logged(members: &mut Vec<RecordedMember>, changes: &[MemberChange]) {
     for change in changes.iter().filter(|change| change.adds_member()) {
         if members.iter().all(|member| member.id != change.member_id) {
-            members.extend(serde_json::from_slice(&change.context).ok());
+            members.extend(change.member());
         }
     }
 }
@@ -107,6 +121,21 @@ pub(super) fn retain_known_to_raft(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_database_of_version_3_4_may_lack_a_founder_that_it_counts_as_applied() {
+        for (name, is_of_version_3_4, index, may_lack) in [
+            ("founder", true, 3, true),
+            ("founder", false, 3, false),
+            ("", true, 3, false),
+            ("", false, 4, true),
+        ] {
+            let mut change = MemberChange::default();
+            change.context = format!(r#"{{"id":1,"name":"{name}","peerURLs":[]}}"#).into();
+            let data = EtcdData { applied_index: 3, is_of_version_3_4, ..EtcdData::default() };
+            assert_eq!(may_be_unapplied(index, &change, &data), may_lack, "{name:?} at {index}");
+        }
+    }
 
     #[test]
     fn a_member_counts_only_if_raft_knows_it() {

@@ -118,9 +118,6 @@ pub(super) fn translate_peers(
     };
     let all_listening = urls(flags, "listen-peer-urls", Some(DEFAULT_PEER_URL))?;
     let listening = preferred(&all_listening).clone();
-    if all_listening.len() > 1 {
-        translation.warn("listen-peer-urls", &format!("a node listens only on {listening}"));
-    }
     let advertised = urls(flags, "initial-advertise-peer-urls", None)?;
     let entries = match &recorded {
         Some(recorded) => recorded.iter().map(String::as_str).collect(),
@@ -140,6 +137,11 @@ pub(super) fn translate_peers(
         }
         _ => preferred(&advertised).clone(),
     };
+    // etcd records a member's URLs sorted, so the preferred one may not be that of the flag.
+    let listening = if all_listening.contains(&own) { own.clone() } else { listening };
+    if all_listening.len() > 1 {
+        translation.warn("listen-peer-urls", &format!("a node listens only on {listening}"));
+    }
     members.insert(name, own);
     let mismatch = members.values().find(|url| url.has_tls != listening.has_tls);
     if let Some(url) = mismatch.filter(|_| saved.is_none()) {

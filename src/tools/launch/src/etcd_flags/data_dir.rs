@@ -67,8 +67,8 @@ impl Inheritance {
         let absent_addresses = Vec::from_iter(absent.into_iter().flat_map(addresses_of));
         Err(format!(
             "etcd's data cannot be adopted: they do not show that the voters at {} have started, \
-             which may have newer data. On all members, start etcd once more, and stop it with \
-             SIGTERM. If those voters have never run, use --force-new-cluster",
+             which may have newer data. On all members, start etcd once more, put any key, and \
+             stop it with SIGTERM. If those voters have never run, use --force-new-cluster",
             absent_addresses.join(", ")
         ))
     }

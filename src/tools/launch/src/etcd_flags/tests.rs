@@ -61,6 +61,16 @@ fn without_flags_a_node_has_the_ports_and_the_history_of_etcd() {
 }
 
 #[test]
+fn of_several_peer_urls_a_node_listens_on_the_one_that_the_others_call() {
+    assert_settings(
+        "--name a --listen-peer-urls http://192.168.0.1:2380,http://10.0.0.1:2380 \
+         --initial-cluster a=http://10.0.0.1:2380,a=http://192.168.0.1:2380",
+        "addr = '10.0.0.1:2380'
+         advertise_addr = '10.0.0.1:2380'",
+    );
+}
+
+#[test]
 fn flags_and_variables_are_read_in_all_spellings() {
     let stand_in = assert_settings(
         "-name a --max-txn-ops=9 -quota-backend-bytes -1 --pre-vote --enable-grpc-gateway=F \
