@@ -30,8 +30,8 @@ use crate::kv::service::METHODS;
 use crate::scheduler_client::{SchedulerClient, SchedulerError};
 use crate::wall_clock::unix_seconds;
 
-/// Interval between reads of the disk space and of the use of the processors.
-const MACHINE_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between reads of the disk space.
+const SPACE_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between queries of the store's status, which interrupt the store loop.
 const STATUS_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -62,7 +62,7 @@ pub(super) async fn heartbeats(
     let StatsSource { store_id, incarnation, .. } = *source;
     let mut stats = StoreStats { store_id, incarnation, start_time, ..StoreStats::default() };
     stats.boundary_format = proto::boundary::FORMAT_ANY_BYTES;
-    let mut machine_read: Option<Instant> = None;
+    let mut space_read: Option<Instant> = None;
     let mut processor_times = None;
     let mut status_read: Option<Instant> = None;
     let is_old = |read: Option<Instant>, age| read.is_none_or(|at| at.elapsed() >= age);
@@ -75,10 +75,9 @@ pub(super) async fn heartbeats(
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        if is_old(machine_read, MACHINE_INTERVAL) {
+        if is_old(space_read, SPACE_INTERVAL) {
             source.read_disk_space(&mut stats).await;
-            processor_times = source.report_processors(processor_times);
-            machine_read = Some(Instant::now());
+            space_read = Some(Instant::now());
         }
         // The scheduler removes a store that reports to be empty, so that report is never cached.
         if stats.region_count == 0 || is_old(status_read, STATUS_INTERVAL) {
@@ -104,6 +103,9 @@ pub(super) async fn heartbeats(
             Err(error) if error.is_transient() => outage.on_failure(&error, log),
             Err(refusal) => return refusal,
         }
+        // The scheduler compares this with the requests of that heartbeat, so both are of the same
+        // interval. Over a longer one, a burst that fills the machine would seem to leave room.
+        processor_times = source.report_processors(processor_times);
     }
 }
 
