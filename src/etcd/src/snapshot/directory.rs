@@ -41,7 +41,7 @@ impl EtcdDirectory {
         };
         let mut members = Vec::new();
         let mut changes = log.member_changes;
-        // Version 3.4 puts the members of a restored cluster only into the log.
+        // After a restore only the log counts, because version 3.4 puts the members nowhere else.
         if !data.is_restored {
             members = members::parse(&database.members).unwrap_or_default();
             if !database.has_format_version {
