@@ -27,6 +27,10 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
 /// Most routes in the cache; each takes a few hundred bytes.
 const ROUTES_MAX: usize = 64 << 10;
 
+/// The empty key, as a slice of memory that exists. Processors with AVX-512 take many times as long
+/// to compare one that points nowhere, as `Bytes::new` does.
+const FIRST_KEY: Bytes = Bytes::from_static(b"-".split_at(0).0);
+
 /// A region and its presumed leader.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Route {
@@ -144,7 +148,7 @@ impl RegionCache {
             }
         }
         self.evict_if_full();
-        let start = region.start_key.clone();
+        let start = if region.start_key.is_empty() { FIRST_KEY } else { region.start_key.clone() };
         self.by_id.insert(id, start.clone());
         self.by_start.insert(start, Route { region, epoch, leader, stale: false, refreshed_at });
         true
