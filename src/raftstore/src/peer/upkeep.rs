@@ -11,6 +11,10 @@
 use super::{Context, Peer};
 use crate::time::NEVER;
 
+/// Idle regions report in this many batches in each period. A batch wakes threads of the store and
+/// of the scheduler, which costs more than a few reports.
+const IDLE_REPORT_BATCHES: u32 = 60;
+
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
     due_tick: u64,
@@ -113,9 +117,7 @@ impl Peer {
     fn plan_upkeep(&mut self, context: &Context<'_>) {
         let config = context.config;
         let mut due_tick = NEVER;
-        let mut report_period = config.sleeping_heartbeat_ticks;
         if !self.is_idle() {
-            report_period = config.region_heartbeat_ticks;
             due_tick = self.next_turn(config.log_gc_ticks, context);
             if self.is_leader() {
                 due_tick = due_tick.min(self.next_turn(config.split_check_ticks, context));
@@ -123,8 +125,17 @@ impl Peer {
         }
         self.upkeep.due_tick = due_tick;
         if self.is_leader() {
-            self.report_by(self.upkeep.report_tick.min(self.next_turn(report_period, context)));
+            self.report_by(self.upkeep.report_tick.min(self.next_report_turn(context)));
         }
+    }
+
+    fn next_report_turn(&self, context: &Context<'_>) -> u64 {
+        if !self.is_idle() {
+            return self.next_turn(context.config.region_heartbeat_ticks, context);
+        }
+        let period = context.config.sleeping_heartbeat_ticks;
+        let batch_ticks = (period / IDLE_REPORT_BATCHES).max(1);
+        self.next_turn(period, context).next_multiple_of(batch_ticks.into())
     }
 
     /// The tick from which on the peer may become idle.
