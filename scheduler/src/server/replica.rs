@@ -20,7 +20,7 @@ use raftstore::worker::{
 };
 use raftstore::{
     AdminCommand, AdminRequest, LocalReader, ReadPermit, ReadRequest, RegionError, RegionStatus,
-    Reply, Store, StoreMsg, WriteRequest,
+    Reply, Selection, Store, StoreMsg, StoreStatus, WriteRequest,
 };
 use security::Security;
 use slog::Logger;
@@ -149,7 +149,7 @@ impl Replica {
 
     /// This member's current role, or the reason why its store has stopped.
     pub(super) async fn status(&self) -> Result<ReplicaStatus, String> {
-        let status = self.send(StoreMsg::Status).await.map_err(|_| "its store has stopped")?;
+        let status = self.store_status().await.map_err(|_| "its store has stopped")?;
         if let Some(reason) = status.poisoned {
             return Err(reason);
         }
@@ -160,7 +160,11 @@ impl Replica {
 
     /// The state of this member's peer, if it has one.
     pub(super) async fn region_status(&self) -> Option<RegionStatus> {
-        self.send(StoreMsg::Status).await.ok()?.regions.pop()
+        self.store_status().await.ok()?.regions.pop()
+    }
+
+    async fn store_status(&self) -> Result<StoreStatus, RegionError> {
+        self.send(|reply| StoreMsg::Status(Selection::All, reply)).await
     }
 
     /// Whether this member's log is as it was created.

@@ -23,7 +23,7 @@ use crate::local_reader::ReadPermit;
 use crate::log_read::{LogRead, LogReadResult};
 use crate::reply::Reply;
 use crate::snapshot::{ReceivedSnapshot, SnapshotInstall};
-use crate::status::StoreStatus;
+use crate::status::{Selection, StoreStatus};
 use crate::store_reports::DiskUsage;
 use crate::summary::ScanMark;
 
@@ -166,7 +166,7 @@ pub enum StoreMsg {
     /// is left.
     Drain,
     /// Requests a status report.
-    Status(Reply<StoreStatus>),
+    Status(Selection, Reply<StoreStatus>),
 }
 
 /// An admin command to one region. Its epoch must match in both numbers.

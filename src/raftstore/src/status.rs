@@ -9,15 +9,31 @@ use raft::LogIndex;
 
 use crate::records::Damage;
 use crate::store_reports::DiskUsage;
-use crate::summary::Summary;
+use crate::summary::{GarbageKind, Summary};
+
+/// The regions that a [`StoreStatus`] describes. The store loop does nothing else meanwhile, and
+/// needs some microseconds for each. So periodic work selects only the regions that concern it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Selection {
+    All,
+    /// Those whose peer has wrong data, or has lost entries.
+    Damaged,
+    /// Those that are led here, and may hold garbage of this kind at the time `now`.
+    LedWithGarbage {
+        kind: GarbageKind,
+        now: u64,
+    },
+}
 
 /// A store's state.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StoreStatus {
     pub cluster_id: u64,
     pub store_id: StoreId,
-    /// The regions, in order of their ids.
+    /// The selected regions, in order of their ids.
     pub regions: Vec<RegionStatus>,
+    /// Number of all regions that have a peer on this store.
+    pub region_count: usize,
     /// Number of idle peers.
     pub idle: usize,
     pub log_writes_in_flight: usize,

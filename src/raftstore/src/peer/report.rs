@@ -6,7 +6,8 @@ use raft::{LogIndex, ProgressState, ProgressStatus};
 
 use super::{Context, Peer};
 use crate::msg::RegionHeartbeat;
-use crate::status::RegionStatus;
+use crate::status::{RegionStatus, Selection};
+use crate::summary::Summary;
 
 /// A voter that lacks committed entries and takes none for this long is reported as down.
 const STALLED_SECONDS_MIN: u64 = 30;
@@ -30,6 +31,23 @@ impl Unhealthy {
 }
 
 impl Peer {
+    pub(crate) fn is_in(&self, selection: Selection, context: &Context<'_>) -> bool {
+        match selection {
+            Selection::All => true,
+            Selection::Damaged => self.is_damaged() || self.lost_entries().is_some(),
+            Selection::LedWithGarbage { kind, now } => {
+                let has_garbage = |summary: Summary| {
+                    summary.garbage(kind).earliest().is_some_and(|earliest| earliest <= now)
+                };
+                self.is_leader() && self.summary(context).is_some_and(has_garbage)
+            }
+        }
+    }
+
+    fn summary(&self, context: &Context<'_>) -> Option<Summary> {
+        context.registry.change_index.summary(self.region.id())
+    }
+
     pub(crate) fn status(&self, context: &Context<'_>) -> RegionStatus {
         let size = self.size.approximate();
         let mut raft = self.raft.status();
@@ -49,7 +67,7 @@ impl Peer {
             approximate_bytes: size.bytes,
             approximate_keys: size.keys,
             is_measured: self.size.is_measured(),
-            summary: context.registry.change_index.summary(self.region.meta().id.into()),
+            summary: self.summary(context),
             merging: self.is_merging(),
             idle: self.is_idle(),
             ticked: self.is_ticked(),

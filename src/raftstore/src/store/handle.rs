@@ -73,7 +73,7 @@ impl Store {
             StoreMsg::SchedulerReachable(is_reachable) => self.on_scheduler_reachable(is_reachable),
             StoreMsg::ThreadBlocked(is_blocked) => self.env.has_blocked_thread = is_blocked,
             StoreMsg::Drain => self.on_drain(),
-            StoreMsg::Status(reply) => reply.send(Ok(self.status())),
+            StoreMsg::Status(selection, reply) => reply.send(Ok(self.status_of(selection))),
         }
     }
 
@@ -327,7 +327,7 @@ impl Store {
             }
             StoreMsg::Admin(AdminRequest { reply, .. }) => reply.fail(error),
             StoreMsg::CheckConsistency { reply, .. } => reply.fail(error),
-            StoreMsg::Status(reply) => reply.send(Ok(self.status())),
+            StoreMsg::Status(selection, reply) => reply.send(Ok(self.status_of(selection))),
             StoreMsg::SplitIds { .. }
             | StoreMsg::SplitChecked(_)
             | StoreMsg::HashComputed(_)

@@ -99,7 +99,7 @@ use crate::local_reader::LocalReader;
 use crate::log_read::LogReadResult;
 use crate::ready::LogWrites;
 use crate::recovery::Fence;
-use crate::status::{RegionStatus, StoreStatus};
+use crate::status::{RegionStatus, Selection, StoreStatus};
 use crate::support::GivenSupport;
 
 /// All region peers of one process. See [`crate::store`].
@@ -195,12 +195,19 @@ impl Store {
         self.peers.get(region).map(|peer| peer.status(&self.env.context()))
     }
 
+    /// The state of the store and of all its regions.
     pub fn status(&self) -> StoreStatus {
+        self.status_of(Selection::All)
+    }
+
+    pub fn status_of(&self, selection: Selection) -> StoreStatus {
         let context = self.env.context();
+        let selected = self.peers.values().filter(|peer| peer.is_in(selection, &context));
         StoreStatus {
             cluster_id: self.env.config.cluster_id,
             store_id: self.env.config.store_id,
-            regions: self.peers.values().map(|peer| peer.status(&context)).collect(),
+            regions: selected.map(|peer| peer.status(&context)).collect(),
+            region_count: self.peers.len(),
             idle: self.idle_count(),
             log_writes_in_flight: self.log_writes.in_flight(),
             log_stalled: self.env.log_stalled,

@@ -4,7 +4,7 @@ use engine::{Cf, Engine, WriteBatch};
 use raftstore::command::WriteResult;
 use raftstore::keys::{self, RawCf};
 use raftstore::msg::ConsistencyHash;
-use raftstore::{RegionError, StoreMsg};
+use raftstore::{RegionError, Selection, StoreMsg};
 
 use super::cluster::{Cluster, Slot, append, header};
 use super::splits::open_session;
@@ -48,7 +48,12 @@ fn flip(cluster: &mut Cluster, store: u64, value: &'static str) {
 }
 
 fn damaged(cluster: &Cluster) -> Vec<u64> {
-    cluster.stores().filter(|store| cluster.status(*store).damage.is_some()).collect()
+    let reports_damage = |store: &u64| {
+        let selected = cluster.nodes[*store as usize - 1].store.status_of(Selection::Damaged);
+        assert_eq!(selected.regions.len(), cluster.status(*store).damage.iter().count());
+        !selected.regions.is_empty()
+    };
+    cluster.stores().filter(reports_damage).collect()
 }
 
 #[test]

@@ -1,7 +1,11 @@
 //! The cost of many idle regions, for one tick and when a store fails.
 
 use proto::ids::PeerId;
-use raftstore::{RequestHeader, StoreMsg, StoreStatus};
+use raftstore::command::{Mutation, Request};
+use raftstore::keys::RawCf;
+use raftstore::raw_value::UnixMs;
+use raftstore::summary::GarbageKind;
+use raftstore::{RequestHeader, Selection, StoreMsg, StoreStatus};
 
 use super::cluster::{Cluster, Slot, put};
 use super::failover::kill_first;
@@ -46,6 +50,46 @@ fn many_idle_regions_cost_as_much_as_one() {
         assert_eq!(now.peer_ticks, before.peer_ticks);
         assert_eq!(status(&cluster, store).idle as u64, REGIONS);
     }
+}
+
+#[test]
+fn each_idle_region_reports_once_a_minute_in_one_of_few_batches() {
+    let mut cluster = all_idle(REGIONS);
+    cluster.node(1).seen.heartbeats.clear();
+    let mut batches = Vec::new();
+    for _ in 0..cluster.config.sleeping_heartbeat_ticks {
+        cluster.tick(1);
+        batches.push(std::mem::take(&mut cluster.node(1).seen.heartbeats).len());
+    }
+    batches.retain(|reports| *reports > 0);
+    assert_eq!(batches.iter().sum::<usize>(), leads(&cluster, 1));
+    assert!((10..=60).contains(&batches.len()), "the batches have the sizes {batches:?}");
+}
+
+#[test]
+fn upkeep_is_told_only_of_the_led_regions_whose_garbage_is_old_enough() {
+    let mut cluster = all_idle(REGIONS);
+    let led = cluster.regions(1).into_iter().find(|status| status.raft.role == raft::Role::Leader);
+    let region = led.expect("store 1 leads a region").region;
+    let expiring = Mutation::PutExpiring {
+        cf: RawCf::Default,
+        key: format!("{:06}x", region.id).into(),
+        value: "v".into(),
+        expires_at: UnixMs(1000),
+    };
+    let header = RequestHeader::new(region.id.into(), region.region_epoch.unwrap());
+    cluster.write_with(1, header, Request::Mutate { mutations: vec![expiring], session: None });
+    cluster.tick(100);
+
+    let mut selected = |store, kind, now| {
+        let status = cluster.node(store).store.status_of(Selection::LedWithGarbage { kind, now });
+        assert_eq!(status.region_count as u64, REGIONS);
+        Vec::from_iter(status.regions.iter().map(|status| status.region.id))
+    };
+    assert_eq!(selected(1, GarbageKind::Expiries, 1000), [region.id]);
+    assert_eq!(selected(1, GarbageKind::Expiries, 999), [0; 0], "the value is still valid");
+    assert_eq!(selected(1, GarbageKind::Versions, 1000), [0; 0], "it is no old version");
+    assert_eq!(selected(2, GarbageKind::Expiries, 1000), [0; 0], "this store follows");
 }
 
 #[test]
