@@ -126,7 +126,7 @@ impl Region {
     /// Whether `key` lies in the range of the region. An empty end key is unbounded.
     #[inline]
     pub fn contains(&self, key: &[u8]) -> bool {
-        // An empty key points to no memory, so processors with AVX-512 compare it very slowly.
+        // An empty key has a dangling pointer, which makes `memcmp` slow on some processors.
         let has_started = self.start_key.is_empty() || self.start_key[..] <= *key;
         has_started && (self.end_key.is_empty() || *key < self.end_key[..])
     }

@@ -165,7 +165,7 @@ pub enum StoreMsg {
     /// Starts to transfer all leaderships to other stores; [`StoreReady::drained`] tells when none
     /// is left.
     Drain,
-    /// Requests a status report.
+    /// Requests the status of the store and of the selected regions.
     Status(Selection, Reply<StoreStatus>),
 }
 

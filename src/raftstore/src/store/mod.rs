@@ -200,6 +200,7 @@ impl Store {
         self.status_of(Selection::All)
     }
 
+    /// The state of the store and of the selected regions. It tests every peer.
     pub fn status_of(&self, selection: Selection) -> StoreStatus {
         let context = self.env.context();
         let selected = self.peers.values().filter(|peer| peer.is_in(selection, &context));

@@ -25,8 +25,8 @@ pub(super) struct Upkeep {
 
 impl Upkeep {
     /// The regions led here that are due for a scan at the time `now`, the worst first. Garbage
-    /// from before `thorough_before` is due however little it is. Returns `None` if the store has
-    /// stopped.
+    /// from before `thorough_before` is due however little it is, but none that is later than
+    /// `now`. Returns `None` if the store has stopped.
     pub(super) async fn rank(&self, now: u64, thorough_before: u64) -> Option<Vec<RegionStatus>> {
         let with_garbage = Selection::LedWithGarbage { kind: self.kind, now };
         let led = led_regions(store_status(&self.router, with_garbage).await?);

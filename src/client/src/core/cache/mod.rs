@@ -27,8 +27,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
 /// Most routes in the cache; each takes a few hundred bytes.
 const ROUTES_MAX: usize = 64 << 10;
 
-/// The empty key, as a slice of memory that exists. Processors with AVX-512 take many times as long
-/// to compare one that points nowhere, as `Bytes::new` does.
+/// The empty key, with a valid pointer. That of `Bytes::new` dangles, which makes `memcmp` slow on
+/// some processors.
 const FIRST_KEY: Bytes = Bytes::from_static(b"-".split_at(0).0);
 
 /// A region and its presumed leader.
