@@ -95,6 +95,8 @@ impl Scheduler {
             orders.awaited = "a scheduler is joining or leaving".to_owned();
         } else if is_spare && self.has_member_for(node, group) {
             orders.awaited = "the group counts on a scheduler that the node has lost".to_owned();
+        } else if self.is_list_due(group) {
+            orders.awaited = "the first members have not stored their list yet".to_owned();
         }
     }
 

@@ -486,6 +486,30 @@ fn a_node_that_has_lost_its_scheduler_waits_while_that_still_seems_active() {
 }
 
 #[test]
+fn the_first_nodes_are_ready_only_when_their_list_is_stored() {
+    let mut nodes = Nodes::new("aaa", 3);
+    nodes.send_heartbeats();
+    // The first report of a node only gets it recorded.
+    for store_id in [1, 2, 3, 1, 2, 3] {
+        nodes.report(store_id);
+    }
+    assert_eq!(nodes.list.version, 0);
+    assert!(nodes.orders.values().all(|it| it.awaited.contains("list")), "{:?}", nodes.orders);
+    nodes.run(2);
+    assert_eq!(nodes.list.version, 1);
+    assert!(nodes.orders.values().all(|it| it.awaited.is_empty()), "{:?}", nodes.orders);
+}
+
+#[test]
+fn two_of_the_first_three_nodes_are_ready_without_a_stored_list() {
+    let mut nodes = Nodes::new("aaa", 3);
+    nodes.stop(3);
+    nodes.run(5);
+    assert_eq!(nodes.list.version, 0);
+    assert!(nodes.orders.values().all(|it| it.awaited.is_empty()), "{:?}", nodes.orders);
+}
+
+#[test]
 fn a_removal_does_not_wait_for_a_node_with_a_scheduler_of_another_group() {
     let mut nodes = Nodes::settled("aaaa", 3);
     let foreign = nodes.running.get_mut(&4).unwrap();
