@@ -19,8 +19,8 @@ use raftstore::worker::{
     Clock, Router, SchedulerSender, StoreEnvironment, StoreParts, Worker, WorkerOptions,
 };
 use raftstore::{
-    AdminCommand, AdminRequest, LocalReader, ReadPermit, ReadRequest, RegionError, RegionStatus,
-    Reply, Selection, Store, StoreMsg, StoreStatus, WriteRequest,
+    AdminCommand, AdminRequest, LocalReader, ReadPermit, ReadRequest, RegionError, RegionFilter,
+    RegionStatus, Reply, Store, StoreMsg, StoreStatus, WriteRequest,
 };
 use security::Security;
 use slog::Logger;
@@ -164,7 +164,7 @@ impl Replica {
     }
 
     async fn store_status(&self) -> Result<StoreStatus, RegionError> {
-        self.send(|reply| StoreMsg::Status(Selection::All, reply)).await
+        self.send(|reply| StoreMsg::Status(RegionFilter::All, reply)).await
     }
 
     /// Whether this member's log is as it was created.

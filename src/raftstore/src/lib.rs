@@ -82,7 +82,7 @@ pub use records::INITIAL_INDEX;
 pub use reply::Reply;
 pub use scheduler_wire::Instruction;
 pub use snapshot::{MemFiles, ReceiveLimits, ReceivedSnapshot, SnapshotFiles, SnapshotReceiver};
-pub use status::{RegionStatus, Selection, StoreStatus};
+pub use status::{RegionFilter, RegionStatus, StoreStatus};
 pub use store::{Identity, Store};
 pub use store_reports::DiskUsage;
 pub use time::Instant;

@@ -23,7 +23,7 @@ use crate::local_reader::ReadPermit;
 use crate::log_read::{LogRead, LogReadResult};
 use crate::reply::Reply;
 use crate::snapshot::{ReceivedSnapshot, SnapshotInstall};
-use crate::status::{Selection, StoreStatus};
+use crate::status::{RegionFilter, StoreStatus};
 use crate::store_reports::DiskUsage;
 use crate::summary::ScanMark;
 
@@ -166,7 +166,7 @@ pub enum StoreMsg {
     /// is left.
     Drain,
     /// Requests the status of the store and of the selected regions.
-    Status(Selection, Reply<StoreStatus>),
+    Status(RegionFilter, Reply<StoreStatus>),
 }
 
 /// An admin command to one region. Its epoch must match in both numbers.

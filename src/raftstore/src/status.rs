@@ -14,7 +14,7 @@ use crate::summary::{GarbageKind, Summary};
 /// The regions that a [`StoreStatus`] describes. The store loop does nothing else meanwhile, and
 /// needs some microseconds for each. So periodic work selects only the regions that concern it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Selection {
+pub enum RegionFilter {
     All,
     /// Those whose peer has wrong data, or has lost entries.
     Damaged,

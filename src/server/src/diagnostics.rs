@@ -22,7 +22,7 @@ use proto::metapb::Impairment;
 use raft::Role;
 use raftstore::msg::ConsistencyHash;
 use raftstore::worker::Router;
-use raftstore::{RegionError, RequestHeader, Selection, StoreMsg, StoreStatus};
+use raftstore::{RegionError, RegionFilter, RequestHeader, StoreMsg, StoreStatus};
 use tonic::{Request, Response, Status};
 use transport::Identity;
 
@@ -79,8 +79,8 @@ impl DiagnosticsService {
     }
 
     /// Asks the store loop for its status. `None` if the store has stopped.
-    pub(crate) async fn store_status(&self, selection: Selection) -> Option<StoreStatus> {
-        store_status(self.store.as_ref()?, selection).await
+    pub(crate) async fn store_status(&self, filter: RegionFilter) -> Option<StoreStatus> {
+        store_status(self.store.as_ref()?, filter).await
     }
 
     pub(crate) fn impairment(&self) -> Impairment {
@@ -133,7 +133,7 @@ impl DiagnosticsService {
     }
 
     pub(crate) async fn status(&self) -> StoreStatusResponse {
-        let store = self.store_status(Selection::All).await;
+        let store = self.store_status(RegionFilter::All).await;
         let counters = self.counters(store.as_ref());
         let (cluster_id, store_id) = match self.info.identity {
             Some(identity) => (identity.cluster_id, identity.store_id.get()),
@@ -161,7 +161,7 @@ impl DiagnosticsService {
     }
 
     async fn metrics(&self) -> String {
-        let store = self.store_status(Selection::All).await;
+        let store = self.store_status(RegionFilter::All).await;
         let mut page = Exposition::new("flotilla_");
         let kv = &self.info.kv;
         page.extend(self.counters(store.as_ref()));
@@ -207,8 +207,8 @@ async fn metrics_page(diagnostics: DiagnosticsService) -> impl IntoResponse {
 const TIKV_CONFIG: &str = r#"{"storage":{"api-version":1,"enable-ttl":true}}"#;
 
 /// Returns `None` if the store has stopped.
-pub(crate) async fn store_status(router: &Router, selection: Selection) -> Option<StoreStatus> {
-    ask_store(router, |reply| StoreMsg::Status(selection, reply)).await.ok()
+pub(crate) async fn store_status(router: &Router, filter: RegionFilter) -> Option<StoreStatus> {
+    ask_store(router, |reply| StoreMsg::Status(filter, reply)).await.ok()
 }
 
 fn store_loop_counters(store: &StoreStatus) -> Vec<Metric> {

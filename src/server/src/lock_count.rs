@@ -7,7 +7,7 @@ use bytes::Bytes;
 use engine::{Cf, KeyRange, Snapshot};
 use proto::flotillapb::locks_server::Locks;
 use proto::flotillapb::{CountLocksRequest, CountLocksResponse, TransactionLocks};
-use raftstore::Selection;
+use raftstore::RegionFilter;
 use raftstore::keys::txn_range;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
@@ -34,7 +34,7 @@ impl Locks for DiagnosticsService {
         crate::addressee::admit(request, self.info.identity)?;
         let permit = COUNTING.acquire().await;
         let stopped = || Status::unavailable("the store is standalone, or has stopped");
-        let led = led_regions(self.store_status(Selection::All).await.ok_or_else(stopped)?);
+        let led = led_regions(self.store_status(RegionFilter::All).await.ok_or_else(stopped)?);
         let engine = self.info.engine.clone();
         let counted = tokio::task::spawn_blocking(move || {
             let _permit = permit;

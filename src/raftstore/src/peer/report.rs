@@ -6,7 +6,7 @@ use raft::{LogIndex, ProgressState, ProgressStatus};
 
 use super::{Context, Peer};
 use crate::msg::RegionHeartbeat;
-use crate::status::{RegionStatus, Selection};
+use crate::status::{RegionFilter, RegionStatus};
 use crate::summary::Summary;
 
 /// A voter that lacks committed entries and takes none for this long is reported as down.
@@ -31,11 +31,11 @@ impl Unhealthy {
 }
 
 impl Peer {
-    pub(crate) fn is_in(&self, selection: Selection, context: &Context<'_>) -> bool {
-        match selection {
-            Selection::All => true,
-            Selection::Damaged => self.is_damaged() || self.lost_entries().is_some(),
-            Selection::LedWithGarbage { kind, now } => {
+    pub(crate) fn is_in(&self, filter: RegionFilter, context: &Context<'_>) -> bool {
+        match filter {
+            RegionFilter::All => true,
+            RegionFilter::Damaged => self.is_damaged() || self.lost_entries().is_some(),
+            RegionFilter::LedWithGarbage { kind, now } => {
                 let has_garbage = |summary: Summary| {
                     summary.garbage(kind).earliest().is_some_and(|earliest| earliest <= now)
                 };

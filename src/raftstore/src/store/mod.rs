@@ -99,7 +99,7 @@ use crate::local_reader::LocalReader;
 use crate::log_read::LogReadResult;
 use crate::ready::LogWrites;
 use crate::recovery::Fence;
-use crate::status::{RegionStatus, Selection, StoreStatus};
+use crate::status::{RegionFilter, RegionStatus, StoreStatus};
 use crate::support::GivenSupport;
 
 /// All region peers of one process. See [`crate::store`].
@@ -197,13 +197,13 @@ impl Store {
 
     /// The state of the store and of all its regions.
     pub fn status(&self) -> StoreStatus {
-        self.status_of(Selection::All)
+        self.status_of(RegionFilter::All)
     }
 
     /// The state of the store and of the selected regions. It tests every peer.
-    pub fn status_of(&self, selection: Selection) -> StoreStatus {
+    pub fn status_of(&self, filter: RegionFilter) -> StoreStatus {
         let context = self.env.context();
-        let selected = self.peers.values().filter(|peer| peer.is_in(selection, &context));
+        let selected = self.peers.values().filter(|peer| peer.is_in(filter, &context));
         StoreStatus {
             cluster_id: self.env.config.cluster_id,
             store_id: self.env.config.store_id,

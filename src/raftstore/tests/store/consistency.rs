@@ -4,7 +4,7 @@ use engine::{Cf, Engine, WriteBatch};
 use raftstore::command::WriteResult;
 use raftstore::keys::{self, RawCf};
 use raftstore::msg::ConsistencyHash;
-use raftstore::{RegionError, Selection, StoreMsg};
+use raftstore::{RegionError, RegionFilter, StoreMsg};
 
 use super::cluster::{Cluster, Slot, append, header};
 use super::splits::open_session;
@@ -49,7 +49,7 @@ fn flip(cluster: &mut Cluster, store: u64, value: &'static str) {
 
 fn damaged(cluster: &Cluster) -> Vec<u64> {
     let reports_damage = |store: &u64| {
-        let selected = cluster.nodes[*store as usize - 1].store.status_of(Selection::Damaged);
+        let selected = cluster.nodes[*store as usize - 1].store.status_of(RegionFilter::Damaged);
         assert_eq!(selected.regions.len(), cluster.status(*store).damage.iter().count());
         !selected.regions.is_empty()
     };

@@ -5,7 +5,7 @@ use raftstore::command::{Mutation, Request};
 use raftstore::keys::RawCf;
 use raftstore::raw_value::UnixMs;
 use raftstore::summary::GarbageKind;
-use raftstore::{RequestHeader, Selection, StoreMsg, StoreStatus};
+use raftstore::{RegionFilter, RequestHeader, StoreMsg, StoreStatus};
 
 use super::cluster::{Cluster, Slot, put};
 use super::failover::kill_first;
@@ -82,7 +82,8 @@ fn upkeep_is_told_only_of_the_led_regions_whose_garbage_is_old_enough() {
     cluster.tick(100);
 
     let mut selected = |store, kind, now| {
-        let status = cluster.node(store).store.status_of(Selection::LedWithGarbage { kind, now });
+        let status =
+            cluster.node(store).store.status_of(RegionFilter::LedWithGarbage { kind, now });
         assert_eq!(status.region_count as u64, REGIONS);
         Vec::from_iter(status.regions.iter().map(|status| status.region.id))
     };

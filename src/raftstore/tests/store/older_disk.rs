@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raftstore::{Selection, StoreMsg};
+use raftstore::{RegionFilter, StoreMsg};
 
 use super::cluster::{Cluster, put};
 use super::members::ID;
@@ -78,7 +78,7 @@ fn its_peer_does_not_vote_after_a_restart() {
 #[test]
 fn its_peer_is_reported_for_replacement_and_a_new_one_follows() {
     let mut cluster = with_older_disk();
-    let damaged = cluster.node(3).store.status_of(Selection::Damaged).regions;
+    let damaged = cluster.node(3).store.status_of(RegionFilter::Damaged).regions;
     let reported = damaged[0].damaged_peer().expect("the scheduler is told");
     assert!(reported.has_lost_entries);
     cluster.remove_peer(reported.peer.unwrap().id, 3);

@@ -29,7 +29,7 @@ use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{ErrorType, RegionHeartbeatRequest, RegionHeartbeatResponse, RequestHeader};
 use raftstore::msg::{Flow, RegionHeartbeat, RegionQuery, SplitRequest};
 use raftstore::worker::{Router, SchedulerSender};
-use raftstore::{Instruction, RegionError, Reply, Selection, StoreMsg};
+use raftstore::{Instruction, RegionError, RegionFilter, Reply, StoreMsg};
 use tokio::sync::Notify;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
@@ -184,7 +184,8 @@ impl RegionHeartbeats {
     /// Queues the latest heartbeats again, and forgets those of ended leaderships. A new leader of
     /// the scheduler would accept these, and take the next report for an election.
     async fn repeat_latest(&self, router: &Router) {
-        let led = store_status(router, Selection::All).await.map(led_regions).unwrap_or_default();
+        let led =
+            store_status(router, RegionFilter::All).await.map(led_regions).unwrap_or_default();
         let mut latest = self.latest.lock();
         latest.retain(|id, heartbeat| {
             led.get(&(*id).into()).is_some_and(|now| now.raft.term.0 == heartbeat.term)

@@ -12,7 +12,7 @@ use std::time::Duration;
 use metrics::Distribution;
 use proto::metapb::{Impairment, NodeState};
 use proto::pdpb::{DiskConditions, StoreActivity, StoreStats, TimeInterval, Timings};
-use raftstore::{RegionStatus, Selection};
+use raftstore::{RegionFilter, RegionStatus};
 use tokio::time::Instant;
 use transport::Identity;
 use transport::Slots;
@@ -172,7 +172,7 @@ impl StatsSource {
     }
 
     async fn read_store_status(&self, stats: &mut StoreStats) {
-        let status = self.diagnostics.store_status(Selection::Damaged).await;
+        let status = self.diagnostics.store_status(RegionFilter::Damaged).await;
         stats.is_empty = status.as_ref().is_some_and(|store| store.region_count == 0);
         if let Some(store) = status {
             stats.region_count = saturate_u32(store.region_count);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use raftstore::summary::{Garbage, GarbageKind, Leftovers, ScanMark, ScanResult};
 use raftstore::worker::Router;
-use raftstore::{RegionStatus, Selection, StoreMsg};
+use raftstore::{RegionFilter, RegionStatus, StoreMsg};
 
 use crate::backend::raft::ask_store;
 use crate::diagnostics::{led_regions, request_header, store_status};
@@ -28,7 +28,7 @@ impl Upkeep {
     /// from before `thorough_before` is due however little it is, but none that is later than
     /// `now`. Returns `None` if the store has stopped.
     pub(super) async fn rank(&self, now: u64, thorough_before: u64) -> Option<Vec<RegionStatus>> {
-        let with_garbage = Selection::LedWithGarbage { kind: self.kind, now };
+        let with_garbage = RegionFilter::LedWithGarbage { kind: self.kind, now };
         let led = led_regions(store_status(&self.router, with_garbage).await?);
         let mut due = Vec::new();
         for status in led.into_values() {
