@@ -275,9 +275,13 @@ impl Run<'_> {
     /// Memory, and processor time in 20 seconds, once the regions are idle.
     async fn idle(&self) -> Result<Measurement> {
         const IDLE_CORES: f64 = 0.1;
+        /// A store flushes what it has written some seconds after it has become quiet. Without this
+        /// wait, the build that settles sooner seems to need more memory and processor time.
+        const REST: Duration = Duration::from_secs(25);
         let cores = async |seconds| self.cores_during(Duration::from_secs(seconds)).await[0];
         let started = Instant::now();
         while started.elapsed() < SETTLE_TIMEOUT && cores(3).await > IDLE_CORES {}
+        sleep(REST).await;
         let resident = median(&self.server.store_memory_kib("VmRSS")).unwrap_or_default();
         if self.scenario.procedure == Procedure::IdleStoreDown {
             let [follower, ..] = self.server.by_leaders().await?;
