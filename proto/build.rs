@@ -11,7 +11,8 @@ use std::{env, fs};
 
 use protox::prost::Message as _;
 
-const FILES: [&str; 11] = [
+const FILES: [&str; 17] = [
+    "changes.proto",
     "coprocessor.proto",
     "eraftpb.proto",
     "errorpb.proto",
@@ -20,9 +21,14 @@ const FILES: [&str; 11] = [
     "keyspacepb.proto",
     "kvrpcpb.proto",
     "metapb.proto",
+    "nodes.proto",
     "pdpb.proto",
+    "placement.proto",
     "raft_serverpb.proto",
+    "summary.proto",
+    "support.proto",
     "tikvpb.proto",
+    "upgrade.proto",
 ];
 
 /// Messages that were released with `Eq` and `Hash`, and those that they contain. prost stops

@@ -4,13 +4,17 @@
 //! - **Generated** from `proto/*.proto`, one module per package. `coprocessor`, `metapb`,
 //!   `errorpb`, `kvrpcpb`, `tikvpb`, `pdpb`, `keyspacepb` and `raft_serverpb` have the names and
 //!   numbers of kvproto, `eraftpb` those of raft-rs 0.7, `etcdserverpb` those of etcd;
-//!   [`flotillapb`] is specific to this project. Every `bytes` field is a [`bytes::Bytes`]. Service
-//!   stubs exist only with the feature `grpc`.
+//!   [`flotillapb`] and [`internalpb`] are specific to this project. Every `bytes` field is a
+//!   [`bytes::Bytes`]. Service stubs exist only with the feature `grpc`.
 //! - **Written by hand**: [`ids`] (typed ids), [`codec`] (memcomparable keys), [`boundary`] (region
 //!   boundaries as callers see them), [`escape`] (keys as text), [`limits`] (limits of requests and
 //!   messages), [`cause`] (codes of refusals), [`barriers`] (names of barriers of garbage
 //!   collection), [`history`] (which positions a break in history makes invalid) and [`version`]
 //!   (the version of a release).
+//! - **Shared by servers and tools**: [`cluster_version`] (the gate for new formats), [`upgrade`]
+//!   (the stages of an upgrade), [`coverage`] (the stores' answers about changed ranges),
+//!   [`key_set`] (sets of ranges), [`cluster_id`] (which of two clusters is the earlier one), and
+//!   with `grpc` the module `scheduler_calls`.
 //!
 //! Invariant: a field number never changes and is never reused. `tests/wire.rs` checks this with
 //! encodings written by hand.
@@ -25,13 +29,20 @@ pub mod boundary;
 pub mod cause;
 #[doc(hidden)]
 pub mod chain;
+pub mod cluster_id;
+pub mod cluster_version;
 pub mod codec;
+pub mod coverage;
 pub mod escape;
 pub mod history;
 pub mod ids;
+pub mod key_set;
 pub mod keys;
 pub mod limits;
+#[cfg(feature = "grpc")]
+pub mod scheduler_calls;
 mod store;
+pub mod upgrade;
 pub mod version;
 
 /// gRPC metadata key by which the client library of this project identifies itself. Stores send it
@@ -52,6 +63,10 @@ pub const TIKV_RUST_AGENT: &str = "tonic/0.10.";
 /// gRPC metadata key with which `GetRegionByID` asks for the range that the region had at a
 /// version. The value is a decimal number. A scheduler of release 0.1.5 ignores it.
 pub const REGION_VERSION_KEY: &str = "flotilla-region-version";
+
+/// In the metadata of the scheduler's answer about garbage collection: the last safe point that an
+/// operator has asked for. Stores remove all garbage up to it, however little that is.
+pub const REQUESTED_SAFE_POINT_KEY: &str = "flotilla-requested-safe-point";
 
 /// TiKV's client for Go reads the safe point of garbage collection from this key of etcd's API, at
 /// any member that it has been told of. The value is a decimal number.
@@ -95,6 +110,10 @@ generated! {
 generated! {
     /// The package `flotilla`: messages that kvproto does not have.
     flotillapb, "flotilla"
+}
+generated! {
+    /// Messages that only servers and the command line exchange.
+    internalpb, "internalpb"
 }
 generated! {
     /// Key spaces, of which this server supports only the default one.

@@ -16,7 +16,7 @@
 
 use bytes::Bytes;
 use engine::{Cf, Engine, KeyRange, Op};
-use internal::version::{ClusterVersion, UNREPORTED};
+use proto::cluster_version::{ClusterVersion, UNREPORTED};
 use proto::ids::{RegionId, StoreId};
 use proto::metapb;
 use raft::Term;

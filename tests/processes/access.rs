@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use bytes::Bytes;
 use client::{Client, TxnOptions};
-use internal::version::VersionReport;
+use proto::cluster_version::VersionReport;
 use proto::flotillapb::HistoryRequest;
 use proto::flotillapb::history_request::{GatewayReport, OpenBreak};
 use proto::flotillapb::operations_client::OperationsClient;

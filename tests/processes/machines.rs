@@ -4,9 +4,9 @@
 use client::Security;
 use etcd::api::kv_client::KvClient;
 use etcd::api::{PutRequest, RangeRequest, RangeResponse};
-use internal::internalpb::LeaveLostGroupRequest;
-use internal::internalpb::node_control_client::NodeControlClient;
 use nix::sys::signal::{Signal, kill};
+use proto::internalpb::LeaveLostGroupRequest;
+use proto::internalpb::node_control_client::NodeControlClient;
 use serde_json::Value;
 use tonic::{Code, Status};
 

@@ -176,7 +176,7 @@ async fn a_new_node_replaces_the_scheduler_at_its_address_only_if_that_is_gone()
 
 /// The paths of all calls that Flotilla adds to those of TiKV and etcd.
 fn own_calls() -> Vec<String> {
-    let descriptors = [proto::FILE_DESCRIPTOR_SET, internal::DESCRIPTORS].concat();
+    let descriptors = proto::FILE_DESCRIPTOR_SET.to_vec();
     let mut files = FileDescriptorSet::decode(&*descriptors).expect("descriptors").file;
     files.retain(|file| ["flotilla", "internalpb"].contains(&file.package()));
     let mut paths = Vec::new();

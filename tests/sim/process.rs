@@ -13,7 +13,7 @@ use super::time::Nanos;
 use super::txn::node::{Node, TxnStoreReply};
 use engine::Engine;
 use engine::mem::{MemEngine, SyncToken};
-use internal::version::Version;
+use proto::version::Version;
 use raftstore::apply::{Applier, ApplyTask};
 use raftstore::command::WriteResult;
 use raftstore::error::RegionError;

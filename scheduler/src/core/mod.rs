@@ -42,9 +42,9 @@ pub(crate) mod walk;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use internal::internalpb::{NodeRecords, Opening};
 use proto::flotillapb::{self, GcProgress, InitialPlan};
 use proto::ids::RegionId;
+use proto::internalpb::{NodeRecords, Opening};
 use proto::metapb;
 
 use self::breaks::GatewayContacts;

@@ -6,9 +6,9 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use engine::{Cf, WriteBatch};
-use internal::internalpb::NodeRecords;
 use prost::Message;
 use proto::ids::{RegionId, StoreId};
+use proto::internalpb::NodeRecords;
 use proto::{flotillapb, metapb};
 
 /// Version of the layout in a new cluster; data with an unknown version are rejected.

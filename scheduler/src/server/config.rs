@@ -1,6 +1,6 @@
 //! Settings of a scheduler process.
 
-use internal::internalpb::Opening;
+use proto::internalpb::Opening;
 use security::{Address, Security};
 use settings::{ConfigError, Declared};
 
@@ -114,7 +114,7 @@ impl Config {
             return self.random_id();
         }
         let since_epoch = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
-        internal::cluster_id::founded_at(since_epoch.as_millis() as u64, random())
+        proto::cluster_id::founded_at(since_epoch.as_millis() as u64, random())
     }
 
     /// A number that is not 0, and positive as a signed 64-bit number.

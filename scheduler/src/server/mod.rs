@@ -52,14 +52,14 @@ use admission::{
 use axum::middleware::{from_fn, from_fn_with_state};
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use internal::internalpb::nodes_server::NodesServer;
-use internal::internalpb::placement_server::PlacementServer;
-use internal::internalpb::upgrade_server::UpgradeServer;
 use proto::etcdserverpb::cluster_server::ClusterServer;
 use proto::etcdserverpb::kv_server::KvServer;
 use proto::flotillapb::bootstrap_server::BootstrapServer;
 use proto::flotillapb::members_server::MembersServer;
 use proto::flotillapb::operations_server::OperationsServer;
+use proto::internalpb::nodes_server::NodesServer;
+use proto::internalpb::placement_server::PlacementServer;
+use proto::internalpb::upgrade_server::UpgradeServer;
 use proto::keyspacepb::keyspace_server::KeyspaceServer;
 use proto::pdpb::pd_server::PdServer;
 use relay::Relay;

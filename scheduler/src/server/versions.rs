@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use internal::version::{Version, VersionReport};
+use proto::cluster_version::VersionReport;
+use proto::version::Version;
 
 use super::driver::Driver;
 use super::error::Error;

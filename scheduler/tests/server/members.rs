@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use internal::version::VersionReport;
+use proto::cluster_version::VersionReport;
 use proto::flotillapb::members_client::MembersClient;
 use proto::flotillapb::operations_client::OperationsClient;
 use proto::flotillapb::{

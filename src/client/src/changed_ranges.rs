@@ -1,7 +1,7 @@
 //! Asks the stores which parts of a range have changed, so that a reader need not ask every region.
 //!
 //! The stores that have led a part of the range are asked first, and the others only if keys are
-//! left. [`internal::coverage`] adds up their answers. A store that fails only makes the result
+//! left. [`proto::coverage`] adds up their answers. A store that fails only makes the result
 //! larger, so the calls here have no errors.
 //!
 //! No round waits for a store that has failed. A *probe* asks it in the background until it
@@ -16,10 +16,10 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, RemoteHandle};
 use futures::stream::{FuturesUnordered, StreamExt};
-use internal::coverage::{Coverage, Question};
-use internal::internalpb::changes_client::ChangesClient;
-use internal::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
+use proto::coverage::{Coverage, Question};
 use proto::ids::StoreId;
+use proto::internalpb::changes_client::ChangesClient;
+use proto::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use proto::kvrpcpb::Context;
 use tonic::Code;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use internal::scheduler_calls::SchedulerCall;
 use proto::flotillapb::{HistoryBreaks, HistoryRequest, HistoryResponse};
+use proto::scheduler_calls::SchedulerCall;
 use proto::version::{CLUSTER_VERSION_KEY, VERSION_KEY, Version};
 use tonic::{Code, Request, Status};
 

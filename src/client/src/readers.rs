@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use internal::scheduler_calls::rpc;
 use parking_lot::Mutex;
 use proto::barriers::{READER_PREFIX, RENEWED_TTL_SECONDS};
 use proto::flotillapb::gc_request::{Change, SetBarrier};
 use proto::flotillapb::{GcRequest, GcResponse};
+use proto::scheduler_calls::rpc;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::Instant;

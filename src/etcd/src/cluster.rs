@@ -9,8 +9,8 @@ use client::{
     Client, DiskFullOpt, Pair, ScanOptions, Settings, Snapshot, TransactionScanner, TxnOptions,
 };
 use futures::future::BoxFuture;
-use internal::version::UNREPORTED;
 use parking_lot::Mutex;
+use proto::cluster_version::UNREPORTED;
 use proto::flotillapb::HistoryBreaks;
 use tokio::sync::RwLock;
 use tokio::time::Instant;

@@ -1,6 +1,6 @@
 //! What a store takes over from the settings of its cluster while it runs.
 
-use internal::version::ClusterVersion;
+use proto::cluster_version::ClusterVersion;
 use proto::flotillapb::Settings;
 
 use crate::config::Config;

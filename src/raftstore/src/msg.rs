@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::WriteBatch;
-use internal::internalpb::Work;
 use proto::ids::{PeerId, RegionId, StoreId};
+use proto::internalpb::Work;
 use proto::raft_serverpb::RaftMessage;
 use proto::{metapb, pdpb};
 use raft::{LogIndex, Term};

@@ -1,7 +1,7 @@
 //! Converts region heartbeats to the scheduler's protocol, and its instructions to messages for the
 //! store. The server and the simulator share these conversions.
 
-use internal::internalpb::RegionReport;
+use proto::internalpb::RegionReport;
 use proto::pdpb::{
     ChangePeerV2, PeerStats, RegionHeartbeatRequest, RegionHeartbeatResponse, TimeInterval,
 };

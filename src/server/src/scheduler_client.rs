@@ -11,8 +11,7 @@ use admission::ConnectionKind;
 use bytes::Bytes;
 use client::scheduler::{CallError, HasHeader, Rpc, Scheduler, get_members};
 use futures::{TryStreamExt, stream};
-use internal::scheduler_calls::{SchedulerCall, rpc};
-use internal::version::VersionReport;
+use proto::cluster_version::VersionReport;
 use proto::flotillapb::{
     CheckDirectoryRequest, CheckDirectoryResponse, CheckpointReport, ExchangeCheckpointRequest,
     GcRequest, GcResponse, HistoryRequest, InitialRegionsRequest, InitialRegionsResponse,
@@ -28,6 +27,7 @@ use proto::pdpb::{
     ReportBatchSplitRequest, RequestHeader, SplitId, StoreHeartbeatRequest, StoreHeartbeatResponse,
     StoreStats, Timestamp, TsoRequest,
 };
+use proto::scheduler_calls::{SchedulerCall, rpc};
 use security::{Security, host_port};
 use tokio::runtime::Handle;
 use tonic::transport::{Channel, Endpoint};
@@ -309,7 +309,7 @@ impl SchedulerClient {
         let slot = &mut requested;
         let rpc = |channel| async move {
             let response = GcRequest::send(Request::new(request), channel).await?;
-            let value = response.metadata().get(internal::REQUESTED_SAFE_POINT_KEY);
+            let value = response.metadata().get(proto::REQUESTED_SAFE_POINT_KEY);
             *slot = value.and_then(|value| value.to_str().ok()?.parse().ok());
             Ok(response)
         };

@@ -22,7 +22,7 @@ use client::core::txn::{Answer, Command, Execution, Machine};
 use client::core::{Instant, Settings};
 use client::driver::Transport;
 use client::{Change, Entry, Error, Pair, RawCf, RawChanges, Result, ScanOptions, TxnOptions};
-use internal::coverage::{Coverage, Question};
+use proto::coverage::{Coverage, Question};
 use proto::flotillapb::gc_request::{self, SetBarrier};
 use proto::flotillapb::{
     ChangesRequest, ChangesResponse, GcRequest, GcResponse, HistoryRequest, HistoryResponse,

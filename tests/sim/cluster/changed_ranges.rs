@@ -5,11 +5,11 @@
 
 use bytes::Bytes;
 use engine::{Cf, Engine, KeyRange, Snapshot};
-use internal::coverage::{Coverage, Question};
-use internal::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
-use internal::key_set::KeySet;
 use proto::boundary::first_key_from;
 use proto::codec::encode;
+use proto::coverage::{Coverage, Question};
+use proto::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
+use proto::key_set::KeySet;
 use proto::kvrpcpb;
 use txn::Key;
 use txn::read::memory_locks_for_attesting;

@@ -13,7 +13,7 @@ use crate::scheduler::{
     Step,
 };
 use crate::time::Nanos;
-use internal::version::Version;
+use proto::version::Version;
 use raft::Term;
 use raftstore::command::WriteResult;
 use raftstore::error::RegionError;

@@ -9,8 +9,9 @@ use crate::invariants::Failure;
 use crate::layout::store_id;
 use crate::scheduler::{AdminCall, Requester, SchedulerCall, SchedulerRequest};
 use engine::Engine;
-use internal::version::{ClusterVersion, PREVIOUS_RELEASE, Version, VersionReport};
+use proto::cluster_version::{ClusterVersion, PREVIOUS_RELEASE, VersionReport};
 use proto::flotillapb::SchedulerMember;
+use proto::version::Version;
 use scheduler::core::{Change, Error, Record, Scheduler, ServerId};
 use scheduler::journal;
 

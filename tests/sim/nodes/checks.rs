@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use internal::internalpb::Machines;
+use proto::internalpb::Machines;
 use proto::metapb::{self, StoreState};
 use scheduler::membership::{self, MemberList, MemberState};
 

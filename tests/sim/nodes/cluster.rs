@@ -41,7 +41,7 @@ pub(super) struct Cluster {
 
 /// The id of the cluster that was founded after so many others.
 pub(super) fn id_at(position: usize) -> u64 {
-    internal::cluster_id::founded_at(START_MS + position as u64, 0)
+    proto::cluster_id::founded_at(START_MS + position as u64, 0)
 }
 
 pub(super) fn member(name: &str, address: &str) -> Member {

@@ -1,7 +1,7 @@
 //! How machines fail, and how the operator brings them back.
 
 use admin::nodes::founding::Contacts;
-use internal::internalpb::{Absence, Fault, Machines};
+use proto::internalpb::{Absence, Fault, Machines};
 use scheduler::core::Group;
 
 use super::machine::{Disk, Machine};

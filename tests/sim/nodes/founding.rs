@@ -1,7 +1,7 @@
 //! How a node starts, and how an empty one gets a cluster.
 
 use admin::nodes::founding::{self, Contacts, Directory, InitRefusal, Listed, Rivalry, Start};
-use internal::cluster_id::is_earlier;
+use proto::cluster_id::is_earlier;
 use scheduler::membership::Member;
 
 use super::cluster::{Cluster, id_at, member};

@@ -1,7 +1,7 @@
 //! What the process of a node does in a cluster: it registers its store, reports, and obeys.
 
-use internal::internalpb::node_orders::Action;
-use internal::internalpb::{NodeOrders, NodeReport};
+use proto::internalpb::node_orders::Action;
+use proto::internalpb::{NodeOrders, NodeReport};
 use proto::{metapb, pdpb};
 use scheduler::core::Error;
 use scheduler::membership::Member;

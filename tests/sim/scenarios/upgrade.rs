@@ -8,8 +8,9 @@ use crate::faults::FaultKind;
 use crate::operations::OperationKind;
 use crate::run::Run;
 use crate::time::Nanos;
-use internal::version::{ClusterVersion, PREVIOUS_RELEASE, Version};
+use proto::cluster_version::{ClusterVersion, PREVIOUS_RELEASE};
 use proto::flotillapb::ConfigRequest;
+use proto::version::Version;
 use scheduler::core::{Change, Error, Scheduler};
 
 /// Election timeouts without faults within which every server must know the new version.

@@ -2,9 +2,9 @@
 
 use super::admin_call::AdminCall;
 use bytes::Bytes;
-use internal::internalpb::RegionReport;
 use proto::boundary::View;
 use proto::ids::RegionId;
+use proto::internalpb::RegionReport;
 use proto::{flotillapb, metapb, pdpb};
 use raftstore::msg::{NewRegion, SplitRequest};
 

@@ -13,7 +13,7 @@ use client::core::txn::watch::{Change, Feed, Round};
 use client::core::{Instant, Settings};
 use client::driver::Transport;
 use client::{Error, Result};
-use internal::coverage::{Coverage, Question};
+use proto::coverage::{Coverage, Question};
 use proto::flotillapb::HistoryBreaks;
 use std::time::Duration;
 

@@ -5,7 +5,7 @@
 //! it brings further processors into use. On a machine whose processors are all in use, it only
 //! lowers the rate.
 
-use internal::internalpb::Machine;
+use proto::internalpb::Machine;
 
 /// The processor time that spreading adds to a request, at most.
 const ADDED_MICROSECONDS: u64 = 50;

@@ -19,10 +19,10 @@ pub(super) mod regions;
 pub(super) mod store;
 pub(super) mod stores;
 
-use internal::internalpb::Machine;
-use internal::version::Version;
 use proto::boundary::View;
 use proto::ids::{RegionId, StoreId};
+use proto::internalpb::Machine;
+use proto::version::Version;
 use proto::{metapb, pdpb};
 
 use self::region_info::RegionInfo;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use internal::internalpb::Work;
 use proto::ids::{RegionId, StoreId};
+use proto::internalpb::Work;
 use proto::metapb::{self, PeerRole};
 use proto::pdpb;
 

@@ -2,9 +2,9 @@
 //! `src/raftstore/src/work.rs`: the cost of writing one byte.
 
 use bytes::Bytes;
-use internal::internalpb::Work;
-use internal::internalpb::work::Focus;
 use proto::boundary::BOUNDARY_BYTES_MAX;
+use proto::internalpb::Work;
+use proto::internalpb::work::Focus;
 use proto::metapb;
 
 /// The largest accepted work, so that sums cannot overflow. It is that of ten thousand cores.

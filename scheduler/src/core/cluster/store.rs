@@ -1,10 +1,11 @@
 //! One store: its record, its condition, its load, and the changes of its persisted state.
 
 use bytes::Bytes;
-use internal::version::{UNREPORTED, Version};
+use proto::cluster_version::UNREPORTED;
 use proto::ids::StoreId;
 use proto::metapb::{self, NodeState, StoreState};
 use proto::pdpb::{StoreActivity, StoreStats, Timings};
+use proto::version::Version;
 
 use super::machine_use::MachineUse;
 use crate::core::settings::Settings;

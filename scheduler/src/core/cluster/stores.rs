@@ -16,8 +16,8 @@
 
 use std::collections::BTreeMap;
 
-use internal::internalpb::Machine;
 use proto::ids::StoreId;
+use proto::internalpb::Machine;
 use proto::limits::{ADDRESS_BYTES_MAX, STORE_LABELS_MAX};
 use proto::metapb::{self, NodeState, StoreState};
 use proto::pdpb;

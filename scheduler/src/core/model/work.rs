@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use internal::internalpb::Machine;
 use proto::flotillapb::GatewayRegistration;
+use proto::internalpb::Machine;
 use proto::metapb::Impairment;
 use proto::pdpb::{StoreActivity, StoreStats, Timings};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use internal::internalpb::Work;
-use internal::internalpb::work::Focus;
+use proto::internalpb::Work;
+use proto::internalpb::work::Focus;
 use proto::{codec, metapb};
 
 use super::{Model, SeededRng};

@@ -28,8 +28,8 @@ mod tests;
 pub(crate) mod tolerance;
 mod voters;
 
-use internal::internalpb::{ClusterOpening, NodeRecord, NodeRecords, Opening};
 use proto::ids::StoreId;
+use proto::internalpb::{ClusterOpening, NodeRecord, NodeRecords, Opening};
 
 pub use self::group::{Group, GroupChange};
 pub(super) use self::state::Nodes;

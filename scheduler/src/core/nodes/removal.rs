@@ -4,8 +4,8 @@
 //! peers, and [`super::voters`] its scheduler. A node whose drain is cancelled stays. A replaced
 //! node also stays if its successor is removed or dies, unless a command has removed the node too.
 
-use internal::internalpb::{NodeRecord, NodeRecords, NodeReport, Replacement};
 use proto::ids::StoreId;
+use proto::internalpb::{NodeRecord, NodeRecords, NodeReport, Replacement};
 
 use super::group::Group;
 use super::state::{REPORT_LIFE_MS, entry};

@@ -1,8 +1,8 @@
 //! The reports of nodes, and the orders that answer them.
 
-use internal::internalpb::node_orders::Action;
-use internal::internalpb::{NodeOrders, NodeRecord, NodeRecords, NodeReport};
 use proto::ids::StoreId;
+use proto::internalpb::node_orders::Action;
+use proto::internalpb::{NodeOrders, NodeRecord, NodeRecords, NodeReport};
 use proto::limits::ADDRESS_BYTES_MAX;
 use proto::pdpb::MemberState;
 

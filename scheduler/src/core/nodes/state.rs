@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use internal::internalpb::{NodeRecord, NodeRecords};
+use proto::internalpb::{NodeRecord, NodeRecords};
 
 /// A report counts for this long. Nodes send one at least every second.
 pub(super) const REPORT_LIFE_MS: u64 = 3000;

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use internal::internalpb::node_orders::Action;
-use internal::internalpb::{Absence, MachineView, NodeOrders, NodeReport};
 use proto::flotillapb::{ConfigItem, ConfigRequest, SchedulerMember, SchedulerMembers};
+use proto::internalpb::node_orders::Action;
+use proto::internalpb::{Absence, MachineView, NodeOrders, NodeReport};
 use proto::metapb::{self, StoreState};
 use proto::pdpb::{self, MemberState};
 

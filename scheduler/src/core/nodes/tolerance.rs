@@ -12,8 +12,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use internal::internalpb::{Absence, DomainView, Fault, MachineView, Machines, NodeRecord};
 use proto::flotillapb::SchedulerMember;
+use proto::internalpb::{Absence, DomainView, Fault, MachineView, Machines, NodeRecord};
 use proto::metapb::{Peer, PeerRole};
 use proto::pdpb::MemberState;
 

@@ -10,9 +10,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use internal::internalpb::NodeRecord;
 use proto::flotillapb::SchedulerMember;
 use proto::ids::StoreId;
+use proto::internalpb::NodeRecord;
 use proto::pdpb::MemberState;
 
 use super::group::Group;

@@ -1,6 +1,6 @@
 //! Finds the work that no placement can spread, for `doctor` to name it.
 
-use internal::internalpb::work::Focus;
+use proto::internalpb::work::Focus;
 
 use super::boundary_text;
 use crate::core::Scheduler;

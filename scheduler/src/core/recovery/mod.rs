@@ -15,11 +15,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use internal::internalpb::Opening;
 use prost::Message;
 use proto::flotillapb::{
     CheckpointReport, InitialPlan, InventoryResponse, RecoverSchedulerRequest, SchedulerCheckpoint,
 };
+use proto::internalpb::Opening;
 use proto::limits::{ADDRESS_BYTES_MAX, BATCH_OPS_MAX};
 use proto::metapb::{self, StoreState};
 

@@ -1,8 +1,8 @@
 //! Settings that a scheduler process starts with.
 
-use internal::internalpb::Opening;
-use internal::version::Version;
+use proto::internalpb::Opening;
 use proto::limits::REGION_PEERS_MAX;
+use proto::version::Version;
 
 use crate::core::error::Error;
 

@@ -5,9 +5,9 @@
 //! soon as it is upgraded again. Therefore each leader writes its term into the item, and continues
 //! only the countdown of the leader just before it.
 
-use internal::internalpb::UpgradeStatus;
-use internal::upgrade::Stage;
 use proto::flotillapb::{ConfigItem, Settings};
+use proto::internalpb::UpgradeStatus;
+use proto::upgrade::Stage;
 
 use crate::core::Scheduler;
 

@@ -1,4 +1,4 @@
-//! Raises the cluster's version ([`internal::version`]).
+//! Raises the cluster's version ([`proto::cluster_version`]).
 //!
 //! **Life of an upgrade.** Servers restart with a new binary, and the cluster keeps its version, so
 //! each of them may go back. An administrator or the [`countdown`] then finishes the upgrade:
@@ -26,10 +26,11 @@ mod servers;
 #[cfg(test)]
 mod tests;
 
-use internal::internalpb::UpgradeStatus;
-use internal::upgrade::Stage;
-use internal::version::{ClusterVersion, Feature, PREVIOUS_RELEASE, UNREPORTED, Version};
+use proto::cluster_version::{ClusterVersion, Feature, PREVIOUS_RELEASE, UNREPORTED};
 use proto::flotillapb::ConfigItem;
+use proto::internalpb::UpgradeStatus;
+use proto::upgrade::Stage;
+use proto::version::Version;
 
 use self::countdown::Countdown;
 pub use self::reports::ServerId;

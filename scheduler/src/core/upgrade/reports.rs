@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use internal::internalpb::ServerVersion;
-use internal::internalpb::server_version::Role;
-use internal::version::VersionReport;
+use proto::cluster_version::VersionReport;
 use proto::flotillapb::SchedulerMember;
 use proto::ids::StoreId;
+use proto::internalpb::ServerVersion;
+use proto::internalpb::server_version::Role;
 
 /// A report counts for this long. Every server sends one at least every two seconds.
 const REPORT_LIFE_MS: u64 = 5000;

@@ -1,9 +1,9 @@
 //! Lists the servers of the cluster with their versions.
 
-use internal::internalpb::ServerVersion;
-use internal::version::VersionReport;
+use proto::cluster_version::VersionReport;
 use proto::escape::show;
 use proto::flotillapb::SchedulerMember;
+use proto::internalpb::ServerVersion;
 
 use super::reports::ServerId;
 use crate::core::Scheduler;

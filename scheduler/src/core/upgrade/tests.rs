@@ -1,6 +1,6 @@
 //! Upgrades of a cluster with one scheduler and three stores.
 
-use internal::version::VersionReport;
+use proto::cluster_version::VersionReport;
 use proto::flotillapb::history_request::GatewayReport;
 use proto::flotillapb::{HistoryRequest, SchedulerMember};
 use proto::metapb;

@@ -1,7 +1,7 @@
 //! The services `Keyspace`, with a single default keyspace, and `Bootstrap`, which returns the
 //! first regions, checks data directories and exchanges checkpoints.
 
-use internal::version::VersionReport;
+use proto::cluster_version::VersionReport;
 use proto::flotillapb::bootstrap_server::Bootstrap;
 use proto::flotillapb::{
     CheckDirectoryRequest, CheckDirectoryResponse, ExchangeCheckpointRequest,

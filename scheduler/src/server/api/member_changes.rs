@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use internal::version::VersionReport;
+use proto::cluster_version::VersionReport;
 use proto::flotillapb::members_server::Members as MembersService;
 use proto::flotillapb::{JoinRequest, JoinResponse, MemberView};
 use raft::Term;

@@ -60,10 +60,10 @@ macro_rules! with_header {
 }
 
 with_header!(
-    internal::internalpb::ClusterOpening,
-    internal::internalpb::Machines,
-    internal::internalpb::NodeOrders,
-    internal::internalpb::UpgradeStatus,
+    proto::internalpb::ClusterOpening,
+    proto::internalpb::Machines,
+    proto::internalpb::NodeOrders,
+    proto::internalpb::UpgradeStatus,
     pdpb::AdvanceGcSafePointResponse,
     pdpb::AdvanceTxnSafePointResponse,
     pdpb::AllocIdResponse,

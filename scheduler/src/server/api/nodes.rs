@@ -1,7 +1,7 @@
 //! The service `internalpb.Nodes`: the reports of nodes, the list of machines, and removals.
 
-use internal::internalpb::nodes_server::Nodes;
-use internal::internalpb::{
+use proto::internalpb::nodes_server::Nodes;
+use proto::internalpb::{
     ClusterOpening, ListMachinesRequest, Machines, NodeOrders, NodeReport, OpeningRequest,
     RemoveNodeRequest,
 };

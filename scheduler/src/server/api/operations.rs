@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use internal::version::{Version, VersionReport};
+use proto::cluster_version::VersionReport;
 use proto::flotillapb::change_store_request::Change as StoreChange;
 use proto::flotillapb::gc_request::Change as GcChange;
 use proto::flotillapb::operations_server::Operations;
@@ -17,6 +17,7 @@ use proto::flotillapb::{
 };
 use proto::ids::StoreId;
 use proto::version::CLUSTER_VERSION_KEY;
+use proto::version::Version;
 use tonic::{Request, Response, Status};
 
 use super::{ResponseError, Service};
@@ -193,7 +194,7 @@ impl Operations for Service {
         let granted = if is_request { response.get_ref().safe_point } else { 0 };
         let requested =
             self.requested_safe_point.fetch_max(granted, Ordering::Relaxed).max(granted);
-        response.metadata_mut().insert(internal::REQUESTED_SAFE_POINT_KEY, requested.into());
+        response.metadata_mut().insert(proto::REQUESTED_SAFE_POINT_KEY, requested.into());
         if is_restricted {
             response.get_mut().followed_prefixes.clear();
         }

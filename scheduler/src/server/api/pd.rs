@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::BoxStream;
-use internal::internalpb::RegionReport;
 use proto::ids::StoreId;
+use proto::internalpb::RegionReport;
 use proto::pdpb::pd_server::Pd;
 use proto::pdpb::{self, ErrorType};
 use slog::info;

@@ -3,8 +3,8 @@
 use std::convert::identity;
 use std::sync::Arc;
 
-use internal::internalpb::RegionReport;
-use internal::internalpb::placement_server::Placement;
+use proto::internalpb::RegionReport;
+use proto::internalpb::placement_server::Placement;
 use proto::pdpb::RegionHeartbeatResponse;
 use tonic::{Request, Response, Status, Streaming};
 

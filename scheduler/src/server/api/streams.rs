@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures::stream::{self, BoxStream, StreamExt};
-use internal::internalpb::{RegionReport, Work};
 use parking_lot::Mutex;
 use proto::boundary::View;
 use proto::ids::StoreId;
+use proto::internalpb::{RegionReport, Work};
 use proto::pdpb::{self, ErrorType};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;

@@ -1,7 +1,7 @@
 //! The service `internalpb.Upgrade`, which shows and finishes an upgrade.
 
-use internal::internalpb::upgrade_server::Upgrade;
-use internal::internalpb::{UpgradeRequest, UpgradeStatus};
+use proto::internalpb::upgrade_server::Upgrade;
+use proto::internalpb::{UpgradeRequest, UpgradeStatus};
 use tonic::{Request, Response, Status};
 
 use super::Service;

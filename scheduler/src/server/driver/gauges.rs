@@ -1,7 +1,7 @@
 //! The gauges of the whole cluster, which only the leading scheduler reports.
 
-use internal::internalpb::Machines;
 use metrics::Metric;
+use proto::internalpb::Machines;
 
 use super::Driver;
 use crate::core::Scheduler;

@@ -1,6 +1,6 @@
 //! Describes the group of schedulers to the core, which decides about nodes.
 
-use internal::internalpb::{Absence, Machines};
+use proto::internalpb::{Absence, Machines};
 use raftstore::RegionStatus;
 use raftstore::membership::is_voter;
 

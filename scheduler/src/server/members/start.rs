@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use admission::ConnectionKind;
 use engine::{Cf, Engine};
-use internal::version::VersionReport;
+use proto::cluster_version::VersionReport;
 use proto::flotillapb::members_client::MembersClient;
 use proto::flotillapb::{JoinRequest, SchedulerIdent};
 use raftstore::store::{IdentError, format, read_ident};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use internal::internalpb;
 use parking_lot::Mutex;
 use proto::flotillapb;
+use proto::internalpb;
 use proto::pdpb::{self, ResponseHeader};
 use security::{Security, host_port};
 use tokio::sync::OnceCell;

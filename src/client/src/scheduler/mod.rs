@@ -1,7 +1,7 @@
 //! The client of the scheduler, for this library, for stores and for the command line. It learns
 //! the members, finds their leader, reconnects and checks the cluster id.
 //!
-//! The calls themselves are declared in [`internal::scheduler_calls`].
+//! The calls themselves are declared in [`proto::scheduler_calls`].
 //!
 //! A member that is not the leader forwards a request or answers `UNAVAILABLE`. An error in the
 //! header of a response is final. Callers choose how to retry:

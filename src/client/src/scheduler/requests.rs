@@ -10,7 +10,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::channel::mpsc;
 use futures::future::BoxFuture;
-use internal::scheduler_calls::{SchedulerCall, rpc};
 use proto::REGION_VERSION_KEY;
 use proto::boundary::BOUNDARY_BYTES_MAX;
 use proto::ids::{RegionId, StoreId};
@@ -21,6 +20,7 @@ use proto::pdpb::{
     GetRegionByIdRequest, GetRegionRequest, GetStoreRequest, ScanRegionsRequest,
     ScanRegionsResponse, TsoRequest, TsoResponse,
 };
+use proto::scheduler_calls::{SchedulerCall, rpc};
 use security::Security;
 use tonic::transport::Channel;
 use tonic::{Request, Streaming};

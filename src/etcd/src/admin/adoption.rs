@@ -16,8 +16,8 @@ use std::fmt::Display;
 use std::io;
 
 use client::Client;
-use internal::internalpb::EtcdData;
 use prost::Message;
+use proto::internalpb::EtcdData;
 
 use super::error::Error;
 use crate::cluster;

@@ -4,9 +4,9 @@
 //! transactions if it cannot read the safe point, so a restricted client may read it too.
 
 use client::scheduler::REQUEST_TIMEOUT;
-use internal::scheduler_calls::rpc;
 use proto::SAFE_POINT_KEY;
 use proto::pdpb::GetGcSafePointRequest;
+use proto::scheduler_calls::rpc;
 use tonic::{Response, Status};
 
 use super::service::Service;

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::io;
 use std::path::Path;
 
-use internal::internalpb::EtcdData;
+use proto::internalpb::EtcdData;
 
 use super::load::EtcdFile;
 use super::members::Membership;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use admin::nodes::control::Control;
 use admin::{Admin, CALL_TIMEOUT, Deadline, SystemClock};
-use internal::internalpb::Opening;
+use proto::internalpb::Opening;
 use security::{Security, host_port};
 use serde_json::json;
 

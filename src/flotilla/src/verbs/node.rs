@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use admin::nodes::machines::{absences, find, too_old};
 use admin::{Deadline, SystemClock};
-use internal::internalpb::{DomainView, MachineView, Machines};
+use proto::internalpb::{DomainView, MachineView, Machines};
 use serde_json::{Value, json};
 
 use crate::context::Context;

@@ -6,8 +6,8 @@
 use admin::nodes::machines::absences;
 use client::StoreRow;
 use doctor::{BackupLag, Gateway, Health, Summary};
-use internal::internalpb::Opening;
 use proto::flotillapb::{RaftRole, RegionView, StoreLife, StoreView};
+use proto::internalpb::Opening;
 use serde_json::{Value, json};
 
 use super::doctor::health;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use admin::text::{line, unix_time};
 use admin::{Deadline, SystemClock, upgrade};
-use internal::internalpb::{ServerVersion, UpgradeStatus};
-use internal::upgrade::Stage;
+use proto::internalpb::{ServerVersion, UpgradeStatus};
+use proto::upgrade::Stage;
 use serde_json::{Value, json};
 
 use crate::context::Context;

@@ -1,6 +1,6 @@
 //! What a peer sees of its store during one step.
 
-use internal::version::ClusterVersion;
+use proto::cluster_version::ClusterVersion;
 use proto::metapb::{self, Impairment};
 
 use crate::config::Config;

@@ -11,9 +11,9 @@
 
 use std::sync::Arc;
 
-use internal::internalpb::Notice;
-use internal::internalpb::notice::{Action, Release};
 use proto::ids::{PeerId, StoreId};
+use proto::internalpb::Notice;
+use proto::internalpb::notice::{Action, Release};
 use proto::metapb;
 use raft::{LogIndex, ProgressStatus, Term};
 

@@ -13,8 +13,8 @@
 
 use std::time::Duration;
 
-use internal::internalpb::Work;
-use internal::internalpb::work::Focus;
+use proto::internalpb::Work;
+use proto::internalpb::work::Focus;
 
 use super::work_sample::WorkSample;
 use super::{Context, Peer};

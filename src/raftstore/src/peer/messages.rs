@@ -6,8 +6,8 @@
 //! peer gets whole messages, which also create peers and tell removed ones that they are.
 
 use bytes::Bytes;
-use internal::internalpb::Notice;
 use proto::ids::{PeerId, StoreId};
+use proto::internalpb::Notice;
 use proto::metapb;
 use proto::raft_serverpb::{Brief, BriefKind, ExtraMessage, ExtraMessageType, RaftMessage};
 use raft::{LogIndex, Message, MessageBody, NodeId};

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use internal::version::Feature;
+use proto::cluster_version::Feature;
 use raft::{Error, LogIndex, Term};
 
 use super::read::ReadQueue;

@@ -2,7 +2,7 @@
 //! keeps moving.
 
 use bytes::Bytes;
-use internal::internalpb::work::Focus;
+use proto::internalpb::work::Focus;
 
 use crate::scan::split_key_of_sample;
 use crate::work::{SAMPLE_KEYS_MAX, SAMPLE_STRIDE};

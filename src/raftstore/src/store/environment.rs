@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use internal::version::{ClusterVersion, UNREPORTED};
+use proto::cluster_version::{ClusterVersion, UNREPORTED};
 use proto::metapb::Impairment;
 
 use crate::config::{Config, TICK_SLACK_DIVISOR};

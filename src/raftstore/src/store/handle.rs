@@ -1,6 +1,6 @@
 //! The inputs of a store.
 
-use internal::version::Feature;
+use proto::cluster_version::Feature;
 use proto::flotillapb::RecoveryFence;
 use proto::ids::{PeerId, RegionId, StoreId};
 use proto::metapb;

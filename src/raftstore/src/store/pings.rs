@@ -1,8 +1,8 @@
 //! Pings between stores, and the notices that they carry to peers ([`crate::support`]).
 
-use internal::internalpb::notice::Action;
-use internal::internalpb::{Notice, SupportRequest, SupportResponse};
 use proto::ids::{PeerId, RegionId, StoreId};
+use proto::internalpb::notice::Action;
+use proto::internalpb::{Notice, SupportRequest, SupportResponse};
 use proto::pdpb::SilentStore;
 use proto::raft_serverpb::RaftMessage;
 use raft::{LogIndex, Term};

@@ -13,10 +13,10 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use internal::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
-use internal::key_set::KeySet;
 use proto::boundary::first_key_from;
 use proto::ids::RegionId;
+use proto::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
+use proto::key_set::KeySet;
 use proto::kvrpcpb::KeyRange;
 use proto::metapb;
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use internal::internalpb;
+use proto::internalpb;
 use proto::limits::LOGICAL_BITS;
 
 const ROW_BYTES: u64 = 256;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use engine::{Cf, Op};
-use internal::internalpb;
 use prost::Message;
+use proto::internalpb;
 use raft::LogIndex;
 
 use super::{Garbage, GarbageKind, Summary, UNKNOWN_COMMIT};

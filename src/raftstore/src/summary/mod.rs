@@ -26,8 +26,8 @@ mod lock_check;
 mod mark;
 
 use engine::{Cf, Op};
-use internal::internalpb;
 use prost::Message;
+use proto::internalpb;
 use raft::LogIndex;
 
 pub use self::garbage::{Garbage, GarbageKind, Leftovers, rows_of};

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use internal::internalpb::{Notice, SupportRequest, SupportResponse};
 use proto::ids::StoreId;
+use proto::internalpb::{Notice, SupportRequest, SupportResponse};
 
 use super::lease::SupportId;
 use crate::config::Config;

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use internal::internalpb::{Notice, SupportRequest, SupportResponse};
 use proto::ids::StoreId;
+use proto::internalpb::{Notice, SupportRequest, SupportResponse};
 
 use super::lease::{Support, SupportId};
 use crate::config::Config;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use internal::internalpb::{Notice, SupportRequest, SupportResponse};
 use proto::ids::StoreId;
+use proto::internalpb::{Notice, SupportRequest, SupportResponse};
 use proto::metapb::{self, PeerRole};
 
 use super::{GivenSupport, HeldSupport, Lease, Support, SupportId};

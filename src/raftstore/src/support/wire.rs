@@ -3,10 +3,10 @@
 //! `RaftMessage` is frozen, so the content of a ping is encoded into its `start_key`. The previous
 //! release does not read that field of a ping, and sends it empty.
 
-use internal::internalpb::store_ping::Content;
-use internal::internalpb::{StorePing, SupportRequest, SupportResponse};
 use prost::Message;
 use proto::ids::StoreId;
+use proto::internalpb::store_ping::Content;
+use proto::internalpb::{StorePing, SupportRequest, SupportResponse};
 use proto::metapb;
 use proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
 

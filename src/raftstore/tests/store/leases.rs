@@ -1,9 +1,9 @@
 //! When a follower is bound and when it is free again, with messages that arrive late.
 
-use internal::internalpb::notice::{Action, Release};
-use internal::internalpb::{Notice, SupportRequest, SupportResponse};
 use proto::eraftpb::{self, MessageType};
 use proto::flotillapb::{RecoveryFence, RegionPeer};
+use proto::internalpb::notice::{Action, Release};
+use proto::internalpb::{Notice, SupportRequest, SupportResponse};
 use proto::metapb;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::store::Ping;

@@ -1,6 +1,6 @@
 //! The network of a [`Cluster`], with the faults that a test has set.
 
-use internal::internalpb::notice::Action;
+use proto::internalpb::notice::Action;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::StoreMsg;
 use raftstore::store::{Ping, is_ping};

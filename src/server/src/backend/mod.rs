@@ -31,8 +31,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engine::{Cf, Engine, Snapshot};
-use internal::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use proto::ids::RegionId;
+use proto::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use proto::metapb;
 use raftstore::command::{Request, WriteResult};
 use raftstore::keys::{self, RawCf};

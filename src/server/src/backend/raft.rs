@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::Engine;
-use internal::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use proto::ids::RegionId;
+use proto::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use proto::metapb;
 use raftstore::command::{Request, WriteResult};
 use raftstore::raw_changes::ChangeNotes;

@@ -18,8 +18,8 @@ use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use engine::Engine;
-use internal::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use proto::ids::RegionId;
+use proto::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use proto::metapb;
 use raftstore::apply::mutate_unreplicated;
 use raftstore::command::{Mutation, Request, WriteResult};

@@ -4,12 +4,12 @@
 
 use admission::Caller;
 use bytes::Bytes;
-use internal::internalpb::ChangedRangesRequest;
 use proto::flotillapb::mutation::Op;
 use proto::flotillapb::{
     AppendRequest, ChangesRequest, CompareAndSwapRequest, OpenSessionRequest, WaitForWriteRequest,
     WriteRequest,
 };
+use proto::internalpb::ChangedRangesRequest;
 use proto::kvrpcpb::*;
 use security::Rights;
 

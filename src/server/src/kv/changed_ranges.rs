@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use internal::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
+use proto::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 use txn::TimeStamp;

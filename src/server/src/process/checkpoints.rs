@@ -12,8 +12,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use engine::Engine;
-use internal::version::{ClusterVersion, VersionReport};
 use parking_lot::Mutex;
+use proto::cluster_version::{ClusterVersion, VersionReport};
 use proto::flotillapb::store_inventory_server::{StoreInventory, StoreInventoryServer};
 use proto::flotillapb::{CheckpointReport, InventoryRequest, InventoryResponse, Settings};
 use raftstore::store::{read_inventory, save_checkpoint};

@@ -57,11 +57,11 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 
 use admission::Readiness;
-use internal::internalpb::changes_server::ChangesServer;
 use proto::flotillapb::compaction_server::CompactionServer;
 use proto::flotillapb::diagnostics_server::DiagnosticsServer;
 use proto::flotillapb::kv_server::KvServer;
 use proto::flotillapb::locks_server::LocksServer;
+use proto::internalpb::changes_server::ChangesServer;
 use proto::tikvpb::tikv_server::TikvServer;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;

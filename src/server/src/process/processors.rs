@@ -3,8 +3,8 @@
 
 use std::fs;
 
-use internal::internalpb::Machine;
 use metrics::process::{TICKS_PER_SECOND, cpu_seconds};
+use proto::internalpb::Machine;
 
 /// The processor times since the machine has started, in clock ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

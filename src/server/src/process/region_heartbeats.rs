@@ -21,9 +21,9 @@ use std::time::Duration;
 
 use client::scheduler::Connection;
 use futures::{StreamExt, future, stream};
-use internal::internalpb::placement_client::PlacementClient;
-use internal::internalpb::{Machine, RegionReport};
 use parking_lot::Mutex;
+use proto::internalpb::placement_client::PlacementClient;
+use proto::internalpb::{Machine, RegionReport};
 use proto::metapb;
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{ErrorType, RegionHeartbeatRequest, RegionHeartbeatResponse, RequestHeader};

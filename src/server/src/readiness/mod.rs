@@ -18,11 +18,11 @@ use std::time::Duration;
 use admission::{Readiness, until_first_success};
 use client::scheduler::CallError;
 use client::{Client, Settings};
-use internal::scheduler_calls::rpc;
 use proto::flotillapb::{
     ConfigRequest, ListRegionsRequest, ListStoresRequest, RegionView, StoreLife,
 };
 use proto::pdpb::RequestHeader;
+use proto::scheduler_calls::rpc;
 
 use self::copies::Survey;
 use crate::diagnostics::{DiagnosticsService, Start};

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::scheduler::{CallError, HasHeader, Rpc, Scheduler};
-use internal::scheduler_calls::{SchedulerCall, rpc};
 use proto::flotillapb::add_operator_request::Wish as OperatorRequest;
 use proto::flotillapb::change_store_request::Change as StoreChange;
 use proto::flotillapb::gc_request::Change;
@@ -19,6 +18,7 @@ use proto::flotillapb::{
 };
 use proto::metapb::Region;
 use proto::pdpb::{AskBatchSplitRequest, GetMembersResponse, RequestHeader, SplitId};
+use proto::scheduler_calls::{SchedulerCall, rpc};
 use security::Security;
 use tonic::transport::{Channel, Endpoint};
 

@@ -10,7 +10,8 @@ use std::time::Duration;
 use admin::upgrade::too_old_servers;
 use admin::{Admin, CALL_TIMEOUT};
 use futures::future::BoxFuture;
-use internal::version::{PREVIOUS_RELEASE, Version};
+use proto::cluster_version::PREVIOUS_RELEASE;
+use proto::version::Version;
 use security::Security;
 
 use crate::error::Error;

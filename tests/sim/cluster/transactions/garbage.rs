@@ -11,7 +11,7 @@ use crate::txn::wire::{RequestBody, TxnAnswer, TxnRequest};
 use bytes::Bytes;
 use client::core::Settings;
 use engine::Cf;
-use internal::coverage::{Coverage, Question};
+use proto::coverage::{Coverage, Question};
 use std::ops::Range;
 use txn::gc::safe_point::GcStatus;
 use txn::record::Lock;

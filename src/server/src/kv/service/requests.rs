@@ -17,8 +17,6 @@
 use admission::{BatchMessages, replace_body};
 use futures::FutureExt;
 use futures::stream::{Empty, empty};
-use internal::internalpb::changes_server::Changes;
-use internal::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use prost::Message;
 use proto::errorpb;
 use proto::flotillapb::kv_server::Kv;
@@ -27,6 +25,8 @@ use proto::flotillapb::{
     CompareAndSwapResponse, OpenSessionRequest, OpenSessionResponse, WaitForWriteRequest,
     WaitForWriteResponse, WriteRequest, WriteResponse,
 };
+use proto::internalpb::changes_server::Changes;
+use proto::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use proto::kvrpcpb::*;
 use proto::tikvpb::batch_commands_request::request::Cmd;
 use proto::tikvpb::tikv_server::Tikv;

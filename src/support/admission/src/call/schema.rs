@@ -32,7 +32,7 @@ const FIXED_32: usize = 5;
 
 /// The services of stores and schedulers.
 pub static CLUSTER_SCHEMA: LazyLock<Schema> =
-    LazyLock::new(|| Schema::decode(&[proto::FILE_DESCRIPTOR_SET, internal::DESCRIPTORS].concat()));
+    LazyLock::new(|| Schema::decode(proto::FILE_DESCRIPTOR_SET));
 
 /// What the body of a request consists of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use internal::cluster_id::{founding_order, is_earlier};
+use proto::cluster_id::{founding_order, is_earlier};
 use tokio::sync::watch;
 use tonic::codegen::http::Request;
 use tonic::metadata::MetadataMap;
@@ -80,7 +80,7 @@ impl ForeignCalls {
 
 #[cfg(test)]
 mod tests {
-    use internal::cluster_id::founded_at;
+    use proto::cluster_id::founded_at;
 
     use super::*;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use internal::internalpb::node_control_client::NodeControlClient;
-use internal::internalpb::{
+use proto::internalpb::node_control_client::NodeControlClient;
+use proto::internalpb::{
     DescribeNodeRequest, FoundRequest, LeaveLostGroupRequest, NodeDescription,
 };
 use security::Security;

@@ -12,7 +12,7 @@
 //!
 //! The simulator runs these decisions, in `tests/sim/nodes`.
 
-use internal::cluster_id::is_earlier;
+use proto::cluster_id::is_earlier;
 
 /// What a node finds in its directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn the_remains_of_a_lost_cluster_end_only_a_node_that_has_founded_unasked() {
-        let id = |unix_ms| Some(internal::cluster_id::founded_at(unix_ms, 0));
+        let id = |unix_ms| Some(proto::cluster_id::founded_at(unix_ms, 0));
         let called = Rivalry { own_cluster: id(5), has_stray_messages: true, ..Rivalry::default() };
         assert!(!must_yield(called));
         assert!(must_yield(Rivalry { has_founded_unasked: true, ..called }));

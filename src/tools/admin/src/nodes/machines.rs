@@ -2,12 +2,12 @@
 
 use client::ClusterStatus;
 use client::scheduler::{CallError, HasHeader};
-use internal::internalpb::{
+use proto::flotillapb::{RemoveMemberRequest, StoreLife};
+use proto::internalpb::{
     Absence, ClusterOpening, Fault, ListMachinesRequest, MachineView, Machines, NodeOrders,
     NodeReport, OpeningRequest, RemoveNodeRequest,
 };
-use internal::scheduler_calls::{SchedulerCall, rpc};
-use proto::flotillapb::{RemoveMemberRequest, StoreLife};
+use proto::scheduler_calls::{SchedulerCall, rpc};
 use security::host_port;
 use tonic::Code;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::TryFutureExt;
 use futures::future::LocalBoxFuture;
-use internal::version::{ClusterVersion, UNREPORTED, Version};
+use proto::cluster_version::{ClusterVersion, UNREPORTED};
 use proto::flotillapb::change_store_request::{Change, Exclude};
 use proto::flotillapb::gc_request::Change::HistoryBreak;
 use proto::flotillapb::majority_recovery_client::MajorityRecoveryClient;
@@ -17,6 +17,7 @@ use proto::flotillapb::{
 };
 use proto::metapb::{Region, Store};
 use proto::pdpb::SplitId;
+use proto::version::Version;
 use tonic::Status;
 use tonic::transport::Channel;
 

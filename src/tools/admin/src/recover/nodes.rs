@@ -14,8 +14,8 @@
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use internal::internalpb::{LeaveLostGroupRequest, Opening};
 use proto::flotillapb::{RecoveryPlan, StoreLife};
+use proto::internalpb::{LeaveLostGroupRequest, Opening};
 use proto::metapb::{Store, StoreState};
 use security::{Security, host_port};
 

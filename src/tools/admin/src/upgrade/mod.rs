@@ -3,9 +3,9 @@
 mod survey;
 
 use client::scheduler::CallError;
-use internal::internalpb::upgrade_client::UpgradeClient;
-use internal::internalpb::{UpgradeRequest, UpgradeStatus};
-use internal::upgrade::Stage;
+use proto::internalpb::upgrade_client::UpgradeClient;
+use proto::internalpb::{UpgradeRequest, UpgradeStatus};
+use proto::upgrade::Stage;
 use tonic::Code;
 
 pub use self::survey::too_old_servers;

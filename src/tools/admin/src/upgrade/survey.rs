@@ -2,13 +2,14 @@
 
 use client::scheduler::get_members;
 use futures::future::join_all;
-use internal::internalpb::server_version::Role;
-use internal::internalpb::{ServerVersion, UpgradeStatus};
-use internal::version::{PREVIOUS_RELEASE, Version};
+use proto::cluster_version::PREVIOUS_RELEASE;
 use proto::escape::show;
 use proto::flotillapb::diagnostics_client::DiagnosticsClient;
 use proto::flotillapb::{HistoryRequest, StoreStatusRequest};
+use proto::internalpb::server_version::Role;
+use proto::internalpb::{ServerVersion, UpgradeStatus};
 use proto::pdpb::{GetAllStoresRequest, Member};
+use proto::version::Version;
 use security::host_port;
 use tokio::time::timeout;
 

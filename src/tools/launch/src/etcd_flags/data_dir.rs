@@ -5,7 +5,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use etcd::snapshot::{EtcdDirectory, LOG_PATH, RecordedMember, describe_v2_keys};
-use internal::internalpb::EtcdData;
+use proto::internalpb::EtcdData;
 use security::Address;
 
 use super::StandIn;

@@ -14,9 +14,9 @@ use client::{Client, Settings};
 use etcd::admin::{Source, Users, choose_source, has_history, import};
 use etcd::snapshot::DATABASE_PATH;
 use futures::future::try_join_all;
-use internal::internalpb::{EtcdData, NodeDescription};
-use internal::version::UNREPORTED;
+use proto::cluster_version::UNREPORTED;
 use proto::flotillapb::HistoryRequest;
+use proto::internalpb::{EtcdData, NodeDescription};
 use slog::{Logger, info, warn};
 use tokio::time::{Instant, sleep};
 

@@ -7,9 +7,9 @@ use admin::Admin;
 use admin::nodes::control::Control;
 use admin::nodes::founding::InitRefusal;
 use futures::future::join_all;
-use internal::internalpb::node_control_server::{NodeControl, NodeControlServer};
-use internal::internalpb::node_description::Stage;
-use internal::internalpb::{
+use proto::internalpb::node_control_server::{NodeControl, NodeControlServer};
+use proto::internalpb::node_description::Stage;
+use proto::internalpb::{
     DescribeNodeRequest, FoundRequest, FoundResponse, LeaveLostGroupRequest, NodeDescription,
 };
 use security::{Address, PeerSecret, host_port};

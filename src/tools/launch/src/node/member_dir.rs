@@ -14,7 +14,7 @@ use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use etcd::snapshot::DATABASE_PATH;
-use internal::internalpb::EtcdData;
+use proto::internalpb::EtcdData;
 
 pub(crate) use super::state::write_line;
 use crate::error::Error;

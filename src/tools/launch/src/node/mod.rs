@@ -60,9 +60,7 @@ use crate::old_servers;
 
 /// The gateway's whole `etcdserverpb` comes last, and so replaces the scheduler's part of it.
 static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
-    Schema::decode(
-        &[proto::FILE_DESCRIPTOR_SET, internal::DESCRIPTORS, etcd::api::DESCRIPTORS].concat(),
-    )
+    Schema::decode(&[proto::FILE_DESCRIPTOR_SET, etcd::api::DESCRIPTORS].concat())
 });
 
 /// With this many schedulers, the cluster goes on without this node.

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use admin::nodes::founding::Contacts;
-use internal::internalpb::EtcdData;
+use proto::internalpb::EtcdData;
 use security::{Address, Security, SecurityConfig, host_port};
 use server::LocalReplicas;
 use settings::{Declared, Setting, Table};

@@ -2,7 +2,7 @@
 
 use admission::{Gate, SharedPort};
 use etcd::server::LoginState;
-use internal::internalpb::Opening;
+use proto::internalpb::Opening;
 use security::Security;
 use server::Ready;
 use tokio::sync::{Notify, watch};

@@ -6,8 +6,8 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-use internal::internalpb::Opening;
 use parking_lot::Mutex;
+use proto::internalpb::Opening;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;

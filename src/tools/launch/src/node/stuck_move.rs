@@ -3,7 +3,7 @@
 
 use admin::nodes::control::Control;
 use admin::nodes::founding::Contacts;
-use internal::internalpb::NodeDescription;
+use proto::internalpb::NodeDescription;
 
 use super::member_dir;
 use super::shared::Node;

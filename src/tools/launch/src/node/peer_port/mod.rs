@@ -27,7 +27,7 @@ use client::{Client, Settings};
 use etcd::server::LoginState;
 use futures::FutureExt;
 use futures::future::join_all;
-use internal::version::Feature;
+use proto::cluster_version::Feature;
 use security::{Address, PeerSecret, host_port};
 use slog::{Logger, info, warn};
 use tokio::sync::watch;

@@ -3,9 +3,10 @@
 
 use std::fmt;
 
+use crate::cluster_version::UNREPORTED;
 use crate::internalpb::server_version::Role;
 use crate::internalpb::{ServerVersion, UpgradeStatus};
-use crate::version::{UNREPORTED, Version};
+use crate::version::Version;
 
 /// The stages of an upgrade, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

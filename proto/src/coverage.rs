@@ -10,8 +10,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::ids::StoreId;
 use bytes::Bytes;
-use proto::ids::StoreId;
 
 use crate::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use crate::key_set::KeySet;
@@ -162,7 +162,7 @@ impl Coverage {
 
 #[cfg(test)]
 mod tests {
-    use proto::kvrpcpb::KeyRange;
+    use crate::kvrpcpb::KeyRange;
 
     use super::*;
 

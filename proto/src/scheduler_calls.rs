@@ -3,10 +3,10 @@
 //! The client library, the stores and the command line all make their calls from this table. They
 //! differ only in how often they try, which the module `scheduler` of the client explains.
 
-use proto::flotillapb::bootstrap_client::BootstrapClient;
-use proto::flotillapb::operations_client::OperationsClient;
-use proto::pdpb::RequestHeader;
-use proto::pdpb::pd_client::PdClient;
+use crate::flotillapb::bootstrap_client::BootstrapClient;
+use crate::flotillapb::operations_client::OperationsClient;
+use crate::pdpb::RequestHeader;
+use crate::pdpb::pd_client::PdClient;
 use tonic::codegen::BoxFuture;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -63,7 +63,7 @@ macro_rules! calls {
     };
 }
 
-calls! { PdClient in proto::pdpb:
+calls! { PdClient in crate::pdpb:
     alloc_id(AllocIdRequest) -> AllocIdResponse;
     ask_batch_split(AskBatchSplitRequest) -> AskBatchSplitResponse;
     get_all_stores(GetAllStoresRequest) -> GetAllStoresResponse;
@@ -77,13 +77,13 @@ calls! { PdClient in proto::pdpb:
     store_heartbeat(StoreHeartbeatRequest) -> StoreHeartbeatResponse;
 }
 
-calls! { BootstrapClient in proto::flotillapb:
+calls! { BootstrapClient in crate::flotillapb:
     check_directory(CheckDirectoryRequest) -> CheckDirectoryResponse;
     exchange_checkpoint(ExchangeCheckpointRequest) -> ExchangeCheckpointResponse;
     initial_regions(InitialRegionsRequest) -> InitialRegionsResponse;
 }
 
-calls! { OperationsClient in proto::flotillapb:
+calls! { OperationsClient in crate::flotillapb:
     add_operator(AddOperatorRequest) -> AddOperatorResponse;
     balance(BalanceRequest) -> BalanceResponse;
     cancel_operator(CancelOperatorRequest) -> CancelOperatorResponse;

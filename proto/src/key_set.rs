@@ -1,7 +1,7 @@
 //! Sets of keys, which are kept as ranges.
 
+use crate::kvrpcpb::KeyRange;
 use bytes::Bytes;
-use proto::kvrpcpb::KeyRange;
 use rangemap::RangeSet;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

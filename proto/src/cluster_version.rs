@@ -12,8 +12,8 @@
 //! The version is kept in the record of the settings, so it survives the loss of the schedulers as
 //! they do. `scheduler/src/core/upgrade` decides when it rises.
 
-use proto::flotillapb::{ConfigItem, Settings};
-pub use proto::version::Version;
+use crate::flotillapb::{ConfigItem, Settings};
+use crate::version::Version;
 
 /// The oldest release beside which this one runs.
 pub const PREVIOUS_RELEASE: Version = Version::new([0, 1, 5]);
@@ -121,7 +121,7 @@ impl VersionReport {
 
     /// The report of a caller. One that sends none counts as [`UNREPORTED`].
     pub fn of<T>(request: &tonic::Request<T>) -> VersionReport {
-        let version = Version::from_metadata(request.metadata(), proto::version::VERSION_KEY);
+        let version = Version::from_metadata(request.metadata(), crate::version::VERSION_KEY);
         let directory = Version::from_metadata(request.metadata(), Self::DIRECTORY_KEY);
         VersionReport { version: version.unwrap_or(UNREPORTED), directory }
     }
@@ -129,7 +129,7 @@ impl VersionReport {
     /// A request that carries this report.
     pub fn attach_to<T>(self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
-        self.version.add_to(request.metadata_mut(), proto::version::VERSION_KEY);
+        self.version.add_to(request.metadata_mut(), crate::version::VERSION_KEY);
         if let Some(directory) = self.directory {
             directory.add_to(request.metadata_mut(), Self::DIRECTORY_KEY);
         }
