@@ -185,8 +185,8 @@ else
 	cargo test --release -p flotilla -p $(PACKAGE) --lib $(addprefix --test ,$(CRATE_TESTS))
 	$(TEST_ENV) cargo test --release -p flotilla -p $(PACKAGE) --doc
 endif
-# `raft` and `flotilla-raft` both name the package; the binary is called `flotilla`. `serve` is another name of `launch`.
-CRATE_NAME = $(patsubst serve,launch,$(patsubst flotilla-%,%,$(CRATE)))
+# `raft` and `flotilla-raft` both name the package; the binary is called `flotilla`.
+CRATE_NAME = $(patsubst flotilla-%,%,$(CRATE))
 PACKAGE = $(if $(filter flotilla,$(CRATE)),flotilla,flotilla-$(CRATE_NAME))
 CRATE_DIR = $(dir $(wildcard $(foreach parent,. proto src src/support src/tools tests,$(addprefix $(parent)/,$(CRATE_NAME:=/Cargo.toml)))))
 CRATE_TESTS = $(basename $(notdir $(subst /main.rs,,$(wildcard $(CRATE_DIR)tests/*.rs $(CRATE_DIR)tests/*/main.rs))))

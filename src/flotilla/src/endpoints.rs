@@ -14,9 +14,9 @@ use std::time::Duration;
 use admin::is_store;
 use client::Error;
 use futures::future::join_all;
-use launch::certificates;
-use launch::playground::SCHEDULER_PORT;
-use launch::playground::registry::{self, RunningPlayground};
+use node::certificates;
+use playground::SCHEDULER_PORT;
+use playground::registry::{self, RunningPlayground};
 use security::{PeerSecret, Security, SecurityConfig};
 use tokio::time::{Instant, sleep, timeout};
 

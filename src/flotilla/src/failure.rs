@@ -165,16 +165,16 @@ impl From<admin::Error> for Failure {
     }
 }
 
-impl From<launch::Error> for Failure {
-    fn from(error: launch::Error) -> Failure {
+impl From<node::Error> for Failure {
+    fn from(error: node::Error) -> Failure {
         match error {
-            launch::Error::Invalid(reason) => Failure::Usage(reason),
-            launch::Error::NotFound(what) => Failure::NotFound(what),
-            launch::Error::DirectoryInUse(reason) | launch::Error::Failed(reason) => {
+            node::Error::Invalid(reason) => Failure::Usage(reason),
+            node::Error::NotFound(what) => Failure::NotFound(what),
+            node::Error::DirectoryInUse(reason) | node::Error::Failed(reason) => {
                 Failure::Server(reason)
             }
-            launch::Error::Request(error) => error.into(),
-            launch::Error::Io { context, error } => Failure::Io { context, error },
+            node::Error::Request(error) => error.into(),
+            node::Error::Io { context, error } => Failure::Io { context, error },
         }
     }
 }

@@ -36,9 +36,10 @@ use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
+use ::playground::dirs;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use input::parse;
-use launch::{dirs, shutdown};
+use node::shutdown;
 use proto::escape;
 use tokio::runtime::{Builder, Runtime};
 

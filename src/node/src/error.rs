@@ -36,23 +36,23 @@ pub enum Error {
 
 impl Error {
     /// Wraps the error of a server.
-    pub(crate) fn failed(error: impl ToString) -> Error {
+    pub fn failed(error: impl ToString) -> Error {
         Error::Failed(error.to_string())
     }
 
     /// Wraps an I/O error.
-    pub(crate) fn io(context: impl Into<String>) -> impl FnOnce(io::Error) -> Error {
+    pub fn io(context: impl Into<String>) -> impl FnOnce(io::Error) -> Error {
         let context = context.into();
         move |error| Error::Io { context, error }
     }
 
     /// Wraps an I/O error of a file or directory.
-    pub(crate) fn file(path: &Path) -> impl FnOnce(io::Error) -> Error + use<> {
+    pub fn file(path: &Path) -> impl FnOnce(io::Error) -> Error + use<> {
         Error::io(path.display().to_string())
     }
 
     /// A request that a playground has refused.
-    pub(crate) fn refused(reason: String) -> Error {
+    pub fn refused(reason: String) -> Error {
         admin::Error::refused(reason).into()
     }
 }

@@ -1,14 +1,13 @@
-//! Starts the servers of a cluster. The crate is internal: its interface may change with any
-//! release.
+//! The production server. [`run`] runs a node: a scheduler, a store and a gateway in one process.
+//! The crate is internal: its interface may change with any release.
 //!
 //! [`store`], [`scheduler`] and [`gateway`] have the same parts: `Options`, which are read from a
 //! table of settings, and `run`, which serves until a future resolves. They handle no signals and
-//! create no logger, so a [`node`] can run all three. [`shutdown`] handles the signals, once per
-//! process. [`etcd_flags`] lets a node stand in for etcd. [`old_servers`] ends a server that starts
+//! create no logger, so a node can run all three. [`shutdown`] handles the signals, once per
+//! process. [`etcd_flags`] lets a node stand in for etcd. `old_servers` ends a server that starts
 //! beside servers older than the previous release.
 //!
-//! A [`playground`] is a whole cluster of child processes, with [`certificates`] if it uses TLS.
-//! [`private_dir`] keeps the data of servers and playgrounds from other users.
+//! [`certificates`] creates the files for TLS. [`private_dir`] keeps the data from other users.
 //!
 //! Nothing here prints. This crate is compiled at a lower optimization level than the servers, so
 //! it must not instantiate generic or `async` code through which their requests pass: a server's
@@ -20,14 +19,12 @@
 
 mod access_file;
 pub mod certificates;
-pub mod dirs;
 mod error;
 pub mod etcd_flags;
 pub mod gateway;
 pub mod instance;
-pub mod node;
+mod node;
 mod old_servers;
-pub mod playground;
 pub mod private_dir;
 pub mod scheduler;
 pub mod shutdown;
@@ -35,3 +32,4 @@ pub mod store;
 mod systemd;
 
 pub use self::error::{Error, Notify};
+pub use self::node::{NodeSettings, Options, run};

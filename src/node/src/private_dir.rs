@@ -27,7 +27,7 @@ pub fn close_for_server(dir: &Path, log: &Logger) {
 
 /// Closes a directory, if it exists. What cannot be closed is reported and still used, because
 /// some file systems have no modes.
-pub(crate) fn close(dir: &Path, report: impl Fn(&str)) {
+pub fn close(dir: &Path, report: impl Fn(&str)) {
     // A directory that cannot be read is reported by whoever opens the data in it.
     let Ok(entries) = fs::read_dir(dir) else { return };
     let subdirs: Vec<DirEntry> = entries.flatten().filter(|entry| entry.path().is_dir()).collect();

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use admission::{Port, Wildcard, listen};
+use doctor::Restarts;
 use futures::future::BoxFuture;
 use scheduler::server::{Config, Environment};
 use security::{Address, Security, SecurityConfig};
@@ -11,7 +12,6 @@ use slog::Logger;
 
 use crate::error::Error;
 use crate::old_servers;
-use crate::playground::registry;
 
 declare! {
     /// The settings from which this file makes the scheduler's environment.
@@ -30,6 +30,8 @@ pub struct Options {
     pub process: ProcessSettings,
     /// All other settings.
     pub config: Config,
+    /// Tells the status page which commands bring stopped servers back.
+    pub restarts: fn() -> Restarts,
 }
 
 impl Options {
@@ -51,7 +53,7 @@ impl Options {
         let config = Config { security, ..Config::from_table(table)? };
         Address::parse_listening(&process.addr).map_err(|why| format!("setting `addr` {why}"))?;
         config.validate().map_err(|error| error.to_string())?;
-        Ok(Options { process, config })
+        Ok(Options { process, config, restarts: Restarts::default })
     }
 }
 
@@ -61,23 +63,24 @@ pub async fn run(
     logger: Logger,
     stop: BoxFuture<'static, ()>,
 ) -> Result<(), Error> {
-    let Options { process, config } = options;
+    let Options { process, config, restarts } = options;
     let opened = listen(&process.addr, Wildcard::Literal);
     let (listener, bound) =
         opened.map_err(Error::io(format!("cannot listen on {}", process.addr)))?;
     let group = config.group_addresses(&bound.to_string()).map_err(Error::failed)?;
     let (stop, verdict) = old_servers::check(group, &config.security, stop);
-    let environment = environment(&config, &process.data_dir, listener.into(), logger)?;
+    let environment = environment(&config, restarts, &process.data_dir, listener.into(), logger)?;
     verdict.and(scheduler::server::serve(config, environment, stop).await.map_err(Error::failed))
 }
 
 pub(crate) fn environment(
     config: &Config,
+    restarts: fn() -> Restarts,
     dir: &Path,
     port: Port,
     logger: Logger,
 ) -> Result<Environment, Error> {
-    let doctor = Some(doctor::for_status_page(config.security.clone(), registry::restarts));
+    let doctor = Some(doctor::for_status_page(config.security.clone(), restarts));
     Ok(Environment { doctor, ..open(dir, port, logger)? })
 }
 

@@ -1,7 +1,7 @@
 //! The verbs of `playground`. Those that name a process work on the playground at `--endpoints`,
 //! else on the one that was started last.
 
-use launch::playground::control::{self, Action};
+use playground::control::{self, Action};
 
 use super::inventory;
 use crate::context::Context;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use indicatif::BinaryBytes;
-use launch::playground::{Inspected, inventory};
+use playground::{Inspected, inventory};
 use serde_json::json;
 
 use crate::context::Context;

@@ -1,4 +1,4 @@
-//! `playground`: the flags, signals and output of a [`launch::playground`], and the command of
+//! `playground`: the flags, signals and output of a [`playground`], and the command of
 //! `--exec`.
 
 pub(crate) mod control;
@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
-use launch::playground::registry::RunningPlayground;
-use launch::playground::{self, Counts, Location, Settings};
-use launch::shutdown::parent_ended;
+use node::shutdown::parent_ended;
+use playground::registry::RunningPlayground;
+use playground::{Counts, Location, Settings};
 use security::SecurityConfig;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
@@ -157,9 +157,9 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
 }
 
 /// Adds to the error for a directory in use how to run a second cluster.
-fn with_advice(error: launch::Error) -> Failure {
+fn with_advice(error: node::Error) -> Failure {
     match error {
-        launch::Error::DirectoryInUse(in_use) => Failure::Server(format!(
+        node::Error::DirectoryInUse(in_use) => Failure::Server(format!(
             "{in_use}; --ephemeral or another --data-dir starts a second one"
         )),
         other => other.into(),

@@ -5,8 +5,8 @@ use std::ffi::OsString;
 use std::io::Write;
 use std::path::Path;
 
-use launch::etcd_flags::{Flags, StandIn, translated_flags};
-use launch::shutdown;
+use ::node::etcd_flags::{Flags, StandIn, translated_flags};
+use ::node::shutdown;
 
 use crate::failure::Failure;
 use crate::servers::settings::SettingsArgs;
@@ -50,7 +50,7 @@ pub(crate) async fn run(arguments: Vec<OsString>) -> Result<(), Failure> {
     let (mut node, logging) = start::parse_settings(settings, node::split)?;
     stand_in.guard_peer_port(&mut node)?;
     let (logger, _guard) = logging::start(&logging);
-    launch::private_dir::close_for_server(&node.node.data_dir, &logger);
+    ::node::private_dir::close_for_server(&node.node.data_dir, &logger);
     let stop = shutdown::logged(false, logger.clone());
     Ok(stand_in.run(node, logger, stop).await?)
 }

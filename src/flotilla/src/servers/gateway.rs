@@ -1,6 +1,6 @@
 //! `flotilla etcd`: runs a gateway, which serves etcd's API.
 
-use launch::{gateway, shutdown};
+use node::{gateway, shutdown};
 use toml::Table;
 
 use crate::endpoints;

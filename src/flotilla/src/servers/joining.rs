@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use admin::Admin;
-use launch::store::Options;
+use node::store::Options;
 use proto::flotillapb::ListRegionsRequest;
 
 use crate::context::{ask_on_stdin, require_yes};

@@ -1,4 +1,4 @@
-//! The flags, configuration files and logs of the servers, which [`launch`] runs.
+//! The flags, configuration files and logs of the servers, which the crate `node` runs.
 
 pub(crate) mod as_etcd;
 pub(crate) mod config;

@@ -2,7 +2,7 @@
 
 use clap::{Arg, Args, Command};
 use input::settings::{other_flags, short_help};
-use launch::{node, shutdown};
+use node::shutdown;
 use toml::Table;
 
 use crate::failure::Failure;
@@ -72,9 +72,10 @@ pub(crate) fn split(table: Table) -> Result<(node::Options, logging::Settings), 
 /// Runs the node until a signal stops it.
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     shutdown::ignore_hangup()?;
-    let (node, logging) = start::parse_settings(options.settings.resolve()?, split)?;
+    let (mut node, logging) = start::parse_settings(options.settings.resolve()?, split)?;
+    node.restarts = playground::registry::restarts;
     let (logger, _guard) = logging::start(&logging);
-    launch::private_dir::close_for_server(&node.node.data_dir, &logger);
+    node::private_dir::close_for_server(&node.node.data_dir, &logger);
     let stop = shutdown::logged(options.with_parent, logger.clone());
     Ok(node::run(node, logger, stop).await?)
 }

@@ -1,6 +1,6 @@
 //! `flotilla scheduler`: runs a scheduler.
 
-use launch::{scheduler, shutdown};
+use node::{scheduler, shutdown};
 use toml::Table;
 
 use crate::failure::Failure;
@@ -37,9 +37,10 @@ pub(crate) fn split(table: Table) -> Result<(scheduler::Options, logging::Settin
 /// Runs the scheduler until a signal stops it.
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     shutdown::ignore_hangup()?;
-    let (scheduler, logging) = start::parse_settings(options.settings.resolve()?, split)?;
+    let (mut scheduler, logging) = start::parse_settings(options.settings.resolve()?, split)?;
+    scheduler.restarts = playground::registry::restarts;
     let (logger, _guard) = logging::start(&logging);
-    launch::private_dir::close_for_server(&scheduler.process.data_dir, &logger);
+    node::private_dir::close_for_server(&scheduler.process.data_dir, &logger);
     let stop = shutdown::logged(options.with_parent, logger.clone());
     Ok(scheduler::run(scheduler, logger, stop).await?)
 }

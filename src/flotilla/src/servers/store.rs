@@ -1,7 +1,7 @@
 //! `flotilla store`: runs a store.
 
-use launch::instance::Instance;
-use launch::{shutdown, store};
+use node::instance::Instance;
+use node::{shutdown, store};
 use toml::Table;
 
 use crate::failure::Failure;
@@ -70,7 +70,7 @@ pub(crate) async fn run(options: Options, endpoints: &[String]) -> Result<(), Fa
     }
     store.config.preferred_id = options.preferred_id;
     let (logger, _guard) = logging::start(&logging);
-    launch::private_dir::close_for_server(&store.config.data_dir, &logger);
+    node::private_dir::close_for_server(&store.config.data_dir, &logger);
     let stop = shutdown::logged(options.with_parent, logger.clone());
     Ok(store::run(store, logger, stop).await?)
 }

@@ -7,7 +7,7 @@ use admin::{Admin, SystemClock};
 use client::Client;
 use doctor::network::{Connections, Network};
 use doctor::{Collector, Health, Report, STUCK_AFTER_SECONDS, quoted};
-use launch::playground::registry;
+use playground::registry;
 use serde_json::Value;
 
 use super::format;

@@ -43,6 +43,8 @@ pub struct Options {
     pub(crate) etcd_requires_login: bool,
     /// The store puts its replicas here while it runs, also for whoever has started the node.
     pub(crate) replicas: LocalReplicas,
+    /// Tells the status page which commands bring stopped servers back.
+    pub restarts: fn() -> doctor::Restarts,
 }
 
 impl Options {
@@ -117,6 +119,7 @@ impl Options {
             etcd_learners: Vec::new(),
             etcd_requires_login: false,
             replicas: LocalReplicas::default(),
+            restarts: doctor::Restarts::default,
         })
     }
 

@@ -70,8 +70,13 @@ impl OwnScheduler {
         let options = &self.node.options;
         let dir = options.node.scheduler_dir();
         let port = Port::Shared(self.node.port.clone());
-        let opened =
-            crate::scheduler::environment(&options.scheduler, &dir, port, self.log.clone())?;
+        let opened = crate::scheduler::environment(
+            &options.scheduler,
+            options.restarts,
+            &dir,
+            port,
+            self.log.clone(),
+        )?;
         self.engine = Some(opened.engine.clone());
         Ok(opened)
     }

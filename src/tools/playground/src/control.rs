@@ -9,12 +9,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use node::{Error, Notify};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot};
 
 use super::registry::{self, ProcessInfo, Registration, RunningPlayground};
-use crate::error::{Error, Notify};
 
 const REQUEST_BYTES_MAX: u64 = 256;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -144,15 +144,15 @@ async fn start(running: &RunningPlayground, name: &str) -> Result<(), Error> {
 }
 
 /// A request to start a process again.
-pub(super) struct StartRequest {
-    pub(super) process_name: String,
+pub(crate) struct StartRequest {
+    pub(crate) process_name: String,
     /// The channel for `ok` or an error message.
-    pub(super) response: oneshot::Sender<String>,
+    pub(crate) response: oneshot::Sender<String>,
 }
 
 /// Listens on the control socket; requests arrive on the returned channel. If the socket cannot be
 /// created, none arrive.
-pub(super) fn listen(notify: Notify) -> (Option<Registration>, mpsc::Receiver<StartRequest>) {
+pub(crate) fn listen(notify: Notify) -> (Option<Registration>, mpsc::Receiver<StartRequest>) {
     let (sender, requests) = mpsc::channel(16);
     let pid = i32::try_from(std::process::id()).unwrap_or_default();
     let Some(path) = registry::socket_path(pid) else { return (None, requests) };

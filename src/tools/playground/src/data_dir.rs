@@ -13,15 +13,15 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
+use node::Error;
 use serde::{Deserialize, Serialize};
 
 use super::registry;
 use crate::dirs;
-use crate::error::Error;
 
 const MANIFEST: &str = "flotilla-playground.json";
 /// The directory of the certificates of `--tls`.
-pub(super) const CERTIFICATES: &str = "certs";
+pub(crate) const CERTIFICATES: &str = "certs";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -35,8 +35,8 @@ struct Manifest {
 
 /// A data directory that no other playground can use while this value exists.
 #[derive(Debug)]
-pub(super) struct DataDir {
-    pub(super) path: PathBuf,
+pub(crate) struct DataDir {
+    pub(crate) path: PathBuf,
     /// The locked manifest. Closing any other handle of it in this process would end the lock.
     file: File,
     manifest: Manifest,
@@ -45,7 +45,7 @@ pub(super) struct DataDir {
 }
 
 impl DataDir {
-    pub(super) fn lock_default() -> Result<DataDir, Error> {
+    pub(crate) fn lock_default() -> Result<DataDir, Error> {
         let problem = match default_path().map(|path| DataDir::lock(&path)) {
             None => "there is no home directory".to_owned(),
             Some(Err(error @ Error::Io { .. })) => error.to_string(),
@@ -54,7 +54,7 @@ impl DataDir {
         Err(Error::Failed(format!("{problem}: pass --data-dir, or --ephemeral to keep no data")))
     }
 
-    pub(super) fn temporary() -> Result<DataDir, Error> {
+    pub(crate) fn temporary() -> Result<DataDir, Error> {
         // A killed playground with the same process id may have left its data.
         let name = |number| format!("flotilla-playground-{}-{number}", std::process::id());
         let paths = (0_u64..).map(|number| std::env::temp_dir().join(name(number)));
@@ -70,7 +70,7 @@ impl DataDir {
     }
 
     /// Creates the directory if it is missing, and locks it.
-    pub(super) fn lock(path: &Path) -> Result<DataDir, Error> {
+    pub(crate) fn lock(path: &Path) -> Result<DataDir, Error> {
         let failed = || Error::file(path);
         let mut manifest = initial_manifest(path);
         fs::create_dir_all(path).map_err(failed())?;
@@ -92,7 +92,7 @@ impl DataDir {
 
     /// Records a start that is about to create or use these entries, and lists the directory for
     /// `playground ls`.
-    pub(super) fn record_start(
+    pub(crate) fn record_start(
         &mut self,
         endpoints: Vec<String>,
         entries: Vec<String>,
@@ -123,7 +123,7 @@ impl DataDir {
     }
 
     /// Deletes what playgrounds have created. Returns whether the directory has other entries.
-    pub(super) fn delete(self) -> io::Result<bool> {
+    pub(crate) fn delete(self) -> io::Result<bool> {
         for entry in self.manifest.entries(&self.path)? {
             // Neither call follows a symbolic link.
             match entry.symlink_metadata()?.is_dir() {
@@ -166,7 +166,7 @@ impl Manifest {
 }
 
 /// The directory of a playground without `--data-dir`.
-pub(super) fn default_path() -> Option<PathBuf> {
+pub(crate) fn default_path() -> Option<PathBuf> {
     Some(dirs::data_dir()?.join("playground"))
 }
 
@@ -216,7 +216,7 @@ impl Inspected {
 }
 
 /// Fails with [`ErrorKind::NotFound`] if the directory is not that of a playground.
-pub(super) fn inspect(path: &Path) -> io::Result<Inspected> {
+pub(crate) fn inspect(path: &Path) -> io::Result<Inspected> {
     let manifest = match fs::read(path.join(MANIFEST)) {
         // A playground that is starting may not have written it yet.
         Ok(text) => serde_json::from_slice(&text).unwrap_or_else(|_| initial_manifest(path)),

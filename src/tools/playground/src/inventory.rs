@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use node::{Error, Notify};
+
 use super::data_dir::{self, DataDir, Inspected};
 use super::registry;
-use crate::error::{Error, Notify};
 
 /// Inspects the directory of a playground. It is an error if a process uses it.
 pub fn inspect_stopped(dir: &Path) -> Result<Inspected, Error> {

@@ -11,8 +11,11 @@
 //! Unless the directory is temporary, the data stay for the next run, or until [`inventory`]
 //! deletes them.
 
+#![warn(missing_docs)]
+
 pub mod control;
 mod data_dir;
+pub mod dirs;
 pub mod inventory;
 mod options;
 mod ports;
@@ -25,6 +28,7 @@ mod supervisor;
 use std::time::Duration;
 
 use client::Client;
+use node::{Error, Notify, certificates, private_dir};
 use security::{Security, SecurityConfig};
 
 use self::data_dir::DataDir;
@@ -35,9 +39,6 @@ pub use self::ports::SCHEDULER_PORT;
 use self::processes::{CHECK_INTERVAL, ChildProcess, kill_all, stop_all};
 use self::registry::RunningPlayground;
 pub use self::supervisor::Supervisor;
-use crate::certificates;
-use crate::error::{Error, Notify};
-use crate::private_dir;
 
 /// The start has failed if the cluster is not ready after this time.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);

@@ -61,7 +61,7 @@ pub enum Location {
 
 impl Options {
     /// The directory of the certificates. It is absolute, because other commands use it.
-    pub(super) fn certificates(&self, data_dir: &Path) -> Option<PathBuf> {
+    pub(crate) fn certificates(&self, data_dir: &Path) -> Option<PathBuf> {
         let dir = data_dir.join(CERTIFICATES);
         self.tls.then(|| std::path::absolute(&dir).unwrap_or(dir))
     }

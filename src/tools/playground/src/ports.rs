@@ -2,10 +2,10 @@
 
 use std::net::{Ipv4Addr, TcpListener};
 
+use node::{Error, Notify};
 use tokio::net::TcpSocket;
 
 use super::options::Counts;
-use crate::error::{Error, Notify};
 
 /// Default port of a scheduler.
 pub const SCHEDULER_PORT: u16 = 2379;
@@ -16,10 +16,10 @@ const GATEWAY_PORT: u16 = 23790;
 
 /// The port of each process.
 #[derive(Debug)]
-pub(super) struct Ports {
-    pub(super) schedulers: Vec<u16>,
-    pub(super) stores: Vec<u16>,
-    pub(super) gateways: Vec<u16>,
+pub(crate) struct Ports {
+    pub(crate) schedulers: Vec<u16>,
+    pub(crate) stores: Vec<u16>,
+    pub(crate) gateways: Vec<u16>,
     /// Sockets that are bound to the ports, but do not listen. Linux lets a server listen on such a
     /// port, and gives it to nobody who asks for a free one: neither before the server has started,
     /// nor after it was killed.
@@ -29,7 +29,7 @@ pub(super) struct Ports {
 impl Ports {
     /// With `first`, consecutive ports from there, which must be free; 0 means any free ports.
     /// Without it, the default ports, or any free ones if one of those is in use.
-    pub(super) fn choose(
+    pub(crate) fn choose(
         first: Option<u16>,
         counts: Counts,
         notify: Notify,

@@ -10,13 +10,13 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use node::{Error, Notify};
 use tokio::process::{Child, Command};
 
 use super::registry::ProcessInfo;
-use crate::error::{Error, Notify};
 
 /// Interval between checks of the child processes.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Lines of the log that are shown when a process has ended.
 const LOG_LINES_SHOWN: usize = 5;
@@ -26,8 +26,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A server of the playground.
 #[derive(Debug)]
-pub(super) struct ChildProcess {
-    pub(super) info: ProcessInfo,
+pub(crate) struct ChildProcess {
+    pub(crate) info: ProcessInfo,
     child: Child,
     binary: PathBuf,
     args: Vec<String>,
@@ -37,7 +37,7 @@ pub(super) struct ChildProcess {
 
 impl ChildProcess {
     /// Starts `binary` with `args`. It logs to `<name>.log` in `data_dir`.
-    pub(super) fn start(
+    pub(crate) fn start(
         binary: &Path,
         name: String,
         address: String,
@@ -53,7 +53,7 @@ impl ChildProcess {
     }
 
     /// Starts a process that has ended again, with the same settings and data.
-    pub(super) fn restart(&mut self) -> Result<(), Error> {
+    pub(crate) fn restart(&mut self) -> Result<(), Error> {
         if self.check() {
             return Err(Error::Failed(format!("{} is already running", self.info.name)));
         }
@@ -66,7 +66,7 @@ impl ChildProcess {
 
     /// Whether the process is running. When it has ended, this is reported once, with the end of
     /// its log.
-    pub(super) fn check(&mut self) -> bool {
+    pub(crate) fn check(&mut self) -> bool {
         if self.ended {
             return false;
         }
@@ -128,7 +128,7 @@ fn spawn(binary: &Path, name: &str, log: &Path, args: &[String]) -> Result<(Chil
 
 /// Stops the gateways first. Then the stores, in parallel, so that they can transfer leaderships
 /// and report to the schedulers; then the schedulers.
-pub(super) async fn stop_all(processes: &mut [ChildProcess]) {
+pub(crate) async fn stop_all(processes: &mut [ChildProcess]) {
     for kind in ["etcd", "store", "scheduler"] {
         let group: Vec<&mut ChildProcess> =
             processes.iter_mut().filter(|process| process.info.name.starts_with(kind)).collect();
@@ -140,7 +140,7 @@ pub(super) async fn stop_all(processes: &mut [ChildProcess]) {
 }
 
 /// Ends the processes at once, for a cluster whose data are deleted next.
-pub(super) async fn kill_all(processes: &mut [ChildProcess]) {
+pub(crate) async fn kill_all(processes: &mut [ChildProcess]) {
     for process in processes {
         // An error means that it has already ended.
         let _ = process.child.kill().await;

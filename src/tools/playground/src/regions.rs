@@ -7,13 +7,12 @@ use std::time::Duration;
 
 use admin::{Admin, setting};
 use bytes::Bytes;
+use node::{Error, Notify};
 use proto::codec::boundary_at_or_below;
 use proto::flotillapb::ListRegionsRequest;
 use proto::flotillapb::add_operator_request::{Split, Wish as OperatorRequest};
 use proto::metapb::Region;
 use security::Security;
-
-use crate::error::{Error, Notify};
 
 /// Boundaries of one split request: each request becomes one log entry.
 const BOUNDARIES_PER_REQUEST: usize = 64;
@@ -24,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MERGE_SIZE_DIVISOR: u64 = 8;
 
 /// Lowers the merge threshold to match a maximum region size.
-pub(super) async fn lower_merge_size(
+pub(crate) async fn lower_merge_size(
     endpoints: &[String],
     security: &Security,
     max_bytes: u64,
@@ -35,7 +34,7 @@ pub(super) async fn lower_merge_size(
 }
 
 /// Splits the regions at these keys. Existing boundaries are kept.
-pub(super) async fn split_at(
+pub(crate) async fn split_at(
     endpoints: &[String],
     security: &Security,
     keys: &[Bytes],

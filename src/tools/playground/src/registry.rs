@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use node::Error;
 use serde::{Deserialize, Serialize};
 
 use crate::dirs;
-use crate::error::Error;
 
 /// A running playground.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,19 +49,19 @@ pub struct ProcessInfo {
 
 impl ProcessInfo {
     /// Sends a signal, and returns whether the process has received it.
-    pub(super) fn signal(&self, signal: impl Into<Option<Signal>>) -> bool {
+    pub(crate) fn signal(&self, signal: impl Into<Option<Signal>>) -> bool {
         // The ids up to 0 stand for groups of processes.
         i32::try_from(self.pid).is_ok_and(|pid| pid > 0 && kill(Pid::from_raw(pid), signal).is_ok())
     }
 
-    pub(super) fn exists(&self) -> bool {
+    pub(crate) fn exists(&self) -> bool {
         self.signal(None)
     }
 }
 
 /// A file in the state directory that is removed when this value is dropped.
 #[derive(Debug)]
-pub(super) struct Registration(pub(super) PathBuf);
+pub(crate) struct Registration(pub(crate) PathBuf);
 
 impl Drop for Registration {
     fn drop(&mut self) {
@@ -71,7 +71,7 @@ impl Drop for Registration {
 
 /// Writes the file of this playground, at its start and after a process was restarted. Returns the
 /// path, or `None` without a home directory.
-pub(super) fn write(running: &RunningPlayground) -> Result<Option<PathBuf>, Error> {
+pub(crate) fn write(running: &RunningPlayground) -> Result<Option<PathBuf>, Error> {
     let Some(dir) = dir() else { return Ok(None) };
     std::fs::create_dir_all(&dir).map_err(Error::file(&dir))?;
     let path = dir.join(format!("{}.json", running.pid));
@@ -90,7 +90,7 @@ pub(super) fn write(running: &RunningPlayground) -> Result<Option<PathBuf>, Erro
 
 /// The socket on which a playground listens for `playground start`. `None` without a home
 /// directory.
-pub(super) fn socket_path(pid: i32) -> Option<PathBuf> {
+pub(crate) fn socket_path(pid: i32) -> Option<PathBuf> {
     Some(dir()?.join(format!("{pid}.sock")))
 }
 
@@ -145,7 +145,7 @@ pub fn restarts() -> doctor::Restarts {
 }
 
 /// Adds a directory to [`data_dirs`]. If that fails, `playground ls` does not list it.
-pub(super) fn add_data_dir(path: &Path) {
+pub(crate) fn add_data_dir(path: &Path) {
     let (Some(dir), Ok(path)) = (dir(), path.canonicalize()) else { return };
     if data_dirs().contains(&path) || std::fs::create_dir_all(&dir).is_err() {
         return;
@@ -159,14 +159,14 @@ pub(super) fn add_data_dir(path: &Path) {
 }
 
 /// Removes a directory from [`data_dirs`].
-pub(super) fn remove_data_dir(path: &Path) {
+pub(crate) fn remove_data_dir(path: &Path) {
     if let Ok(path) = path.canonicalize() {
         retain_data_dirs(|known| known != path);
     }
 }
 
 /// The data directories of running and stopped playgrounds.
-pub(super) fn data_dirs() -> Vec<PathBuf> {
+pub(crate) fn data_dirs() -> Vec<PathBuf> {
     retain_data_dirs(Path::exists)
 }
 

@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use admin::text::counted;
+use node::certificates::{self, ACCESS_FILE, DEFAULT_DAYS, HOLDERS};
+use node::{Error, Notify};
 
 use super::data_dir::CERTIFICATES;
 use super::options::{Counts, Options, Settings};
 use super::ports::Ports;
 use super::processes::ChildProcess;
-use crate::certificates::{self, ACCESS_FILE, DEFAULT_DAYS, HOLDERS};
-use crate::error::{Error, Notify};
 
 /// The peers of a dead store are recreated on other stores after this time. Much shorter than the
 /// default for production, so that users can watch it.
@@ -20,12 +20,12 @@ const MAX_STORE_DOWN_MS: u64 = 60_000;
 const RESERVE_DISK_BYTES: u64 = 32 << 20;
 
 /// The addresses of the schedulers.
-pub(super) fn endpoints(ports: &Ports) -> Vec<String> {
+pub(crate) fn endpoints(ports: &Ports) -> Vec<String> {
     ports.schedulers.iter().map(|port| format!("127.0.0.1:{port}")).collect()
 }
 
 /// The addresses of the gateways.
-pub(super) fn gateways(ports: &Ports) -> Vec<String> {
+pub(crate) fn gateways(ports: &Ports) -> Vec<String> {
     ports.gateways.iter().map(|port| format!("127.0.0.1:{port}")).collect()
 }
 
@@ -33,7 +33,7 @@ pub(super) fn gateways(ports: &Ports) -> Vec<String> {
 /// cluster is continued: with the same schedulers, because the playground does not change their
 /// group, and with at least the same stores, because each may be needed for a majority.
 /// Additional stores join the cluster.
-pub(super) fn process_counts(requested: Counts, data_dir: &Path, notify: Notify) -> Counts {
+pub(crate) fn process_counts(requested: Counts, data_dir: &Path, notify: Notify) -> Counts {
     let existing = |name: &str| {
         (1_u16..).take_while(|n| data_dir.join(format!("{name}-{n}")).is_dir()).count()
     };
@@ -66,7 +66,7 @@ pub(super) fn process_counts(requested: Counts, data_dir: &Path, notify: Notify)
 }
 
 /// The names in the data directory that [`start_all`] uses.
-pub(super) fn entries(options: &Options, counts: Counts) -> Vec<String> {
+pub(crate) fn entries(options: &Options, counts: Counts) -> Vec<String> {
     let names = |kind: &'static str, count| (1..=count).map(move |n| format!("{kind}-{n}"));
     let processes = names("scheduler", counts.schedulers).chain(names("store", counts.stores));
     let certificates = options.tls.then(|| CERTIFICATES.to_owned());
@@ -76,7 +76,7 @@ pub(super) fn entries(options: &Options, counts: Counts) -> Vec<String> {
 }
 
 /// Starts all processes.
-pub(super) fn start_all(
+pub(crate) fn start_all(
     options: &Options,
     ports: &Ports,
     data_dir: &Path,
@@ -177,7 +177,7 @@ fn store_settings(options: &Options, ports: &Ports) -> Settings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::playground::Location;
+    use crate::Location;
 
     #[test]
     fn user_settings_override_defaults() {

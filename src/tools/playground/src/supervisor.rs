@@ -1,11 +1,11 @@
 //! Watches the processes of a ready playground, and keeps its entry in the registry up to date.
 
+use node::{Error, Notify};
 use tokio::sync::mpsc;
 
 use super::control::{self, StartRequest};
 use super::processes::{CHECK_INTERVAL, ChildProcess};
 use super::registry::{self, Registration, RunningPlayground};
-use crate::error::{Error, Notify};
 
 /// A playground that other commands can find. Dropping this removes it from the registry.
 pub struct Supervisor<'a> {
@@ -18,7 +18,7 @@ pub struct Supervisor<'a> {
 }
 
 impl Supervisor<'_> {
-    pub(super) fn register(
+    pub(crate) fn register(
         running: RunningPlayground,
         processes: &mut [ChildProcess],
         notify: Notify,

@@ -83,7 +83,7 @@ pub(super) async fn run(
 async fn start_step<T>(
     mut step: impl AsyncFnMut() -> Result<T, Failure>,
     may_wait: bool,
-    stop: impl Future<Output = Result<&'static str, launch::Error>>,
+    stop: impl Future<Output = Result<&'static str, node::Error>>,
 ) -> Result<Option<T>, Failure> {
     let attempts = async { if may_wait { repeat_during_outage(step).await } else { step().await } };
     tokio::select! {
