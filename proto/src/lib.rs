@@ -26,6 +26,7 @@
 
 pub mod barriers;
 pub mod boundary;
+pub mod catch_ups;
 pub mod cause;
 #[doc(hidden)]
 pub mod chain;

@@ -203,6 +203,7 @@ impl Scheduler {
             scheduler.plan_first_regions(&serving, &mut change);
         }
         scheduler.timestamps.extend(now_ms, &mut change).map_err(OpenError::Clock)?;
+        scheduler.record_first_catch_up(now_ms, &mut change);
         Ok((scheduler, change))
     }
 

@@ -15,8 +15,9 @@
 //!
 //! Timestamps local to a data centre (`dc_location`) and suffix bits are not implemented.
 
+use proto::flotillapb::{CatchUp, Registrations};
 use proto::limits::{LOGICAL_BITS, TSO_COUNT_MAX};
-use proto::pdpb;
+use proto::{catch_ups, pdpb};
 
 use super::error::Error;
 use super::record::{Change, Record};
@@ -88,24 +89,13 @@ struct ForwardClock {
     seen_ms: u64,
     /// The time in half milliseconds.
     time_halves: u64,
-    /// The first reading since the time was last put ahead.
-    catch_up_start: Option<CatchUpStart>,
-}
-
-/// From this reading on, timestamps advance at half speed until the clock has caught up.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct CatchUpStart {
-    pub(super) wall_ms: u64,
-    pub(super) timestamp_ms: u64,
 }
 
 impl ForwardClock {
     fn observe(&mut self, now_ms: u64) -> u64 {
         self.time_halves = self.halves_at(now_ms);
         self.seen_ms = now_ms;
-        let timestamp_ms = self.time_halves / 2;
-        self.catch_up_start.get_or_insert(CatchUpStart { wall_ms: now_ms, timestamp_ms });
-        timestamp_ms
+        self.time_halves / 2
     }
 
     /// The time for a reading of the caller's clock, in half milliseconds.
@@ -117,10 +107,7 @@ impl ForwardClock {
     }
 
     fn at_least(&mut self, time_ms: u64) {
-        if time_ms * 2 > self.time_halves {
-            self.time_halves = time_ms * 2;
-            self.catch_up_start = None;
-        }
+        self.time_halves = self.time_halves.max(time_ms * 2);
     }
 }
 
@@ -215,10 +202,10 @@ impl TimestampOracle {
         self.clock.halves_at(now_ms) / 2
     }
 
-    /// The start of the last catch-up of this leader, which may have ended.
-    pub(super) fn catch_up_start(&self, now_ms: u64) -> CatchUpStart {
-        let now = CatchUpStart { wall_ms: now_ms, timestamp_ms: self.time_ms(now_ms) };
-        self.clock.catch_up_start.unwrap_or(now)
+    /// Records that timestamps have left their course, if they have. Returns whether they have.
+    pub(super) fn record_catch_up(&self, now_ms: u64, record: &mut Registrations) -> bool {
+        let reading = CatchUp { wall_ms: now_ms, timestamp_ms: self.time_ms(now_ms) };
+        catch_ups::record(&mut record.catch_ups, reading)
     }
 
     /// Sets the limit ahead of the current time.

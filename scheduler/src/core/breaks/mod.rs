@@ -72,15 +72,12 @@ impl Scheduler {
         }
         let mut change = Change::default();
         self.write_draft(&mut draft, &mut change)?;
-        let catch_up = self.timestamps.catch_up_start(now_ms);
         let response = HistoryResponse {
             header: None,
             breaks: Some(draft.breaks),
             registrations: Some(draft.registrations),
             timestamp_ms: self.timestamps.time_ms(now_ms),
             wall_ms: now_ms,
-            catch_up_timestamp_ms: catch_up.timestamp_ms,
-            catch_up_wall_ms: catch_up.wall_ms,
         };
         Ok((change, response))
     }
@@ -90,7 +87,8 @@ impl Scheduler {
         &self.breaks
     }
 
-    /// Closes the breaks that end by themselves, and drops the gateways that have fallen silent.
+    /// Closes the breaks that end by themselves, drops the gateways that have fallen silent, and
+    /// records a catch-up of the timestamps.
     pub(super) fn maintain_history(
         &mut self,
         now_ms: u64,
@@ -102,7 +100,17 @@ impl Scheduler {
         let mut draft = self.draft(now_ms);
         self.close_finished(&mut draft);
         self.gateway_contacts.drop_silent(&mut draft.registrations, self.time.at(now_ms));
+        self.timestamps.record_catch_up(now_ms, &mut draft.registrations);
         self.write_draft(&mut draft, change)
+    }
+
+    /// Records the catch-up of a new leader together with its first window of timestamps. The
+    /// revision stays, so that a later record in a store's checkpoint still wins.
+    pub(super) fn record_first_catch_up(&self, now_ms: u64, change: &mut Change) {
+        let mut registrations = self.registrations.clone();
+        if self.timestamps.record_catch_up(now_ms, &mut registrations) {
+            change.put(Record::Registrations(registrations));
+        }
     }
 
     /// Drops the gateways at the addresses of nodes that have left the cluster.

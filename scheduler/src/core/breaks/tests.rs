@@ -10,6 +10,7 @@ use proto::flotillapb::{
     InventoryResponse,
 };
 use proto::kvrpcpb::KeyRange;
+use proto::limits::LOGICAL_BITS;
 
 use super::gateways::{PREFIXES_MAX, RUNNING_MS};
 use super::merge::{CLOSED_MAX, EXACT};
@@ -498,4 +499,28 @@ fn a_replaced_follower_does_not_make_the_cluster_look_copied_back() {
     let resumed = BackupRegistration { read: paused.read, ..leader.backup(7) };
     leader.report_backup(&resumed, paused.read);
     assert_eq!(leader.core.registrations.backups[0].read, successor.read);
+}
+
+#[test]
+fn a_wall_time_finds_the_timestamps_of_earlier_leaders() {
+    let mut leader = Leader::with_stores();
+    let mut handed_out = Vec::new();
+    for term in 2..5 {
+        let reports = [1, 2, 3].map(|store| leader.report(store));
+        leader = Leader::start(&leader.records, term, leader.now_ms + 100);
+        for report in &reports {
+            assert!(!leader.merge(report), "the records are current");
+        }
+        for _ in 0..20 {
+            leader.pass(400);
+            handed_out.push((leader.now_ms, leader.timestamp().unwrap() >> LOGICAL_BITS));
+        }
+    }
+    assert!(handed_out[0].1 > handed_out[0].0 + 1000, "a new leader is ahead");
+    let (_, history) = leader.core.history(&HistoryRequest::default(), leader.now_ms).unwrap();
+    let catch_ups = history.registrations.unwrap().catch_ups;
+    assert_eq!(catch_ups.len(), 3);
+    for (wall_ms, timestamp_ms) in handed_out {
+        assert_eq!(proto::catch_ups::timestamp_ms_at(&catch_ups, wall_ms), Some(timestamp_ms));
+    }
 }

@@ -3,13 +3,10 @@
 use std::time::Duration;
 
 use client::core::txn::{LOGICAL_BITS, physical_ms};
+use proto::catch_ups::{CLOCK_ERROR_MS, timestamp_ms_at};
 use proto::flotillapb::HistoryResponse;
 
 use crate::text;
-
-/// Clocks that differ by more than this disagree. A new leader of the schedulers puts timestamps
-/// ahead by less.
-const CLOCK_ERROR_MS: u64 = 5_000;
 
 /// A timestamp argument. Relative ones are resolved by [`TimestampArg::timestamp`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +58,12 @@ impl TimestampArg {
             let lead = text::duration(lead_ms);
             return Err(format!("a wrong clock has put the timestamps {lead} ahead, {advice}"));
         }
-        TimestampArg::Millisecond(timestamp_ms_at(history, wall_ms)).timestamp(now)
+        let catch_ups = history.registrations.as_ref().map_or(&[][..], |record| &record.catch_ups);
+        let timestamp_ms = timestamp_ms_at(catch_ups, wall_ms).ok_or_else(|| {
+            format!("a wrong clock, a recovery or many elections have moved timestamps, {advice}")
+        })?;
+        TimestampArg::Millisecond(timestamp_ms.min(history.timestamp_ms).max(wall_ms))
+            .timestamp(now)
     }
 
     fn before(ms: u64, age: Duration) -> u64 {
@@ -91,15 +93,10 @@ impl TimestampArg {
     }
 }
 
-/// The time that timestamps had at a wall time. They are ahead for a while after a new leader.
-fn timestamp_ms_at(history: &HistoryResponse, wall_ms: u64) -> u64 {
-    let Some(elapsed_ms) = wall_ms.checked_sub(history.catch_up_wall_ms) else { return wall_ms };
-    let ahead_ms = history.catch_up_timestamp_ms.saturating_add(elapsed_ms / 2);
-    ahead_ms.min(history.timestamp_ms).max(wall_ms)
-}
-
 #[cfg(test)]
 mod tests {
+    use proto::flotillapb::{CatchUp, Registrations};
+
     use super::*;
 
     const NOON: u64 = 1_800_000_000_000;
@@ -122,9 +119,9 @@ mod tests {
 
     #[test]
     fn a_time_within_a_catch_up_gets_the_timestamp_that_was_handed_out_then() {
+        let catch_ups = vec![CatchUp { wall_ms: NOON - 10_000, timestamp_ms: NOON - 7_000 }];
         let history = HistoryResponse {
-            catch_up_wall_ms: NOON - 10_000,
-            catch_up_timestamp_ms: NOON - 7_000,
+            registrations: Some(Registrations { catch_ups, ..Registrations::default() }),
             timestamp_ms: NOON,
             wall_ms: NOON,
             ..HistoryResponse::default()
