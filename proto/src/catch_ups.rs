@@ -52,7 +52,10 @@ mod tests {
     fn recorded(readings: impl IntoIterator<Item = (u64, u64)>) -> Vec<CatchUp> {
         let mut catch_ups = Vec::new();
         for (wall, timestamp) in readings {
-            record(&mut catch_ups, CatchUp { wall_ms: wall * 1000, timestamp_ms: timestamp * 1000 });
+            record(
+                &mut catch_ups,
+                CatchUp { wall_ms: wall * 1000, timestamp_ms: timestamp * 1000 },
+            );
         }
         catch_ups
     }

@@ -351,6 +351,7 @@ impl Applier {
             state_hash,
             gc_safe_point,
             merging,
+            term_starts: apply.term_starts.clone(),
         };
         Ok(Some(SnapshotReady { region, to, meta, summary: Box::new(summary), engine }))
     }

@@ -25,6 +25,9 @@ use crate::reply::Reply;
 use crate::session::Session;
 use crate::summary::{AppliedRegion, ScanMark, Summarizer};
 
+/// A region remembers where this many terms began.
+const TERM_STARTS_MAX: usize = 16;
+
 /// What execution needs beside the region.
 pub(super) struct Context<'a> {
     /// The engine, which holds all changes before those of `batch`.
@@ -120,6 +123,8 @@ pub(super) struct RegionApply {
     /// The damage of this peer's data, if any is known.
     pub(super) damage: Option<Damage>,
     pub(super) state: ApplyState,
+    /// For the last terms, the first entry that is known to have each. It is not stored.
+    pub(super) term_starts: Vec<(Term, LogIndex)>,
     pub(super) sessions: Sessions,
     pub(super) summarizer: Summarizer,
     /// The merge of which the region is the source, if any.
@@ -152,6 +157,7 @@ impl RegionApply {
             snapshot_epoch: None,
             damage: None,
             state,
+            term_starts: vec![(state.truncated_term, state.truncated_index)],
             sessions,
             summarizer,
             merging: None,
@@ -269,12 +275,20 @@ impl RegionApply {
                 hash.number(self.epoch().conf_ver);
             }
         }
+        self.note_term(term, index);
         self.state.applied_index = index;
         self.state.applied_term = term;
         if !(frozen && self.merging.is_some()) {
             self.state.state_hash = hash.0;
         }
         Ok(created)
+    }
+
+    fn note_term(&mut self, term: Term, index: LogIndex) {
+        if self.term_starts.last().is_none_or(|(last, _)| *last < term) {
+            self.term_starts.drain(..self.term_starts.len().saturating_sub(TERM_STARTS_MAX - 1));
+            self.term_starts.push((term, index));
+        }
     }
 
     fn write(

@@ -326,4 +326,6 @@ pub struct SnapshotMeta {
     pub gc_safe_point: u64,
     /// The merge for which the entry at `index` has frozen the region, if it has.
     pub merging: Option<MergeState>,
+    /// For some of the last terms, the lowest index that the sender knows to have that term.
+    pub term_starts: Vec<(Term, LogIndex)>,
 }

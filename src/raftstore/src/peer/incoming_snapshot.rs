@@ -22,7 +22,7 @@ use super::apply::ApplyProgress;
 use super::log_gc::LogGc;
 use super::storage::LogStart;
 use super::{Context, Peer};
-use crate::apply::{ApplyState, ApplyTask};
+use crate::apply::{ApplyState, ApplyTask, SnapshotMeta};
 use crate::ready::ReadyBuilder;
 use crate::snapshot::{self, MergedAway, ReceivedSnapshot, SnapshotInstall};
 
@@ -211,7 +211,8 @@ impl Peer {
         if !self.snapshot.is_none() || self.is_recording_damage() {
             return Err((SnapshotRefusal::Busy, file));
         }
-        if let Err(refusal) = self.check_snapshot(&message) {
+        let checked = self.check_snapshot(&message);
+        if let Err(refusal) = checked.and_then(|meta| self.check_history(&meta)) {
             return Err((refusal, file));
         }
         self.snapshot.received = Some(Box::new(Received { file, merged }));
@@ -223,7 +224,7 @@ impl Peer {
 
     /// Compares the snapshot's description with its message and with this peer, before Raft sees
     /// it.
-    fn check_snapshot(&self, message: &raft::Message) -> Result<(), SnapshotRefusal> {
+    fn check_snapshot(&self, message: &raft::Message) -> Result<SnapshotMeta, SnapshotRefusal> {
         let MessageBody::Snapshot(snapshot) = &message.body else {
             return Err(SnapshotRefusal::NotASnapshot);
         };
@@ -243,13 +244,21 @@ impl Peer {
             return mismatch("this peer is not a member");
         }
         if !self.is_initialized() {
-            return Ok(());
+            return Ok(meta);
         }
         let [old, new] = [self.region(), &meta.region].map(|r| r.region_epoch.unwrap_or_default());
         if new.version < old.version || new.conf_ver < old.conf_ver {
             return mismatch("epoch is older");
         }
-        Ok(())
+        Ok(meta)
+    }
+
+    /// Refuses a snapshot that would erase committed entries which its sender lacks.
+    fn check_history(&mut self, meta: &SnapshotMeta) -> Result<(), SnapshotRefusal> {
+        match self.notice_divergence(&meta.term_starts) {
+            true => Err(SnapshotRefusal::Mismatch("entries committed here")),
+            false => Ok(()),
+        }
     }
 
     /// Raft has accepted the snapshot, which replaces its log.
@@ -360,6 +369,7 @@ mod tests {
             state_hash: 0,
             gc_safe_point: 0,
             merging: None,
+            term_starts: Vec::new(),
         };
         let id = SnapshotFileId { region: 7.into(), term, index, number: 0 };
         let file = ReceivedSnapshot { id, pairs: 0, content_bytes: 0, crc32: 0 };

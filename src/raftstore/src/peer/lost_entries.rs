@@ -8,15 +8,16 @@
 //! by a peer with another id.
 //!
 //! If such a peer votes before it learns this, a leader without those entries may be elected. A
-//! peer that has committed them then gets appends that contradict its log: it has *diverged*. It
-//! takes no part either, but it is not replaced, because it may hold the only copy of acknowledged
-//! writes. Both cases have one record: its index is beyond the log in the first, and within the
-//! log in the second.
+//! peer that has committed them then gets appends or a snapshot that contradict its log: it has
+//! *diverged*. It takes no part either, but it is not replaced, because it may hold the only copy
+//! of acknowledged writes. Both cases have one record: its index is beyond the log in the first,
+//! and within the log in the second.
 //!
-//! A single message may be faulty, so the messages of a whole election timeout must agree.
+//! A single message may be faulty, so the messages of a whole election timeout must agree. A
+//! snapshot is believed at once, because it would erase the entries in question.
 
 use engine::{Cf, Engine};
-use raft::{Append, LogIndex, MessageError};
+use raft::{Append, LogIndex, MessageError, Term};
 
 use super::{Context, Peer};
 use crate::keys::Key;
@@ -117,6 +118,20 @@ impl Peer {
         let (index, term) = positions.take_while(|(index, _)| *index <= commit).last()?;
         let commit_term = self.raft.log().term(commit).ok()?;
         (term > commit_term || (index == commit && term != commit_term)).then_some(index)
+    }
+
+    /// Compares the committed entries of a snapshot's sender with those committed here. Returns
+    /// whether this peer has diverged: a later term had begun there before its last one.
+    pub(super) fn notice_divergence(&mut self, term_starts: &[(Term, LogIndex)]) -> bool {
+        let commit = self.raft.commit_index();
+        let Ok(commit_term) = self.raft.log().term(commit) else { return false };
+        let has_diverged = self.is_initialized()
+            && term_starts.iter().any(|(term, start)| *start <= commit && *term > commit_term);
+        if has_diverged && self.lost_entries().is_none() {
+            let lost = LostEntries { since_tick: 0, commit, is_certain: true, is_recorded: false };
+            self.lost_entries = Some(Box::new(lost));
+        }
+        has_diverged
     }
 
     fn suspects_divergence(&self) -> bool {

@@ -193,6 +193,7 @@ mod tests {
             state_hash: 0,
             gc_safe_point: 0,
             merging: None,
+            term_starts: Vec::new(),
         };
         let engine = Arc::new(MemEngine::new()).snapshot();
         SnapshotReady { region: 2.into(), to: TO, meta, summary: Default::default(), engine }

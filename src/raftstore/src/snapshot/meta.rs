@@ -63,6 +63,7 @@ pub(super) fn to_wire(
         merging: meta.merging.as_ref().map(MergeState::to_wire),
         state_hash: meta.state_hash,
         gc_safe_point: meta.gc_safe_point,
+        term_starts: meta.term_starts.iter().map(|(term, index)| (term.0, index.0)).collect(),
     }
 }
 
@@ -93,6 +94,7 @@ pub(super) fn from_wire(wire: flotillapb::SnapshotMeta) -> Result<SnapshotMeta, 
     let merging = wire.merging.map(|merging| {
         MergeState::from_wire(merging).filter(is_possible).ok_or(MetaError::Impossible("merging"))
     });
+    let term_starts = wire.term_starts.iter().map(|(term, index)| (Term(*term), LogIndex(*index)));
     Ok(SnapshotMeta {
         index: LogIndex(wire.index),
         term: Term(wire.term),
@@ -101,6 +103,7 @@ pub(super) fn from_wire(wire: flotillapb::SnapshotMeta) -> Result<SnapshotMeta, 
         state_hash: wire.state_hash,
         gc_safe_point: wire.gc_safe_point,
         merging: merging.transpose()?,
+        term_starts: term_starts.collect(),
     })
 }
 
@@ -130,6 +133,7 @@ mod tests {
             state_hash: 0xfeed,
             gc_safe_point: 77,
             merging: None,
+            term_starts: vec![(Term(6), LogIndex(40)), (Term(7), LogIndex(80))],
         }
     }
 

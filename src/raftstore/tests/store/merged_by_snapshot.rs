@@ -61,6 +61,7 @@ fn receive_snapshot(cluster: &mut Cluster, end: Bytes, version: u64) {
         state_hash: 7,
         gc_safe_point: 0,
         merging: None,
+        term_starts: Vec::new(),
     };
     let from = *region.peers.iter().find(|peer| peer.id != here.peer.id).unwrap();
     let leader = here.raft.leader.filter(|leader| leader.0 != here.peer.id);

@@ -6,6 +6,7 @@ use raftstore::{RegionFilter, StoreMsg};
 
 use super::cluster::{Cluster, put};
 use super::members::ID;
+use super::snapshots::small_log;
 
 /// Store 3 has acknowledged 20 entries that it does not have any more.
 fn with_older_disk() -> Cluster {
@@ -91,9 +92,13 @@ fn its_peer_is_reported_for_replacement_and_a_new_one_follows() {
 
 #[test]
 fn a_peer_with_entries_that_a_later_leader_lacks_says_so_and_keeps_them() {
-    // The log of the later leader is shorter than that of store 1, or longer.
-    for later_writes in [0, 20] {
-        let mut cluster = Cluster::led_by(1);
+    // The log of the later leader is shorter than that of store 1, or longer, or compacted.
+    for later_writes in [0, 20, 200] {
+        let mut cluster = Cluster::led_by_with(1, |config| {
+            if later_writes == 200 {
+                small_log(config);
+            }
+        });
         let older = cluster.node(2).engine.clone_durable();
         cluster.crash(3);
         for number in 0..5 {
@@ -109,6 +114,12 @@ fn a_peer_with_entries_that_a_later_leader_lacks_says_so_and_keeps_them() {
         let leader = cluster.leader_of(ID).expect("stores 2 and 3 are a majority");
         for _ in 0..later_writes {
             cluster.put(leader, "later", "v");
+        }
+        if later_writes == 200 {
+            cluster.move_lead(5 - leader);
+            cluster.tick(30);
+            let first_index = cluster.status(5 - leader).raft.first_index;
+            assert!(first_index > cluster.status(1).raft.last_index, "store 1 needs a snapshot");
         }
         cluster.blocked_links.clear();
         cluster.tick(100);

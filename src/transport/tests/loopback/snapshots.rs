@@ -53,6 +53,7 @@ fn snapshot() -> SnapshotSend {
         state_hash: 1,
         gc_safe_point: 0,
         merging: None,
+        term_starts: Vec::new(),
     };
     let metadata = eraftpb::SnapshotMetadata { index: 90, term: 7, ..Default::default() };
     let data = encode_meta(&meta);

@@ -46,6 +46,7 @@ fn meta() -> SnapshotMeta {
         state_hash: HASH,
         gc_safe_point: SAFE_POINT,
         merging: None,
+        term_starts: Vec::new(),
     }
 }
 
