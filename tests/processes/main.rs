@@ -17,7 +17,6 @@ mod crash;
 mod database;
 mod disks;
 mod doctor;
-mod earlier_gateways;
 mod events;
 mod gateway_guard;
 mod gc;

@@ -10,7 +10,6 @@ use client::{
 };
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use proto::cluster_version::UNREPORTED;
 use proto::flotillapb::HistoryBreaks;
 use tokio::sync::RwLock;
 use tokio::time::Instant;
@@ -183,10 +182,6 @@ impl Store for Cluster {
 
     fn cluster_id(&self) -> u64 {
         self.client.cluster_id()
-    }
-
-    fn admits_previous_release(&self) -> bool {
-        self.client.cluster_version().is_none_or(|version| version <= UNREPORTED)
     }
 
     fn now(&self) -> Duration {

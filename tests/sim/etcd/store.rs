@@ -430,10 +430,6 @@ impl Store for Connection {
         lock(&self.cluster.state).cluster_id
     }
 
-    fn admits_previous_release(&self) -> bool {
-        false
-    }
-
     fn has_space(&self, _: u64) -> BoxFuture<'_, Result<bool>> {
         Box::pin(self.request(self.distances.store, |state| Ok(state.needed_space == Space::Free)))
     }

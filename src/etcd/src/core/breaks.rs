@@ -88,10 +88,6 @@ impl CheckedStore {
         self.store.cluster_id()
     }
 
-    pub(crate) fn admits_previous_release(&self) -> bool {
-        self.store.admits_previous_release()
-    }
-
     pub(crate) async fn has_space(&self, timestamp: u64) -> Result<bool> {
         self.store.has_space(timestamp).await
     }

@@ -102,10 +102,6 @@ pub(crate) fn turn(slot: usize) -> Bytes {
     format!("l/turn/{slot}").into()
 }
 
-pub(crate) fn announcements() -> (Bytes, Bytes) {
-    all('m')
-}
-
 pub(crate) fn unreadable(key: &[u8]) -> Bytes {
     [b"x/", &key[..key.len().min(KEY_BYTES_MAX)]].concat().into()
 }

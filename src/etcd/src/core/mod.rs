@@ -60,7 +60,7 @@ pub use self::export::Export;
 pub use self::gateway::Gateway;
 pub use self::identity::Identity;
 pub use self::inspection::{EARLY_COMMIT_MAX, KeySearch, record_time};
-pub(crate) use self::keys::{LOG_END, announcements, successor};
+pub(crate) use self::keys::{LOG_END, successor};
 pub use self::keys::{log_around, log_of};
 pub use self::kv::range::RangeReader;
 pub(crate) use self::kv::request::check_imported;

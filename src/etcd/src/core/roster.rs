@@ -110,16 +110,24 @@ pub(crate) struct Roster {
     /// The addresses of the last members that were removed.
     #[prost(string, repeated, tag = 2)]
     removed: Vec<String>,
-    /// The newest format that each registered gateway knows, by the id of its address. Gateways of
-    /// version 0.1.4 read it.
+    /// See [`Roster::declare_format`]. The keys are the ids of the gateways' addresses.
     #[prost(btree_map = "fixed64, uint32", tag = 3)]
-    pub(crate) formats: BTreeMap<u64, u32>,
+    formats: BTreeMap<u64, u32>,
     /// The first node with etcd's flags sets this.
     #[prost(message, optional, tag = 4)]
     pub(crate) initial: Option<InitialCluster>,
 }
 
 impl Roster {
+    /// A gateway of release 0.1.5 does not start beside a running one that has not declared at
+    /// least format 3 here. Nothing else reads the declarations.
+    pub(crate) fn declare_format(&mut self, own: &str, running: &[String]) {
+        if !self.formats.contains_key(&id_of(own)) {
+            self.formats.retain(|id, _| running.iter().any(|name| id_of(name) == *id));
+            self.formats.insert(id_of(own), 3);
+        }
+    }
+
     /// Decides whether an empty node with etcd's flags may join at this address.
     ///
     /// etcd ignores the token of an added member, so many tools leave it out. Only two given
@@ -151,13 +159,7 @@ impl Roster {
         &self.removed
     }
 
-    /// The addresses of the members that are nodes.
-    pub(crate) fn nodes(&self) -> Vec<String> {
-        let nodes = self.entries.iter().filter(|entry| entry.is_node);
-        nodes.map(|entry| entry.address.clone()).collect()
-    }
-
-    pub(crate) fn is_full(&self) -> bool {
+    fn is_full(&self) -> bool {
         self.entries.len() >= MEMBERS_MAX
     }
 

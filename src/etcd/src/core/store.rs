@@ -80,9 +80,6 @@ pub trait Store: Send + Sync {
 
     fn cluster_id(&self) -> u64;
 
-    /// Whether gateways of version 0.1.4 may run, now or after a downgrade.
-    fn admits_previous_release(&self) -> bool;
-
     /// Whether the stores accept new data. It writes nothing, and takes any timestamp at which
     /// nothing is committed.
     fn has_space(&self, timestamp: u64) -> BoxFuture<'_, Result<bool>>;

@@ -29,8 +29,6 @@ pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
 pub(super) struct Known {
     /// The names under which the running gateways have registered.
     pub(super) running: Vec<String>,
-    /// The names of the gateways that have stopped reporting, and have not left.
-    pub(super) silent: Vec<String>,
     pub(super) presence: Presence,
     pub(super) roster: Roster,
     pub(super) requires_login: bool,
@@ -161,7 +159,6 @@ impl Registration {
         let mut known = self.known.lock();
         known.presence.update(members, self.started.elapsed());
         known.running = registered.running;
-        known.silent = registered.silent;
         known.stored = registered.roster.unwrap_or_default();
         known.requires_login = known.stored.requires_login;
         // The running gateways enter an unreadable roster anew.

@@ -2,15 +2,13 @@
 //!
 //! Each of its `ports` has a `router`. `service` has what all calls share, `memory` the budget, and
 //! `encoding` the frames of watches. The `heartbeat` registers the gateway, `members` changes the
-//! roster, and `auth` checks passwords. `previous_release` serves gateways of version 0.1.4, and
-//! `earlier_releases` detects older ones. Without a majority, a `snapshot` reads the node's own
+//! roster, and `auth` checks passwords. Without a majority, a `snapshot` reads the node's own
 //! `replicas`. The other modules translate the calls of one service for the core.
 
 mod auth;
 mod call_metrics;
 mod cluster;
 mod config;
-mod earlier_releases;
 mod elections;
 mod encoding;
 mod heartbeat;
@@ -24,7 +22,6 @@ mod members;
 mod memory;
 mod pages;
 mod ports;
-mod previous_release;
 mod replicas;
 mod router;
 mod safe_point;
@@ -49,7 +46,6 @@ use tokio::sync::watch::Sender;
 use tokio::task::JoinSet;
 
 pub use self::config::{Config, REQUEST_BYTES_MAX};
-use self::earlier_releases::EarlierGateways;
 use self::heartbeat::{Heartbeat, Registration};
 use self::link::GrpcNetwork;
 pub use self::login_state::LoginState;
@@ -286,7 +282,7 @@ async fn open(
     }
 }
 
-/// Opens the core of a registered gateway, unless one runs beside it that is too old.
+/// Opens the core of a registered gateway.
 async fn open_core(
     client: &Client,
     registration: &Registration,
@@ -294,28 +290,10 @@ async fn open_core(
     limits: Limits,
     at: SocketAddr,
 ) -> Result<(Gateway, BoxFuture<'static, ()>), OpenError> {
-    // This comes first, so that gateways which start together do not take each other for old ones.
-    let can_declare = match registration.declare_format().await {
-        Err(Error::Cluster(error)) if error.is_retryable() => return Err(error.into()),
-        declared => declared.is_ok(),
-    };
     let network = Arc::new(GrpcNetwork::new(config, at).await);
     let store = crate::cluster::store(client, &config.prefix, Arc::clone(&registration.breaks));
     let writer = crate::cluster::random();
-    let (gateway, work) = Gateway::open(Arc::clone(&store), Some(network), limits, writer).await?;
-
-    // During a recovery the rows may be unreadable, and registrations may not lapse.
-    let is_at_break = matches!(gateway.refusal(), Some(Error::Break(_)));
-    let earlier =
-        EarlierGateways { client, store: &*store, registration, security: &config.security };
-    if can_declare
-        && !is_at_break
-        && let Some(reason) = Box::pin(earlier.obstacle()).await?
-    {
-        registration.withdraw_format().await?;
-        return Err(OpenError::Passing(reason));
-    }
-    Ok((gateway, work))
+    Ok(Gateway::open(store, Some(network), limits, writer).await?)
 }
 
 /// While watches are open and no writer pushes its records here, reads the log after each write.

@@ -267,7 +267,7 @@ async fn import(draft: &mut Draft, step: &Import) -> Result<Progress> {
         Import::Keys { kvs, .. } => {
             for kv in kvs {
                 check_imported(kv)?;
-                draft.import(kv.clone().into())?;
+                draft.import(kv.clone().into());
                 if kv.lease != 0 {
                     draft.set((keys::attachment(kv.lease, &kv.key), Some(PRESENT)));
                 }

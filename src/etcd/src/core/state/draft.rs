@@ -19,8 +19,6 @@ pub(crate) struct Draft {
     /// Values of this size or more become blobs.
     blob_bytes_min: usize,
     piece_bytes_max: usize,
-    /// Whether gateways may run that do not know blobs with several pieces.
-    pub(crate) has_older_gateways: bool,
     change_weight_max: u64,
     /// A request that can work in steps ends one at this weight.
     step_weight: u64,
@@ -54,7 +52,6 @@ impl Draft {
             rows: Vec::new(),
             blob_bytes_min,
             piece_bytes_max,
-            has_older_gateways: false,
             has_deletion: view.head.is_deleting,
             change_weight_max,
             step_weight: change_weight_max / 2,
@@ -107,31 +104,27 @@ impl Draft {
         let create_revision = previous.as_ref().map_or(mod_revision, |old| old.create_revision);
         let version = previous.as_ref().map_or(1, |old| old.version + 1);
         let kv = StoredKv { key, create_revision, mod_revision, version, value, lease, blob: None };
-        let kv = if kv.value.len() < self.blob_bytes_min { kv } else { self.move_to_blob(kv)? };
+        let kv = if kv.value.len() < self.blob_bytes_min { kv } else { self.move_to_blob(kv) };
         self.add_to_totals(&kv);
         self.add_event(StoredEvent { is_delete: false, kv, prev_kv: previous })
     }
 
     /// Writes the row of a key without an event. It keeps its value, if one row can hold that.
-    pub(crate) fn import(&mut self, mut kv: StoredKv) -> Result {
+    pub(crate) fn import(&mut self, mut kv: StoredKv) {
         if kv.value.len() > self.piece_bytes_max {
             self.view.head.log_weight += kv.value.len() as u64;
-            kv = self.move_to_blob(kv)?;
+            kv = self.move_to_blob(kv);
         }
         self.add_to_totals(&kv);
         self.set(value_row(&kv.key, Some(&kv)));
-        Ok(())
     }
 
     /// Returns the version with the id of a new blob in place of its value.
-    fn move_to_blob(&mut self, kv: StoredKv) -> Result<StoredKv> {
+    fn move_to_blob(&mut self, kv: StoredKv) -> StoredKv {
         let View { head, drafted_blobs, .. } = &mut self.view;
         let id = BlobId::new(head.position(), drafted_blobs.size(), &kv.value);
         let id = id.cut(self.piece_bytes_max);
         if id.has_pieces() {
-            if self.has_older_gateways {
-                return Err(needs_upgrade(&kv, self.piece_bytes_max));
-            }
             head.mark_pieces();
         }
         let without_value = kv.with_blob(id);
@@ -139,7 +132,7 @@ impl Draft {
         // The weight of the event counts the value, but not this further copy of the key.
         head.log_weight += kv.key.len() as u64;
         drafted_blobs.insert_mut(id, kv);
-        Ok(without_value)
+        without_value
     }
 
     pub(crate) fn delete(&mut self, previous: StoredKv) -> Result {
@@ -181,12 +174,4 @@ impl Draft {
         self.view.set(row.clone());
         self.rows.push(row);
     }
-}
-
-fn needs_upgrade(kv: &StoredKv, bytes_max: usize) -> Error {
-    Error::Limit(format!(
-        "the value of {} has {} bytes; the limit is {bytes_max} until `flotilla upgrade finish`",
-        kv.key.escape_ascii(),
-        kv.value.len()
-    ))
 }

@@ -243,9 +243,7 @@ impl Writer {
         prefetch_values(&view, &batch.valued_keys).await?;
         view.head = view.head.next(place.moment, self.tail.writer, place.turn_bits);
         view.stamped_by = place.moment.stamped_by;
-        let mut draft = Draft::new(view, &self.tail.limits);
-        draft.has_older_gateways = self.tail.store.admits_previous_release();
-        Ok(Some(draft))
+        Ok(Some(Draft::new(view, &self.tail.limits)))
     }
 
     /// Settles a batch that has changed nothing. No commit shows that its view was the newest.

@@ -102,7 +102,7 @@ impl Members {
     ) -> Result<(T, Known)> {
         let edit_all = |known: &mut Known| {
             let outcome = edit(&mut known.roster, &known.presence)?;
-            known.declare_format(&self.own.address);
+            known.roster.declare_format(&self.own.address, &known.running);
             // A gateway that lags behind the log may have old accounts, and keeps the stored flag.
             let lags = self.gateway.is_cut_off() || self.gateway.refusal().is_some();
             if !lags {
@@ -127,8 +127,7 @@ impl Members {
         }
     }
 
-    /// Makes the roster the membership, unless a node has done so before. It fails while the
-    /// leading scheduler is of version 0.1.4.
+    /// Makes the roster the membership, unless a node has done so before.
     pub(super) async fn govern_membership(&self) -> Result {
         let Some(initial) = &self.initial_cluster else { return Ok(()) };
         let Some(nodes) = &self.nodes else { return Ok(()) };
