@@ -18,7 +18,7 @@ use crate::version::Version;
 /// The oldest release beside which this one runs.
 pub const PREVIOUS_RELEASE: Version = Version::new([0, 1, 5]);
 
-/// The last release that reports and records no version.
+/// The version of a server that reports none, and of data that record none.
 pub const UNREPORTED: Version = Version::new([0, 1, 4]);
 
 const ACTIVE_ITEM: &str = "version.active";
@@ -28,9 +28,6 @@ const REQUIRED_ITEM: &str = "version.required";
 /// variant is deleted together with the code for its absence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
-    /// The scheduler refuses old servers. So its records have a format that a scheduler without
-    /// this check does not load.
-    VersionChecks,
     /// A compare-and-swap in a region's log may compare the expiry too.
     ExpiryComparisons,
     /// A merge closes the sessions that one of its regions may have evicted.
@@ -43,9 +40,7 @@ impl Feature {
     /// The first version that has the feature.
     pub const fn since(self) -> Version {
         match self {
-            Feature::VersionChecks | Feature::ExpiryComparisons | Feature::ClosedSessions => {
-                Version::new([0, 1, 5])
-            }
+            Feature::ExpiryComparisons | Feature::ClosedSessions => Version::new([0, 1, 5]),
             Feature::PeerSecrets => Version::new([0, 2, 0]),
         }
     }

@@ -71,6 +71,7 @@ calls! { PdClient in crate::pdpb:
     get_region(GetRegionRequest) -> GetRegionResponse;
     get_region_by_id(GetRegionByIdRequest) -> GetRegionResponse;
     get_store(GetStoreRequest) -> GetStoreResponse;
+    is_bootstrapped(IsBootstrappedRequest) -> IsBootstrappedResponse;
     put_store(PutStoreRequest) -> PutStoreResponse;
     report_batch_split(ReportBatchSplitRequest) -> ReportBatchSplitResponse;
     scan_regions(ScanRegionsRequest) -> ScanRegionsResponse;

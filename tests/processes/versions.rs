@@ -9,16 +9,17 @@ use client::Security;
 use proto::flotillapb::history_request::GatewayReport;
 use proto::flotillapb::members_client::MembersClient;
 use proto::flotillapb::operations_client::OperationsClient;
-use proto::flotillapb::{HistoryRequest, JoinRequest, StoreStatusResponse};
+use proto::flotillapb::{HistoryRequest, JoinRequest};
+use proto::internalpb::{ServerVersion, UpgradeStatus};
 use proto::metapb::Store;
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{
-    GetAllStoresResponse, GetMembersResponse, Member, PutStoreRequest, ResponseHeader,
+    GetMembersResponse, IsBootstrappedResponse, Member, PutStoreRequest, ResponseHeader,
 };
 use proto::version::Version;
 
 use self::test_server::{Call, Reply, listen, serve, unary};
-use crate::harness::{Cluster, Commands, Outcome, command, free_ports, patient};
+use crate::harness::{Cluster, Commands, Outcome, command, patient};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_cluster_has_the_newest_version_and_refuses_old_servers() {
@@ -48,16 +49,15 @@ async fn a_new_cluster_has_the_newest_version_and_refuses_old_servers() {
     }
 }
 
-/// Plays a node of version 0.1.4 in a cluster whose other store is stopped. Returns its address.
-async fn old_node() -> String {
+/// Plays the leading scheduler of a cluster of version 0.1.4. Without a status, it lacks that call.
+/// Returns its address.
+async fn old_scheduler(status: Option<UpgradeStatus>) -> String {
     let (listener, address) = listen().await;
-    let version = || "0.1.4".to_owned();
     let header = Some(ResponseHeader { cluster_id: 7, error: None });
     let member = Member {
         name: "a".to_owned(),
         member_id: 1,
         client_urls: vec![format!("http://{address}")],
-        binary_version: version(),
         ..Member::default()
     };
     let leader = Some(member.clone());
@@ -67,20 +67,15 @@ async fn old_node() -> String {
         leader,
         ..Default::default()
     };
-    let store = |id, address| Store {
-        id,
-        address,
-        version: "8.5.0-flotilla-0.1.4".to_owned(),
-        ..Store::default()
-    };
-    let stopped = format!("127.0.0.1:{}", free_ports(1)[0]);
-    let stores =
-        GetAllStoresResponse { header, stores: vec![store(1, address.clone()), store(2, stopped)] };
-    let status = StoreStatusResponse { cluster_id: 7, version: version(), ..Default::default() };
+    let bootstrapped = IsBootstrappedResponse { header: header.clone(), bootstrapped: true };
+    let status = status.map(|status| UpgradeStatus { header, ..status });
     serve(listener, move |call| match call.uri().path() {
         "/pdpb.PD/GetMembers" => answer(call, members.clone()),
-        "/pdpb.PD/GetAllStores" => answer(call, stores.clone()),
-        "/flotilla.Diagnostics/StoreStatus" => answer(call, status.clone()),
+        "/pdpb.PD/IsBootstrapped" => answer(call, bootstrapped.clone()),
+        "/internalpb.Upgrade/Status" => {
+            let status = status.clone();
+            unary(call, move |()| status.clone().ok_or_else(|| tonic::Status::unimplemented("")))
+        }
         _ => Box::pin(std::future::pending()),
     });
     address
@@ -91,10 +86,20 @@ fn answer(call: Call, response: impl prost::Message + Clone + 'static) -> Reply 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_kind_of_server_ends_beside_one_before_the_previous_release() {
-    let old = old_node().await;
-    let names =
-        format!("but scheduler a at {old} runs 0.1.4, store 1 at {old} runs 0.1.4. Upgrade");
+async fn every_kind_of_server_ends_in_a_cluster_before_the_previous_release() {
+    let scheduler =
+        ServerVersion { name: "a".into(), version: "0.1.5".into(), ..ServerVersion::default() };
+    let unfinished = UpgradeStatus {
+        cluster_version: "0.1.4".into(),
+        servers: vec![scheduler],
+        ..UpgradeStatus::default()
+    };
+    let old = old_scheduler(Some(unfinished)).await;
+    all_servers_end(&old, "this cluster has version 0.1.4, and scheduler a runs 0.1.5. Upgrade");
+    all_servers_end(&old_scheduler(None).await, "is older than that. Upgrade");
+}
+
+fn all_servers_end(old: &str, reason: &str) {
     for line in [
         "store --addr 127.0.0.1:0 --data-dir data --schedulers",
         "scheduler --addr 127.0.0.1:0 --data-dir data --join",
@@ -103,7 +108,7 @@ async fn every_kind_of_server_ends_beside_one_before_the_previous_release() {
     ] {
         let dir = tempfile::tempdir().unwrap();
         let mut server = command(dir.path());
-        server.current_dir(dir.path()).args(line.split(' ')).arg(&old);
-        Outcome::of(&mut server).ends(1).says(&names);
+        server.current_dir(dir.path()).args(line.split(' ')).arg(old);
+        Outcome::of(&mut server).ends(1).says(reason);
     }
 }

@@ -57,7 +57,6 @@ use self::nodes::Nodes;
 use self::overview::history::History;
 use self::overview::work_history::WorkHistory;
 use self::placement::schedule::ScheduleState;
-use self::record::FORMAT_VERSION_CHECKS;
 use self::recovery::checkpoints::StoreReports;
 use self::settings::Settings;
 use self::time_jumps::TimeJumps;
@@ -331,10 +330,8 @@ fn check_foreign(records: &[Record]) -> Result<(), OpenError> {
     });
     let has_cluster = records.iter().any(|record| matches!(record, Record::ClusterId(1..)));
     match format {
-        Some(FORMAT..=FORMAT_VERSION_CHECKS) if has_cluster => Ok(()),
-        Some(FORMAT..=FORMAT_VERSION_CHECKS) => {
-            Err(OpenError::Foreign("it has no cluster id".into()))
-        }
+        Some(1..=FORMAT) if has_cluster => Ok(()),
+        Some(1..=FORMAT) => Err(OpenError::Foreign("it has no cluster id".into())),
         Some(format) => Err(OpenError::Foreign(format!("its format is {format}"))),
         None => Err(OpenError::Foreign("it does not say which format it has".into())),
     }

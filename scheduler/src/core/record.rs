@@ -11,15 +11,9 @@ use proto::ids::{RegionId, StoreId};
 use proto::internalpb::NodeRecords;
 use proto::{flotillapb, metapb};
 
-/// Version of the layout in a new cluster; data with an unknown version are rejected.
-pub const FORMAT: u64 = 1;
-
-/// Version of the same layout in a cluster whose regions may have boundaries that are not
-/// memcomparable encodings.
-pub(super) const FORMAT_ANY_BOUNDARY: u64 = 2;
-
-/// Version of the same layout in a cluster whose leader must refuse servers that are too old.
-pub(super) const FORMAT_VERSION_CHECKS: u64 = 3;
+/// The format of the records; data with a later one are rejected. Formats 1 to 3 have the same
+/// layout, and only tell which releases may lead.
+pub const FORMAT: u64 = 3;
 
 /// Key of a record. Tags are never renumbered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,11 +1,9 @@
 //! One store: its record, its condition, its load, and the changes of its persisted state.
 
 use bytes::Bytes;
-use proto::cluster_version::UNREPORTED;
 use proto::ids::StoreId;
 use proto::metapb::{self, NodeState, StoreState};
 use proto::pdpb::{StoreActivity, StoreStats, Timings};
-use proto::version::Version;
 
 use super::machine_use::MachineUse;
 use crate::core::settings::Settings;
@@ -98,11 +96,6 @@ impl StoreInfo {
     /// Whether an administrator declared the store lost.
     pub(crate) fn is_given_up(&self) -> bool {
         self.is_lost() && !self.is_replaced()
-    }
-
-    /// Whether the store's leaders report their work, which those of earlier versions do not.
-    pub(crate) fn reports_work(&self) -> bool {
-        Version::parse(&self.meta.version).is_none_or(|version| version > UNREPORTED)
     }
 
     /// Percentage of free space; `None` if the store has not reported it.

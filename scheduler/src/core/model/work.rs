@@ -218,17 +218,6 @@ fn the_pause_and_the_threshold_keep_a_busy_store_as_it_is() {
 }
 
 #[test]
-fn nothing_moves_for_load_while_a_store_of_the_previous_release_runs() {
-    let mut model = cluster(4, 12);
-    let mut store = model.core.store(4.into()).unwrap().meta.clone();
-    store.version = "0.1.4".to_owned();
-    model.core.stores.apply(store, model.now_ms);
-    model.workload = uniform(GET, 0..2000, 20);
-    model.run(60);
-    assert_eq!(made(&model), 0);
-}
-
-#[test]
 fn a_hot_key_and_ascending_keys_are_named_and_not_split() {
     let ascending = Workload::default().with(PUT, (0..1000).zip([20; 1000]));
     let cases = [

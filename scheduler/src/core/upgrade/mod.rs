@@ -18,6 +18,9 @@
 //! A new cluster gets its version with its first regions, and not earlier, because an empty
 //! scheduler may be about to recover a cluster that has not finished its upgrade.
 //!
+//! A cluster that is older than the previous release gets that release's version as soon as all its
+//! servers are new. A new server that meets an old one in such a cluster ends.
+//!
 //! Tests: `tests.rs`, `tests/sim/scenarios/upgrade.rs`, and `tests/upgrade` with real binaries.
 
 mod countdown;
@@ -26,7 +29,7 @@ mod servers;
 #[cfg(test)]
 mod tests;
 
-use proto::cluster_version::{ClusterVersion, Feature, PREVIOUS_RELEASE, UNREPORTED};
+use proto::cluster_version::{ClusterVersion, Feature, PREVIOUS_RELEASE};
 use proto::flotillapb::ConfigItem;
 use proto::internalpb::UpgradeStatus;
 use proto::upgrade::Stage;
@@ -36,8 +39,7 @@ use self::countdown::Countdown;
 pub use self::reports::ServerId;
 pub(super) use self::reports::ServerVersions;
 use super::error::refused;
-use super::record::{FORMAT, FORMAT_ANY_BOUNDARY, FORMAT_VERSION_CHECKS};
-use super::{Change, Error, Record, Scheduler};
+use super::{Change, Error, FORMAT, Record, Scheduler};
 
 impl Scheduler {
     /// The committed version of the cluster.
@@ -113,11 +115,11 @@ impl Scheduler {
     /// Takes the steps that need no command.
     pub(super) fn maintain_upgrade(&mut self, unix_ms: u64, change: &mut Change) {
         self.server_versions.forget_old_reports(self.time.at(unix_ms));
-        let format = self.due_format();
-        if format > self.format {
-            change.put(Record::Format(format));
-        }
         let version = self.cluster_version();
+        // In an older cluster this scheduler may have to end, and its predecessor must then lead.
+        if self.format < FORMAT && version.active >= PREVIOUS_RELEASE {
+            change.put(Record::Format(FORMAT));
+        }
         if version.active >= self.config.version || !self.knows_all_servers() {
             return;
         }
@@ -127,25 +129,22 @@ impl Scheduler {
             if is_unhindered {
                 change.put(self.version_record(ClusterVersion::at(version.required), None));
             }
-        } else if is_unhindered && is_finish_due(&status, unix_ms) {
-            let version = ClusterVersion { required: status.target(), ..version };
+            return;
+        }
+        // After a stop of all servers of an older cluster, the way back leads to the previous release.
+        let oldest =
+            if is_unhindered { version.active.max(PREVIOUS_RELEASE) } else { version.active };
+        if is_unhindered && is_finish_due(&status, unix_ms) {
+            let version = ClusterVersion { active: oldest, required: status.target() };
             change.put(self.version_record(version, None));
         } else {
             let countdown = self.next_countdown(&status, unix_ms);
-            if countdown != Countdown::recorded_in(&self.settings_record) {
-                change.put(self.version_record(version, countdown));
+            if oldest != version.active
+                || countdown != Countdown::recorded_in(&self.settings_record)
+            {
+                change.put(self.version_record(ClusterVersion::at(oldest), countdown));
             }
         }
-    }
-
-    /// The format that keeps schedulers which are too old for this cluster from leading it.
-    fn due_format(&self) -> u64 {
-        if self.cluster_version().supports(Feature::VersionChecks) {
-            return FORMAT_VERSION_CHECKS;
-        }
-        // A scheduler that is started beside much older stores ends, and must be able to go back.
-        let oldest = self.member_stores().map(|store| Version::parse(&store.meta.version)).min();
-        if oldest.flatten() >= Some(UNREPORTED) { FORMAT_ANY_BOUNDARY } else { FORMAT }
     }
 
     /// The items that every new record of the settings must keep.

@@ -88,7 +88,7 @@ fn premature_commands_name_the_old_and_the_silent_servers() {
     let names = "store 2 at s2:1 runs 0.1.5, store 3 at s3:1 does not report, \
                  the gateway at g:1 runs 0.1.5";
     assert!(leader.refusal().contains(names), "{}", leader.refusal());
-    let premature = leader.core.require(Feature::VersionChecks, NOW).unwrap_err();
+    let premature = leader.core.require(Feature::PeerSecrets, NOW).unwrap_err();
     assert!(premature.to_string().ends_with(names), "{premature}");
 }
 
@@ -131,7 +131,6 @@ fn a_store_that_goes_back_at_the_last_moment_keeps_the_gate_closed() {
     leader.set_gc_life(5000);
     leader.pass(100);
     assert_eq!(leader.core.cluster_version(), ClusterVersion::at(Version::CURRENT));
-    assert_eq!(leader.records[&Key::Format], Record::Format(FORMAT_VERSION_CHECKS));
 
     let old = Config { version: PREVIOUS_RELEASE, ..Config::default() };
     let opened = Scheduler::open(old, leader.records.into_values().collect(), 1, NOW);
@@ -197,6 +196,23 @@ fn an_older_copy_of_the_records_gets_the_version_from_the_stores() {
 fn a_finish_whose_record_is_lost_goes_on() {
     let mut leader = Leader::with_stores();
     assert_eq!(leader.hear(0, &[NEW, RECORDED, NEW, NEW]), Stage::Finishing);
+}
+
+#[test]
+fn an_older_cluster_reaches_the_previous_release_once_all_its_servers_are_new() {
+    let mut leader = Leader::with_stores();
+    leader.records.insert(Key::Format, Record::Format(1));
+    leader = leader.next_leader(Version::CURRENT, &leader.records);
+    let new = VersionReport { directory: None, ..NEW };
+    for reports in [&[new; 3][..], &[new, new, new, VersionReport { directory: None, ..OLD }]] {
+        leader.hear(100, reports);
+        assert!(leader.core.cluster_version().required < PREVIOUS_RELEASE);
+        assert_eq!(leader.records[&Key::Format], Record::Format(1));
+    }
+    assert_eq!(leader.hear(100, &[new; 4]), Stage::Unfinished);
+    assert_eq!(leader.core.cluster_version(), ClusterVersion::at(PREVIOUS_RELEASE));
+    leader.pass(100);
+    assert_eq!(leader.records[&Key::Format], Record::Format(FORMAT));
 }
 
 #[test]

@@ -167,7 +167,8 @@ macro_rules! has_header {
 has_header! {
     pdpb: AllocIdResponse, AskBatchSplitResponse, GetAllStoresResponse, GetClusterInfoResponse,
     GetGcSafePointResponse, GetMembersResponse, GetRegionResponse, GetStoreResponse, PutStoreResponse,
-    ReportBatchSplitResponse, ScanRegionsResponse, StoreHeartbeatResponse, TsoResponse
+    IsBootstrappedResponse, ReportBatchSplitResponse, ScanRegionsResponse, StoreHeartbeatResponse,
+    TsoResponse
 }
 has_header! {
     flotillapb: AddOperatorResponse, BalanceResponse, CancelOperatorResponse, ChangeStoreResponse,

@@ -14,8 +14,6 @@ use client::{Client, Settings};
 use etcd::admin::{Source, Users, choose_source, has_history, import};
 use etcd::snapshot::DATABASE_PATH;
 use futures::future::try_join_all;
-use proto::cluster_version::UNREPORTED;
-use proto::flotillapb::HistoryRequest;
 use proto::internalpb::{EtcdData, NodeDescription};
 use slog::{Logger, info, warn};
 use tokio::time::{Instant, sleep};
@@ -87,12 +85,8 @@ async fn attempt(node: &Node, note_import: &impl Fn(), log: &Logger) -> Result<(
         node.state.change(|state| state.awaits_adoption = false).map_err(Obstacle::Final)?;
     }
     if member_dir::lacks_decoy(dir) {
-        // A new cluster gets its version with its first regions, for which the store waits too.
         require_membership(node)?;
-        let client = connect(node).await?;
-        client.history(HistoryRequest::default()).await.map_err(passing)?;
-        let may_go_back = client.cluster_version().is_none_or(|version| version <= UNREPORTED);
-        if !may_go_back && let Err(error) = member_dir::make_decoy(dir) {
+        if let Err(error) = member_dir::make_decoy(dir) {
             warn!(log, "supervisors may not recognize the data directory"; "reason" => %error);
         }
     }

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | etcd's own directory | These data are not adopted yet, so etcd may still use them. |
 //! | a *decoy*: a directory of that shape | Supervisors find a member, and etcd does not start. |
-//! | a file | etcd does not start either. Version 0.1.4 needs this, and refuses a decoy. |
+//! | a file | etcd does not start either. It becomes a decoy once the node has joined. |
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};

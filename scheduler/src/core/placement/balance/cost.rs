@@ -185,11 +185,6 @@ impl ClusterView<'_> {
 
     pub(crate) fn work_scale(&self) -> WorkScale {
         let stores = Vec::from_iter(self.up_stores());
-        // A store that reports no work would seem idle, and get all busy regions.
-        if stores.iter().filter_map(|&store| self.stores.get(store)).any(|one| !one.reports_work())
-        {
-            return WorkScale { level: f64::INFINITY, grain: u64::MAX };
-        }
         let total: i64 = stores.iter().map(|&store| self.burden(store).work).sum();
         let mean = total.max(0) as u64 / stores.len().max(1) as u64;
         let nearly_idle = self.settings.hot_region_bytes_per_s;

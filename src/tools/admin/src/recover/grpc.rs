@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::TryFutureExt;
 use futures::future::LocalBoxFuture;
-use proto::cluster_version::{ClusterVersion, UNREPORTED};
+use proto::cluster_version::ClusterVersion;
 use proto::flotillapb::change_store_request::{Change, Exclude};
 use proto::flotillapb::gc_request::Change::HistoryBreak;
 use proto::flotillapb::majority_recovery_client::MajorityRecoveryClient;
@@ -60,11 +60,11 @@ impl Cluster for Admin {
 
     fn recover_scheduler(&self, request: RecoverSchedulerRequest) -> SchedulerAnswer<'_, bool> {
         Box::pin(async move {
-            // A scheduler of version 0.1.4 would take the records without seeing their version.
+            // An older scheduler would take the records, and then refuse to lead with them.
             let settings = request.checkpoint.as_ref().and_then(|own| own.settings.clone());
             let required = ClusterVersion::recorded_in(&settings.unwrap_or_default()).required;
             let offered = self.members().await?.leader.unwrap_or_default().binary_version;
-            if required > UNREPORTED && Version::parse(&offered) < Some(required) {
+            if Version::parse(&offered) < Some(required) {
                 return Err(Error::refused(format!(
                     "the cluster needs Flotilla {required} or later, but the new schedulers run \
                      {offered}"
