@@ -81,5 +81,5 @@ async fn mark_restore(cluster: &Cluster, name: &str) {
     let timestamp = i64::MAX as u64;
     let change = Some(Change::Barrier(SetBarrier { name, timestamp, ttl_seconds: 3600 }));
     let scheduler = OperationsClient::connect(format!("http://{}", cluster.endpoints[0])).await;
-    scheduler.expect("connected").gc(GcRequest { header, change, idle: false }).await.expect("set");
+    scheduler.expect("connected").gc(GcRequest { header, change }).await.expect("set");
 }

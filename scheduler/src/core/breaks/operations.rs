@@ -16,7 +16,6 @@ use proto::flotillapb::HistoryBreak;
 use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::history_request::OpenBreak;
 use proto::ids::StoreId;
-use proto::kvrpcpb::KeyRange;
 use proto::limits::LOGICAL_BITS;
 
 use super::{Draft, ranges};
@@ -202,26 +201,6 @@ impl Draft {
 }
 
 impl Scheduler {
-    /// Records a break that a store or command before version 0.1.2 reports, once before its
-    /// operation and once after it. Their recoveries always name all keys.
-    pub(in crate::core) fn record_reported_break(
-        &mut self,
-        range: &KeyRange,
-        now_ms: u64,
-    ) -> Result<Change, Error> {
-        let mut change = Change::default();
-        if is_empty_range(&range.start_key, &range.end_key) {
-            return Ok(change);
-        }
-        let has_all_keys = range.start_key.is_empty() && range.end_key.is_empty();
-        let cause = if has_all_keys { Cause::Unknown } else { Cause::DestroyedRange };
-        let (start_key, end_key) = ranges::shortened(&range.start_key, &range.end_key);
-        let mut draft = self.draft(now_ms);
-        draft.record_closed(&HistoryBreak { start_key, end_key, ..over_all_keys(cause, "") });
-        self.write_draft(&mut draft, &mut change)?;
-        Ok(change)
-    }
-
     /// Opens the break of a store that may now start from an older copy of its directory.
     pub(in crate::core) fn open_break_of_copy(
         &mut self,
@@ -244,8 +223,8 @@ impl Scheduler {
         self.write_draft(&mut draft, change)
     }
 
-    /// Closes the breaks that no request will close. It also catches up with a leader of an earlier
-    /// version, which changes marks and stores without knowing of breaks.
+    /// Closes the breaks that no request will close. It also completes the records of
+    /// releases before 0.1.2, which have marks and stores, but no breaks.
     pub(super) fn close_finished(&self, draft: &mut Draft) {
         draft.follow_marks();
         let now = draft.begin;

@@ -9,7 +9,6 @@ use proto::flotillapb::{
     BackupRegistration, BalanceRequest, CheckpointReport, HistoryBreak, HistoryRequest,
     InventoryResponse,
 };
-use proto::kvrpcpb::KeyRange;
 use proto::limits::LOGICAL_BITS;
 
 use super::gateways::{PREFIXES_MAX, RUNNING_MS};
@@ -150,18 +149,14 @@ fn a_range_has_one_restore_until_its_last_mark_is_removed() {
 }
 
 #[test]
-fn the_marks_and_reports_of_earlier_versions_are_breaks() {
+fn the_marks_in_the_records_of_earlier_versions_are_breaks() {
     let mut leader = Leader::with_stores();
     leader.barrier("restore/1-1/0", i64::MAX);
     assert!(!leader.is_present_valid());
     leader.records.retain(|key, _| ![Key::Breaks, Key::ReportsTerm].contains(key));
     let mut upgraded = Leader::start(&leader.records, 2, NOW);
     upgraded.pass(100);
-    for range in [KeyRange { start_key: "a".into(), end_key: "b".into() }, KeyRange::default()] {
-        upgraded.decide(|core, now_ms| Ok((core.record_reported_break(&range, now_ms)?, ())));
-    }
-    let causes = [Cause::Restore, Cause::DestroyedRange, Cause::Unknown];
-    assert_eq!(upgraded.causes_after(0, "", ""), causes);
+    assert_eq!(upgraded.causes_after(0, "", ""), [Cause::Restore]);
 }
 
 #[test]

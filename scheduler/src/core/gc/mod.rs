@@ -292,7 +292,6 @@ impl Scheduler {
                 }
                 change
             }
-            Some(GcChange::HistoryBreak(range)) => self.record_reported_break(range, now_ms)?,
         };
         let response = self.response_after(&change, now_ms);
         Ok((change, response))

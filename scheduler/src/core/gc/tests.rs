@@ -2,8 +2,6 @@
 
 use proto::pdpb;
 
-use proto::kvrpcpb::KeyRange;
-
 use super::*;
 use crate::core::Config;
 
@@ -353,19 +351,9 @@ fn the_barriers_of_readers_have_bounds() {
 }
 
 #[test]
-fn a_break_in_history_renames_the_followers_of_its_range_and_they_hold_for_a_day() {
+fn the_barrier_of_a_backup_holds_for_a_day() {
     let mut core = core();
-    let names =
-        [b"a", b"m"].map(|prefix| FollowerBarrier::new(prefix[0].into(), at(NOW), prefix).name());
-    names.iter().for_each(|name| assert!(barrier(&mut core, name, at(NOW), i64::MAX)));
-    let range = KeyRange { start_key: "k".into(), end_key: "n".into() };
-    let request = GcRequest { change: Some(GcChange::HistoryBreak(range)), ..GcRequest::default() };
-    let (change, _) = core.gc(&request, NOW).unwrap();
-    core.apply(change, NOW);
-    let left = Vec::from_iter(core.barriers(NOW).barriers.into_iter().map(|barrier| barrier.name));
-    assert_eq!(left, [format!("follow/109/{}/ended", at(NOW)), names[0].clone()]);
-    let repeated = core.gc(&request, NOW).unwrap().0;
-    assert!(matches!(repeated.puts[..], [Record::Breaks(_)]), "no barrier is left to rename");
+    assert!(barrier(&mut core, "follow/7", at(NOW), i64::MAX));
     for (later_ms, held_at) in [(24 * HOUR_MS, NOW), (25 * HOUR_MS + LIFE_MS, NOW + HOUR_MS)] {
         let now = NOW + later_ms;
         assert_eq!(core.barriers.lowest(core.aged(now), now), at(held_at));

@@ -134,9 +134,7 @@ async fn join(
             Err(status) => match status.code() {
                 Code::InvalidArgument => return Err(Error::Join(status.message().to_owned())),
                 Code::Unimplemented => {
-                    return Err(Error::Join(format!(
-                        "{address} is not a scheduler, or its group has to be upgraded first"
-                    )));
+                    return Err(Error::Join(format!("{address} is not a scheduler")));
                 }
                 _ => warn!(log, "cannot join yet; trying again"; "address" => address,
                     "reason" => status.message()),

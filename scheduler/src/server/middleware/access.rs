@@ -49,15 +49,12 @@ fn role_for_balance(message: &[u8], _: &Rights) -> Option<Role> {
 
 fn role_for_gc(message: &[u8], _: &Rights) -> Option<Role> {
     let request = GcRequest::decode(message).ok()?;
-    if request.idle {
-        return Some(Role::Server);
-    }
     Some(match request.change {
         None => Role::Restricted,
         Some(Change::Barrier(barrier)) if barrier.name.starts_with(READER_PREFIX) => {
             Role::Restricted
         }
-        Some(Change::Barrier(_) | Change::HistoryBreak(_)) => Role::Client,
+        Some(Change::Barrier(_)) => Role::Client,
         Some(Change::SafePoint(_)) => Role::Admin,
         Some(Change::Progress(_)) => Role::Server,
     })

@@ -541,8 +541,6 @@ async function poll() {
   const request = ++state.request;
   const outcome = await fetchStatus(state.zoom ?? {});
   if (request !== state.request) return;
-  // A leader of an earlier release lists no machines.
-  if (outcome.data) outcome.data = { machines: [], domains: [], ...outcome.data };
   Object.assign(state, outcome);
   examine();
   if (!state.paused && !document.hidden) {

@@ -111,7 +111,6 @@ fn record(store: &Store, outcome: &Result<Sizes, Status>) -> Record {
         }
         Err(status) => {
             let reason = match status.code() {
-                Code::Unimplemented => "it runs an earlier release: upgrade it first".to_owned(),
                 Code::Unavailable => format!("unreachable: {}", describe(status)),
                 _ => describe(status),
             };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use admin::nodes::machines::{absences, find, too_old};
+use admin::nodes::machines::{absences, find};
 use admin::{Deadline, SystemClock};
 use proto::internalpb::{DomainView, MachineView, Machines};
 use serde_json::{Value, json};
@@ -46,7 +46,7 @@ pub(crate) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
 
 async fn machines(context: &mut Context) -> Result<Machines, Failure> {
     let status = context.client().await?.status().await?;
-    Ok(context.admin().await?.machines(absences(&status)).await?.ok_or_else(too_old)?)
+    Ok(context.admin().await?.machines(absences(&status)).await?)
 }
 
 async fn list(context: &mut Context) -> Result<(), Failure> {

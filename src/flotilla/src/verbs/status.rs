@@ -28,8 +28,8 @@ pub(crate) async fn run(context: &mut Context) -> Result<(), Failure> {
                        init --from BACKUP`, or repeat that command";
         problems.insert(0, problem.to_owned());
     }
-    // A cluster without a leader, or with one of the previous release, does not tell this.
-    let machines = admin.machines(absences(&summary.status)).await.ok().flatten();
+    // A cluster without a leader does not tell this.
+    let machines = admin.machines(absences(&summary.status)).await.ok();
     if context.output.is_json() {
         let mut json = json(&summary, &problems);
         json["warnings"] = json!(warnings);

@@ -10,7 +10,6 @@ use admission::Callers;
 use futures::future::BoxFuture;
 use proto::internalpb::node_orders::Action;
 use proto::internalpb::{NodeOrders, NodeReport};
-use security::host_port;
 use server::Ready;
 use slog::{Logger, info, warn};
 use tokio::sync::mpsc;
@@ -43,8 +42,6 @@ enum Answer {
     Orders(NodeOrders),
     /// The node is to join the members at these addresses.
     Invitation(NodeOrders, Vec<String>),
-    /// The leader keeps no records of nodes. The error is what the node lacks for that reason.
-    TooOld(Result<(), String>),
 }
 
 impl Membership {
@@ -205,13 +202,6 @@ impl Membership {
                 }
                 orders
             }
-            Answer::TooOld(membership) => {
-                if membership.is_ok() {
-                    self.node.state.change(|state| state.is_new = false)?;
-                }
-                self.note_membership(membership);
-                return Ok(());
-            }
         };
         if orders.action() == Action::Discard {
             info!(self.log, "discarding the scheduler, which is no member any more");
@@ -284,21 +274,13 @@ async fn exchange(
                 .map_err(unanswered)?
         }
     };
-    let answer = match admin.report_node(report.clone()).await.map_err(unanswered)? {
-        Some(orders) if orders.action() == Action::Join => {
-            let members = admin.members().await.map_err(unanswered)?.members;
-            let addresses = members.into_iter().flat_map(|member| member.peer_urls);
-            Answer::Invitation(orders, addresses.collect())
-        }
-        Some(orders) => Answer::Orders(orders),
-        None => {
-            let members = admin.members().await.map_err(unanswered)?.members;
-            let mut addresses = members.iter().flat_map(|member| &member.peer_urls);
-            let is_listed = addresses.any(|url| host_port(url) == node.options.address());
-            let needs_change = (is_listed && report.member_id == 0) || !report.replaces.is_empty();
-            let reason = "the node takes over a vote only once the leading scheduler is upgraded";
-            Answer::TooOld(if needs_change { Err(reason.to_owned()) } else { Ok(()) })
-        }
+    let orders = admin.report_node(report).await.map_err(unanswered)?;
+    let answer = if orders.action() == Action::Join {
+        let members = admin.members().await.map_err(unanswered)?.members;
+        let addresses = members.into_iter().flat_map(|member| member.peer_urls);
+        Answer::Invitation(orders, addresses.collect())
+    } else {
+        Answer::Orders(orders)
     };
     Ok((admin, answer))
 }

@@ -62,7 +62,7 @@ async fn gc(cluster: &Cluster, change: Option<Change>) -> GcResponse {
     eventually("the scheduler answers", async || {
         let url = format!("http://{}", cluster.scheduler());
         let mut operations = OperationsClient::connect(url).await.ok()?;
-        let request = GcRequest { header: cluster.header(), change: change.clone(), idle: false };
+        let request = GcRequest { header: cluster.header(), change: change.clone() };
         let answer = operations.gc(request).await.ok()?.into_inner();
         assert_eq!(answer.header.as_ref()?.error, None);
         Some(answer)

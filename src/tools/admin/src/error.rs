@@ -64,7 +64,10 @@ impl From<CallError> for Error {
         match error {
             CallError::Refused(refusal) => Error::from_refusal(refusal),
             CallError::Status(address, status) if status.code() == Code::Unimplemented => {
-                Error::refused(format!("the scheduler at {address} is too old for this command"))
+                Error::refused(format!(
+                    "the scheduler at {address} lacks a call: {}",
+                    describe(&status)
+                ))
             }
             CallError::Status(_, status) if status.code() == Code::PermissionDenied => {
                 Error::PermissionDenied(describe(&status))

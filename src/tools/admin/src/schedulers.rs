@@ -95,7 +95,7 @@ impl Admin {
     }
 
     /// Returns the records of breaks, backups and gateways, after the change that the request asks
-    /// for. A scheduler before version 0.1.2 keeps none: it returns and changes nothing.
+    /// for.
     pub async fn history(&self, request: HistoryRequest) -> Result<HistoryResponse, Error> {
         let request = HistoryRequest { header: self.header(), ..request };
         Ok(self.scheduler.history(request, self.timeout).await?)

@@ -15,8 +15,6 @@ use crate::format::{Gap, Summary};
 /// An event or a warning. Its text is one line for the user.
 #[derive(Debug)]
 pub enum Notice<'a> {
-    /// The scheduler gives this client no barrier for its save.
-    SnapshotNotHeld,
     /// A save continues after this part of the file.
     SaveResumed(&'a Summary),
     /// A save has failed with this error, and has left this partial file.
@@ -88,10 +86,6 @@ impl fmt::Display for Notice<'_> {
     #[expect(clippy::too_many_lines, reason = "this is a table with one text for each notice")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Notice::SnapshotNotHeld => f.write_str(
-                "warning: this client may not hold back garbage collection; the save fails if it \
-                 takes longer than the life time in `gc status`",
-            ),
             Notice::SaveResumed(saved) => {
                 let time = time(saved.header.timestamp);
                 write!(f, "continuing after {} keys, as of {time}", saved.keys())

@@ -259,29 +259,27 @@ impl Save<'_> {
         Ok(history)
     }
 
-    /// Keeps the snapshot readable. A restricted client may set only a reader's barrier, and
-    /// schedulers of an earlier version refuse that as well.
+    /// Keeps the snapshot readable. A restricted client may set only a reader's barrier.
     async fn hold(self, snapshot: &mut dyn Snapshot, header: &Header) -> Result {
         use admin::Error::{BelowSafePoint, Client, PermissionDenied};
         use client::Error::Refused;
 
         let time = text::time(header.timestamp);
         let explain = |reason: String| format!("cannot keep the data as of {time}: {reason}");
-        for prefix in ["", READER_PREFIX] {
-            let name = format!("{prefix}backup/{}", header.created);
-            // Unlike the snapshot's own call, this one tells why a barrier is refused.
-            let set =
-                barriers::set(self.cluster, name.clone(), header.timestamp, RENEWED_TTL_SECONDS);
-            match set.await {
-                Ok(_) => return Ok(snapshot.hold(name).await?),
-                Err(PermissionDenied(_)) => {}
-                Err(BelowSafePoint(reason)) => return Err(BelowSafePoint(explain(reason)).into()),
-                Err(Client(Refused(reason))) => return Err(Refused(explain(reason)).into()),
-                Err(error) => return Err(error.into()),
-            }
+        // Unlike the snapshot's own call, this one tells why a barrier is refused.
+        let set = |name| barriers::set(self.cluster, name, header.timestamp, RENEWED_TTL_SECONDS);
+        let mut name = format!("backup/{}", header.created);
+        let mut outcome = set(name.clone()).await;
+        if matches!(outcome, Err(PermissionDenied(_))) {
+            name.insert_str(0, READER_PREFIX);
+            outcome = set(name.clone()).await;
         }
-        self.host.notice(Notice::SnapshotNotHeld);
-        Ok(())
+        match outcome {
+            Ok(_) => Ok(snapshot.hold(name).await?),
+            Err(BelowSafePoint(reason)) => Err(BelowSafePoint(explain(reason)).into()),
+            Err(Client(Refused(reason))) => Err(Refused(explain(reason)).into()),
+            Err(error) => Err(error.into()),
+        }
     }
 
     async fn copy_section(

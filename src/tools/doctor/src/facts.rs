@@ -147,16 +147,6 @@ impl Facts {
 
     /// What the rules cannot judge.
     pub(crate) fn unchecked(&self) -> Vec<String> {
-        let is_old = |server: &&Server| {
-            let has_roles = server.answer.is_ok() && !server.awaits_cluster();
-            has_roles && server.metric("clock_seconds").is_none()
-        };
-        let old = self.servers().filter(is_old).map(|server| {
-            format!(
-                "clock and limits of the machine of {}: it runs an earlier version",
-                server.name
-            )
-        });
         let missing = match &self.cluster {
             Ok(cluster) => cluster.missing.clone(),
             Err(_) if !self.recorded.is_empty() => {
@@ -171,7 +161,7 @@ impl Facts {
             let reason = gateway.answer.as_ref().err()?;
             Some(format!("the security of {}: {reason}", gateway.name))
         });
-        missing.into_iter().chain(old).chain(unreached).collect()
+        missing.into_iter().chain(unreached).collect()
     }
 }
 

@@ -58,10 +58,7 @@ impl Servers for Network {
             let mut locks = LocksClient::new(connect_lazily(&store.address, &self.security)?);
             let request = server::addressed(CountLocksRequest {}, cluster_id, store.id);
             let answer = locks.count_locks(request).await;
-            answer.map(tonic::Response::into_inner).map_err(|status| match status.code() {
-                tonic::Code::Unimplemented => "it runs an earlier version".to_owned(),
-                _ => describe(&status),
-            })
+            answer.map(tonic::Response::into_inner).map_err(|status| describe(&status))
         })
     }
 
@@ -143,8 +140,8 @@ pub async fn overview(admin: &Admin, region: Option<u64>) -> Result<Overview, Er
     let query = region.map(|id| format!("?region={id}")).unwrap_or_default();
     let page = admin.security.get(url, &format!("{}{query}", overview::PATH)).await;
     let page = page.map_err(|error| client::Error::Unreachable(format!("{url}: {error}")))?;
-    let too_old = |_| client::Error::Refused(format!("the scheduler at {url} is too old for this"));
-    Ok(serde_json::from_str(&page).map_err(too_old)?)
+    let malformed = |error| client::Error::Malformed(format!("the overview of {url}: {error}"));
+    Ok(serde_json::from_str(&page).map_err(malformed)?)
 }
 
 /// Asks the store at `address` for its status, and waits a second at most.

@@ -32,7 +32,7 @@ impl Control<'_> {
         Ok(NodeControlClient::new(channel.map_err(Status::invalid_argument)?))
     }
 
-    /// Returns `None` if the server is no node, or one of a release without this call.
+    /// Returns `None` if the server is no node.
     pub async fn describe(&self) -> Result<Option<NodeDescription>, Status> {
         match within(DESCRIBE_TIMEOUT, self.client()?.describe(DescribeNodeRequest {})).await {
             Err(status) if status.code() == Code::Unimplemented => Ok(None),
@@ -81,9 +81,7 @@ impl Control<'_> {
         let diagnosis = self.security.diagnose(address, status).await;
         let reason = diagnosis.unwrap_or_else(|| describe(status));
         match status.code() {
-            Code::Unimplemented => {
-                Error::refused(format!("{address} is no node, or one that must be upgraded first"))
-            }
+            Code::Unimplemented => Error::refused(format!("{address} is no node")),
             Code::PermissionDenied => Error::PermissionDenied(reason),
             Code::FailedPrecondition | Code::InvalidArgument => Error::refused(reason),
             _ => client::Error::Unreachable(format!("{address}: {reason}")).into(),

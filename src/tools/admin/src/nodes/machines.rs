@@ -1,15 +1,12 @@
 //! The calls of the scheduler's service for nodes.
 
 use client::ClusterStatus;
-use client::scheduler::{CallError, HasHeader};
 use proto::flotillapb::{RemoveMemberRequest, StoreLife};
 use proto::internalpb::{
     Absence, ClusterOpening, Fault, ListMachinesRequest, MachineView, Machines, NodeOrders,
     NodeReport, OpeningRequest, RemoveNodeRequest,
 };
-use proto::scheduler_calls::{SchedulerCall, rpc};
 use security::host_port;
-use tonic::Code;
 
 use crate::clock::Deadline;
 use crate::error::Error;
@@ -19,41 +16,28 @@ use crate::schedulers::Admin;
 const ABSENCES_MAX: usize = 50_000;
 
 impl Admin {
-    /// Returns `None` if the leader is of a release that keeps no records of nodes.
-    async fn call_nodes<Q: SchedulerCall<Response: HasHeader>>(
-        &self,
-        request: Q,
-    ) -> Result<Option<Q::Response>, Error> {
-        match self.call_leader(rpc(request, self.header())).await {
-            Err(CallError::Status(_, status)) if status.code() == Code::Unimplemented => Ok(None),
-            answer => Ok(Some(answer?)),
-        }
-    }
-
-    /// Sends the report of a node. Returns `None` if the leader is too old to take it.
-    pub async fn report_node(&self, report: NodeReport) -> Result<Option<NodeOrders>, Error> {
-        self.call_nodes(report).await
+    /// Sends the report of a node.
+    pub async fn report_node(&self, report: NodeReport) -> Result<NodeOrders, Error> {
+        self.call(report).await
     }
 
     /// Tells whom the cluster serves, and with `ends_restore` opens it after a restore.
     pub async fn opening(&self, ends_restore: bool) -> Result<ClusterOpening, Error> {
         let request = OpeningRequest { ends_restore, ..Default::default() };
-        let opening = self.call_nodes(request).await?;
-        Ok(opening.unwrap_or(ClusterOpening { has_regions: true, ..ClusterOpening::default() }))
+        self.call(request).await
     }
 
-    /// Lists the machines, and whether each may fail. Returns `None` if the leader is too old.
-    pub async fn machines(&self, absences: Vec<Absence>) -> Result<Option<Machines>, Error> {
+    /// Lists the machines, and whether each may fail.
+    pub async fn machines(&self, absences: Vec<Absence>) -> Result<Machines, Error> {
         let request = ListMachinesRequest { absences, ..Default::default() };
-        self.call_nodes(request).await
+        self.call(request).await
     }
 
     /// Records that the machine of a store is to leave, unless that is unsafe. The scheduler then
     /// moves its data and its vote, and removes it.
     pub async fn remove_node(&self, store_id: u64, absences: Vec<Absence>) -> Result<(), Error> {
         let request = RemoveNodeRequest { store_id, absences, ..Default::default() };
-        let answer = self.call_nodes(request).await?;
-        answer.map(drop).ok_or_else(too_old)
+        self.call(request).await.map(drop)
     }
 
     /// Waits until the node of a store has been removed.
@@ -110,11 +94,6 @@ impl Admin {
             deadline.next_poll(|| "the scheduler is still leaving".to_owned()).await?;
         }
     }
-}
-
-/// The error for a leader that keeps no records of nodes.
-pub fn too_old() -> Error {
-    Error::refused("the leading scheduler is too old for this command: upgrade the other nodes")
 }
 
 /// The faults that the servers have just shown, and that the leader may not know yet.

@@ -6,7 +6,6 @@ use futures::TryFutureExt;
 use futures::future::LocalBoxFuture;
 use proto::cluster_version::ClusterVersion;
 use proto::flotillapb::change_store_request::{Change, Exclude};
-use proto::flotillapb::gc_request::Change::HistoryBreak;
 use proto::flotillapb::majority_recovery_client::MajorityRecoveryClient;
 use proto::flotillapb::operations_client::OperationsClient;
 use proto::flotillapb::store_inventory_client::StoreInventoryClient;
@@ -48,14 +47,7 @@ impl Cluster for Admin {
     }
 
     fn change_history(&self, request: HistoryRequest) -> SchedulerAnswer<'_, HistoryResponse> {
-        Box::pin(async move {
-            let response = self.history(request).await?;
-            if response.breaks.is_none() {
-                // A scheduler before version 0.1.2 can only end the chains of continuous backups.
-                self.gc(Some(HistoryBreak(Default::default()))).await?;
-            }
-            Ok(response)
-        })
+        Box::pin(self.history(request))
     }
 
     fn recover_scheduler(&self, request: RecoverSchedulerRequest) -> SchedulerAnswer<'_, bool> {

@@ -169,8 +169,8 @@ impl Loss {
                 Ok(Some(_)) => nodes.push((store.id, node)),
                 Ok(None) => {
                     return Err(Error::refused(format!(
-                        "{} is a separate store, or a node that must be upgraded first; nothing \
-                         was changed. `flotilla scheduler recover` recovers separate schedulers",
+                        "{} is a separate store; nothing was changed. `flotilla scheduler \
+                         recover` recovers separate schedulers",
                         store.address
                     )));
                 }

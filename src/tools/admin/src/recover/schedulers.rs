@@ -181,7 +181,7 @@ fn cluster_id(inventory: &InventoryResponse) -> Option<u64> {
 fn failure_line(address: &str, status: &Status) -> String {
     match status.code() {
         Code::Unimplemented => {
-            format!("{address}: not a store of a cluster, or one that must be upgraded first")
+            format!("{address}: not a store of a cluster")
         }
         _ => format!("{address}: {}", describe(status)),
     }

@@ -102,9 +102,6 @@ impl Survivor<'_> {
         let reason = describe(status);
         match status.code() {
             Code::PermissionDenied => Error::PermissionDenied(format!("store {id}: {reason}")),
-            Code::Unimplemented => {
-                Error::refused(format!("store {id} is too old for this command: upgrade it"))
-            }
             Code::FailedPrecondition => {
                 Error::refused(format!("store {id}: {reason}; see `flotilla recover plan`"))
             }

@@ -32,12 +32,8 @@ pub(super) fn check_only_restore(
 ) -> Result {
     let KeyRange { start, end } = KeyRange::prefix(&backup.summary.header.prefix);
     for mark in RestoreMark::all(gc) {
-        let overlaps = match open_break_of(&mark, history) {
-            Some(open) => open.overlaps(&start, &end),
-            // An earlier scheduler does not know which keys a mark is for. Only a restore of all
-            // keys is then sure to overlap it.
-            None => start.is_empty(),
-        };
+        let overlaps =
+            open_break_of(&mark, history).is_some_and(|open| open.overlaps(&start, &end));
         if overlaps && !backup.id().is_same_backup(id_of(&mark)) {
             return Err(Error::Usage(format!("nothing was written: {}", mark.describe())));
         }

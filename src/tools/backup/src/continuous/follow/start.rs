@@ -148,11 +148,6 @@ impl<'a> Follower<'a> {
 
     async fn read_history(&mut self) -> Result<HistoryResponse> {
         let history = breaks::read(self.cluster).await?;
-        if history.timestamp_ms == 0 {
-            let reason =
-                "the schedulers keep no record of breaks: upgrade them before the backup process";
-            return Err(admin::Error::refused(reason).into());
-        }
         self.timekeeper.observe(&*self.host.clock, &history, &self.directory.catalogue.wall_times);
         Ok(history)
     }

@@ -150,7 +150,7 @@ fn a_number_that_a_successor_has_freed_does_not_renew_a_lost_lease() {
 }
 
 #[test]
-fn the_lease_of_an_earlier_release_is_awaited_and_ends_this_one() {
+fn the_lease_of_an_earlier_release_is_awaited() {
     let bucket = bucket();
     let held = r#"{"holder":"1","writes":7,"is_released":false,"uploads":{}}"#;
     put(&bucket, lease::objects::NAME, held);
@@ -159,8 +159,6 @@ fn the_lease_of_an_earlier_release_is_awaited_and_ends_this_one() {
     assert!(block_on(Lease::acquire(objects(&stopped, "here"), Duration::MAX)).is_err());
     let lease = acquire(&bucket, SHORT_TAKEOVER);
     renew(&lease).unwrap();
-    put(&bucket, lease::objects::NAME, held);
-    assert!(renew(&lease).is_err());
 }
 
 #[test]

@@ -201,9 +201,7 @@ impl Lease {
             found.is_some_and(|found| found.holder == own.holder && !found.is_released)
         };
         Ok((is_new || is_own(self.objects.read(previous + 1).await?))
-            && is_own(self.objects.read(previous).await?)
-            // A backup process of an earlier release does not see this lease.
-            && self.objects.read(OF_EARLIER_RELEASE).await?.is_none())
+            && is_own(self.objects.read(previous).await?))
     }
 
     async fn renew_unless_recent(&self) -> io::Result<()> {
