@@ -66,9 +66,7 @@ async fn two_of_three_stores_are_lost_and_replaced() {
     cluster.stores[1].kill();
     until_refused(&cluster, &format!("{outdated} --yes"), "is out of date").await;
     let (_, apply) = plan(&cluster, &lost).await;
-    cluster.run("gc barriers set follow/1/2/").ends(0);
     let record = run(&cluster, &format!("{apply} --yes")).expect("it recovers");
-    assert!(cluster.run("gc barriers ls").stdout.contains("follow/1/2/ended"), "a backup goes on");
     assert_eq!(client.get("k").await.expect("it serves").as_deref(), Some(&b"v"[..]));
     client.put("k", "new").await.expect("it serves");
     assert_eq!(run(&cluster, &format!("{apply} --yes")).as_ref(), Ok(&record));

@@ -1,10 +1,10 @@
 //! The registrations of continuous backups. One begins with the first report of its backup process,
 //! and ends only when somebody asks to remove its barrier.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use proto::barriers::{FollowerBarrier, LASTING_SECONDS, of_backup};
+use proto::barriers::{LASTING_SECONDS, of_backup};
 use proto::flotillapb::BackupRegistration;
 use proto::flotillapb::history_request::BackupReport;
 use proto::limits::{KEY_BYTES_MAX, LOGICAL_BITS};
@@ -85,17 +85,11 @@ impl Scheduler {
     /// For each continuous backup, the age of its last restorable moment in milliseconds. Without
     /// such a moment it is the age of the backup.
     pub fn backup_ages_ms(&self, now_ms: u64) -> Vec<u64> {
-        let mut restorable = BTreeMap::new();
-        for barrier in self.barriers(now_ms).barriers {
-            if let Some(follower) = FollowerBarrier::parse(&barrier.name) {
-                let oldest = restorable.entry(follower.id).or_insert(u64::MAX);
-                *oldest = follower.timestamp.min(*oldest);
-            }
-        }
-        let registered = self.registrations.backups.iter();
-        restorable.extend(registered.map(|backup| (backup.id, backup.restorable)));
         // 0 means that nothing is restorable yet. A backup's id is the timestamp of its start.
-        let moments = restorable.into_iter().map(|(id, last)| if last == 0 { id } else { last });
+        let moments = self.registrations.backups.iter().map(|backup| match backup.restorable {
+            0 => backup.id,
+            last => last,
+        });
         moments.map(|moment| self.age_ms(moment, now_ms)).collect()
     }
 

@@ -16,6 +16,7 @@ mod adoption;
 mod backups;
 mod gateways;
 mod merge;
+mod old_barriers;
 mod operations;
 pub(super) mod ranges;
 mod restricted;

@@ -180,7 +180,6 @@ impl Draft {
 
     /// Opens a break, or renews and widens the one that is open.
     fn open(&mut self, asked: HistoryBreak) {
-        self.barriers.end_followers(&asked);
         let breaks = &mut self.breaks.breaks;
         match breaks.iter_mut().find(|known| is_open_as(known, &asked)) {
             Some(known) => {
@@ -195,7 +194,6 @@ impl Draft {
         for one in self.breaks.breaks.iter_mut().filter(|one| one.is_open() && is_over(one)) {
             one.end = self.end;
             one.expires = 0;
-            self.barriers.end_followers(one);
         }
     }
 }
@@ -224,8 +222,9 @@ impl Scheduler {
     }
 
     /// Closes the breaks that no request will close. It also completes the records of
-    /// releases before 0.1.2, which have marks and stores, but no breaks.
+    /// releases before 0.1.2, which have barriers, but no breaks or registrations.
     pub(super) fn close_finished(&self, draft: &mut Draft) {
+        draft.convert_old_barriers();
         draft.follow_marks();
         let now = draft.begin;
         draft.close_if(|one| one.expires != 0 && one.expires <= now);

@@ -160,6 +160,23 @@ fn the_marks_in_the_records_of_earlier_versions_are_breaks() {
 }
 
 #[test]
+fn the_barriers_of_early_backup_processes_become_registrations() {
+    let mut leader = Leader::with_stores();
+    let held = leader.timestamp().unwrap();
+    for (name, seconds) in [("7/30/6d", i64::MAX), ("7/100/6d", i64::MAX), ("8/30/ended", 60)] {
+        let name = format!("follow/{name}");
+        leader.decide(|core, now_ms| core.set_barrier(name.as_bytes(), held, seconds, now_ms));
+    }
+    leader.pass(100);
+    assert_eq!(leader.barrier_names(), ["follow/7", "follow/8"]);
+    assert!(leader.core.barriers(leader.now_ms).barriers.iter().all(|one| one.timestamp == held));
+    let at_30 = BackupRegistration { restorable: 30, written: 30, ..Default::default() };
+    let running = BackupRegistration { id: 7, prefix: "m".into(), read: 100, ..at_30.clone() };
+    let ended = BackupRegistration { id: 8, is_stopped: true, ..at_30 };
+    assert_eq!(leader.core.registrations.backups, [running, ended]);
+}
+
+#[test]
 fn the_break_of_a_copied_directory_lasts_until_its_store_has_started() {
     let mut leader = Leader::with_stores();
     leader.change_store(1, StoreChange::Restore(Restore {}));

@@ -29,10 +29,10 @@ mod states;
 use std::collections::BTreeMap;
 
 use proto::barriers::{
-    COLLECTOR, FOLLOWER_PREFIX, FollowerBarrier, MARK_TIMESTAMP, READER_PREFIX, RENEWED_TTL_SECONDS,
+    COLLECTOR, FOLLOWER_PREFIX, MARK_TIMESTAMP, READER_PREFIX, RENEWED_TTL_SECONDS,
 };
 use proto::flotillapb::gc_request::Change as GcChange;
-use proto::flotillapb::{self, GcProgress, GcRequest, GcResponse, HistoryBreak};
+use proto::flotillapb::{self, GcProgress, GcRequest, GcResponse};
 use proto::ids::StoreId;
 use proto::limits::LOGICAL_BITS;
 
@@ -127,20 +127,6 @@ impl Barriers {
     pub(super) fn marks(&self) -> impl Iterator<Item = &str> {
         let marks = self.0.iter().filter(|(_, barrier)| barrier.timestamp == MARK_TIMESTAMP);
         marks.map(|(name, _)| name.as_str())
-    }
-
-    /// If a break rewrites past versions, marks the barriers of the backups that it overlaps as
-    /// ended. Only backup processes before version 0.1.2 keep this state in a barrier's name.
-    pub(super) fn end_followers(&mut self, at: &HistoryBreak) {
-        if !at.cause().rewrites_past() {
-            return;
-        }
-        for (mut name, barrier) in std::mem::take(&mut self.0) {
-            if let Some(follower) = FollowerBarrier::parse(&name) {
-                name = follower.after_break(&at.start_key, &at.end_key).name();
-            }
-            self.0.insert(name, barrier);
-        }
     }
 
     /// Refuses a new barrier of this name if there are too many.

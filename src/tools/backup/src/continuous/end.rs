@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use admin::text;
-use proto::barriers::{FollowerBarrier, of_backup};
+use proto::barriers::of_backup;
 use proto::flotillapb::BackupRegistration;
 
 use super::directory::Directory;
@@ -17,27 +17,9 @@ use crate::{barriers, breaks};
 pub async fn end(cluster: &dyn Cluster, host: &Host, backup: &Path) -> Result<u64> {
     let registered = breaks::read(cluster).await?.registrations.unwrap_or_default().backups;
     let id = find_id(host, backup, &registered)?;
-    let all_barriers = cluster.gc(None).await?.barriers.unwrap_or_default().barriers;
-    let Some(id) = id else { return Err(not_found(backup)) };
-
-    let mut names = Vec::new();
-    for registration in &registered {
-        if registration.id == id {
-            names.push(of_backup(id));
-        }
-    }
-    // A backup process before version 0.1.2 has left barriers in place of a registration.
-    for barrier in all_barriers {
-        if FollowerBarrier::parse(&barrier.name).is_some_and(|earlier| earlier.id == id) {
-            names.push(barrier.name);
-        }
-    }
-    if names.is_empty() {
-        return Err(not_found(backup));
-    }
-    for name in names {
-        barriers::remove(cluster, name).await?;
-    }
+    let id = id.filter(|id| registered.iter().any(|registration| registration.id == *id));
+    let id = id.ok_or_else(|| not_found(backup))?;
+    barriers::remove(cluster, of_backup(id)).await?;
     Ok(id)
 }
 

@@ -36,8 +36,8 @@ pub(super) fn stale_backup(cluster: &Cluster, stuck_ms: u64) -> Option<Finding> 
         why: "a loss of the cluster would cost the commits since then",
         remedy: format!(
             "see what `backup follow` prints, or start it again; if the backup is no longer \
-             wanted, `flotilla {}`",
-            first.end_command
+             wanted, `flotilla backup end {}`",
+            first.id
         ),
         next: "gc barriers ls".to_owned(),
     })

@@ -29,7 +29,7 @@ impl<'a> Follower<'a> {
         // From now on the stores note changed raw keys, and the versions are held.
         let now = self.cluster.timestamp().await?;
         self.prepare_new_chain(now).await?;
-        self.register(now).await?;
+        self.registration.begin(now).await?;
         self.host.notice(Notice::SavingBase);
 
         // Whatever happens to raw keys after their cursors were taken comes as a change.

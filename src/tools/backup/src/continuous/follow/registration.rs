@@ -2,7 +2,7 @@
 //! needs.
 
 use client::core::txn::physical_ms;
-use proto::barriers::{FollowerBarrier, of_backup};
+use proto::barriers::of_backup;
 use proto::flotillapb::history_request::BackupReport;
 use proto::flotillapb::{BackupRegistration, HistoryRequest, HistoryResponse};
 
@@ -80,13 +80,5 @@ impl<'a> Registration<'a> {
         let mut barriers = gc.barriers.iter().flat_map(|list| &list.barriers);
         Ok(gc.safe_point > position
             && barriers.all(|barrier| barrier.name != of_backup(self.own.id)))
-    }
-
-    /// The barriers in which a backup process before version 0.1.2 has kept the state of this
-    /// backup.
-    pub(super) async fn earlier_barriers(&self) -> Result<Vec<FollowerBarrier>> {
-        let all = self.cluster.gc(None).await?.barriers.unwrap_or_default().barriers;
-        let of_followers = all.iter().filter_map(|barrier| FollowerBarrier::parse(&barrier.name));
-        Ok(of_followers.filter(|barrier| barrier.id == self.own.id).collect())
     }
 }

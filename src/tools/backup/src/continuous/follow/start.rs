@@ -3,7 +3,6 @@
 
 use admin::text;
 use client::core::txn::physical_ms;
-use proto::barriers::FollowerBarrier;
 use proto::flotillapb::HistoryResponse;
 
 use super::Follower;
@@ -11,6 +10,7 @@ use super::chain::Chain;
 use super::checkpoint::Checkpoint;
 use super::gaps::ending_break;
 use super::raw::RawChanges;
+use crate::breaks;
 use crate::continuous::catalogue::{ChainEntry, End, Outage};
 use crate::continuous::coverage::UNKNOWN_END;
 use crate::continuous::directory::Directory;
@@ -20,7 +20,6 @@ use crate::error::{Error, Result, unless_damaged};
 use crate::format::{KeyRange, RawState, Section};
 use crate::notice::{ChainEnd, Notice};
 use crate::raw_feed::RawFeed;
-use crate::{barriers, breaks};
 
 impl<'a> Follower<'a> {
     /// Continues the last chain, and returns whether that is possible. Otherwise the catalogue gets
@@ -35,20 +34,15 @@ impl<'a> Follower<'a> {
         }
         let position = self.directory.last_file();
         let history = self.read_history().await?;
-        let earlier_barriers = self.registration.earlier_barriers().await?;
         let own = &self.registration.own;
-        // A backup process before version 0.1.2 has left a barrier in place of a registration.
-        let is_upgrade =
-            earlier_barriers.contains(&FollowerBarrier::new(own.id, position, &own.prefix));
         let has_expired = self.registration.has_expired(position).await?;
         let end_by_registration = match self.registration.check(&history, position) {
-            _ if is_upgrade => None,
             None if has_expired => Some(ChainEnd::Collected),
             end => end,
         };
 
         // A copy takes a new id, and so leaves its original's registration and barriers alone.
-        let is_copy = self.is_copied_directory(&history, &earlier_barriers);
+        let is_copy = self.registration.is_id_used_elsewhere(&history);
         let id = if is_copy { self.cluster.timestamp().await? } else { own.id };
         self.directory.write_head(Head { id, last: own.written })?;
         self.registration.own.id = id;
@@ -72,8 +66,8 @@ impl<'a> Follower<'a> {
         }
 
         self.registration.own.read = position;
-        if is_copy || is_upgrade {
-            self.register(position).await?;
+        if is_copy {
+            self.registration.begin(position).await?;
         } else {
             self.registration.report(position).await?;
         }
@@ -87,18 +81,6 @@ impl<'a> Follower<'a> {
         let raw = RawChanges::new(self.cluster, feed, raw_state);
         self.take_chain(Chain::new(self.cluster, self.prefix(), last, raw));
         Ok(true)
-    }
-
-    /// Whether the cluster knows this backup's id from another directory, of which this is a copy.
-    fn is_copied_directory(
-        &self,
-        history: &HistoryResponse,
-        earlier_barriers: &[FollowerBarrier],
-    ) -> bool {
-        let written = self.registration.own.written;
-        let oldest_barrier = earlier_barriers.iter().map(|barrier| barrier.timestamp).min();
-        let are_barriers_ahead = oldest_barrier.is_some_and(|oldest| oldest > written);
-        self.registration.is_id_used_elsewhere(history) || are_barriers_ahead
     }
 
     /// Why the cluster's state keeps the last chain from going on after `position`, if it does.
@@ -116,7 +98,9 @@ impl<'a> Follower<'a> {
             return Ok(Some(ChainEnd::Break(found.into())));
         }
         match end_by_registration {
-            Some(ChainEnd::NotRegistered) if !was_registered => Ok(Some(ChainEnd::BarrierLost)),
+            Some(ChainEnd::NotRegistered | ChainEnd::ClusterWentBack) if !was_registered => {
+                Ok(Some(ChainEnd::BarrierLost))
+            }
             end => Ok(end),
         }
     }
@@ -172,15 +156,6 @@ impl<'a> Follower<'a> {
     pub(super) async fn raw_feed(&self) -> Result<RawFeed<'a>> {
         let region_starts = self.cluster.region_starts().await?;
         Ok(RawFeed::new(self.cluster, self.prefix()).split_at(region_starts))
-    }
-
-    /// Registers the backup, and then removes the barriers of an earlier version's backup process.
-    pub(super) async fn register(&mut self, position: u64) -> Result {
-        self.registration.begin(position).await?;
-        for barrier in self.registration.earlier_barriers().await? {
-            barriers::remove(self.cluster, barrier.name()).await?;
-        }
-        Ok(())
     }
 
     /// Checks that a chain can begin at the timestamp `now`, and records how the last one has
