@@ -7,12 +7,12 @@
 //! |---|---|---|
 //! | store | `ExchangeCheckpoint` | the settings in its checkpoint |
 //! | scheduler | `Exchange` and `Join` | the settings in its replica |
-//! | gateway | `History` | the metadata of the response |
+//! | gateway | `History` | the response |
 //!
 //! The version is kept in the record of the settings, so it survives the loss of the schedulers as
 //! they do. `scheduler/src/core/upgrade` decides when it rises.
 
-use crate::flotillapb::{ConfigItem, Settings};
+use crate::flotillapb::Settings;
 use crate::version::Version;
 
 /// The oldest release beside which this one runs.
@@ -20,9 +20,6 @@ pub const PREVIOUS_RELEASE: Version = Version::new([0, 1, 5]);
 
 /// The version of a server that reports none, and of data that record none.
 pub const UNREPORTED: Version = Version::new([0, 1, 4]);
-
-const ACTIVE_ITEM: &str = "version.active";
-const REQUIRED_ITEM: &str = "version.required";
 
 /// Something that the previous release does not understand. Once that release has it too, the
 /// variant is deleted together with the code for its absence.
@@ -68,23 +65,9 @@ impl ClusterVersion {
 
     /// The version in a record of the settings.
     pub fn recorded_in(settings: &Settings) -> ClusterVersion {
-        let read = |name: &str| {
-            let item = settings.items.iter().find(|item| item.name == name);
-            item.and_then(|item| Version::parse(&item.value)).unwrap_or(UNREPORTED)
-        };
-        ClusterVersion { active: read(ACTIVE_ITEM), required: read(REQUIRED_ITEM) }
-    }
-
-    /// The items that [`Self::recorded_in`] reads.
-    pub fn items(self) -> Vec<ConfigItem> {
-        let parts = [(ACTIVE_ITEM, self.active), (REQUIRED_ITEM, self.required)];
-        let raised = parts.into_iter().filter(|(_, version)| *version > UNREPORTED);
-        let item = |(name, version): (&str, Version)| ConfigItem {
-            name: name.to_owned(),
-            value: version.to_string(),
-            ..ConfigItem::default()
-        };
-        raised.map(item).collect()
+        let Some(record) = &settings.version else { return ClusterVersion::at(UNREPORTED) };
+        let read = |text| Version::parse(text).unwrap_or(UNREPORTED);
+        ClusterVersion { active: read(&record.active), required: read(&record.required) }
     }
 
     /// The version that a server has yet to record in its directory, if any.
@@ -111,23 +94,55 @@ impl VersionReport {
 }
 
 #[cfg(feature = "grpc")]
-impl VersionReport {
-    const DIRECTORY_KEY: &str = "flotilla-directory-version";
+pub use self::requests::Reporting;
 
-    /// The report of a caller. One that sends none counts as [`UNREPORTED`].
-    pub fn of<T>(request: &tonic::Request<T>) -> VersionReport {
-        let version = Version::from_metadata(request.metadata(), crate::version::VERSION_KEY);
-        let directory = Version::from_metadata(request.metadata(), Self::DIRECTORY_KEY);
-        VersionReport { version: version.unwrap_or(UNREPORTED), directory }
+#[cfg(feature = "grpc")]
+mod requests {
+    use tonic::Request;
+
+    use super::{UNREPORTED, Version, VersionReport};
+    use crate::flotillapb::{
+        ExchangeCheckpointRequest, HistoryRequest, JoinRequest, MemberView, ReportedVersion,
+    };
+    use crate::previous_release;
+
+    /// A request that has a field for the version of its sender.
+    pub trait Reporting {
+        /// That field.
+        fn version(&mut self) -> &mut Option<ReportedVersion>;
     }
 
-    /// A request that carries this report.
-    pub fn attach_to<T>(self, message: T) -> tonic::Request<T> {
-        let mut request = tonic::Request::new(message);
-        self.version.add_to(request.metadata_mut(), crate::version::VERSION_KEY);
-        if let Some(directory) = self.directory {
-            directory.add_to(request.metadata_mut(), Self::DIRECTORY_KEY);
+    macro_rules! reporting {
+        ($($request:ty),+) => {$(
+            impl Reporting for $request {
+                fn version(&mut self) -> &mut Option<ReportedVersion> {
+                    &mut self.version
+                }
+            }
+        )+};
+    }
+
+    reporting!(ExchangeCheckpointRequest, HistoryRequest, JoinRequest, MemberView);
+
+    impl VersionReport {
+        /// Takes the report out of a request.
+        pub fn take_from(request: &mut Request<impl Reporting>) -> VersionReport {
+            let field = request.get_mut().version().take();
+            let sent = field.unwrap_or_else(|| previous_release::read_version(request.metadata()));
+            VersionReport {
+                version: Version::parse(&sent.binary).unwrap_or(UNREPORTED),
+                directory: Version::parse(&sent.directory),
+            }
         }
-        request
+
+        /// A request that carries this report.
+        pub fn attach_to<T: Reporting>(self, message: T) -> Request<T> {
+            let directory = self.directory.map(|version| version.to_string()).unwrap_or_default();
+            let sent = ReportedVersion { binary: self.version.to_string(), directory };
+            let mut request = Request::new(message);
+            previous_release::add_version(request.metadata_mut(), &sent);
+            *request.get_mut().version() = Some(sent);
+            request
+        }
     }
 }

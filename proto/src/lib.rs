@@ -12,7 +12,8 @@
 //!   collection), [`history`] (which positions a break in history makes invalid) and [`version`]
 //!   (the version of a release).
 //! - **Shared by servers and tools**: [`cluster_version`] (the gate for new formats), [`upgrade`]
-//!   (the stages of an upgrade), [`coverage`] (the stores' answers about changed ranges),
+//!   (the stages of an upgrade), [`previous_release`] (the forms that it sends and stores),
+//!   [`coverage`] (the stores' answers about changed ranges),
 //!   [`key_set`] (sets of ranges), [`cluster_id`] (which of two clusters is the earlier one), and
 //!   with `grpc` the module `scheduler_calls`.
 //!
@@ -40,6 +41,7 @@ pub mod ids;
 pub mod key_set;
 pub mod keys;
 pub mod limits;
+pub mod previous_release;
 #[cfg(feature = "grpc")]
 pub mod scheduler_calls;
 mod store;

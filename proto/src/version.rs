@@ -1,15 +1,6 @@
-//! The version of a release, and the gRPC metadata in which it travels.
-//!
-//! Versions travel in metadata because a caller must name its own before it knows which messages
-//! the other side has. Every release passes on and ignores the metadata that it does not know.
+//! The version of a release.
 
 use std::fmt;
-
-/// gRPC metadata key of the version of the program that sends a request or response.
-pub const VERSION_KEY: &str = "flotilla-version";
-
-/// gRPC metadata key of the cluster's version, in a response of the scheduler.
-pub const CLUSTER_VERSION_KEY: &str = "flotilla-cluster-version";
 
 /// The three numbers of a version. Later versions compare as greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -38,19 +29,6 @@ impl Version {
         let numbers = text.split(['-', '+']).next()?.splitn(3, '.');
         let numbers: Option<Vec<u16>> = numbers.map(|number| number.parse().ok()).collect();
         numbers?.try_into().ok().map(Version)
-    }
-}
-
-#[cfg(feature = "grpc")]
-impl Version {
-    /// The version under `key`, if there is a valid one.
-    pub fn from_metadata(metadata: &tonic::metadata::MetadataMap, key: &str) -> Option<Version> {
-        Version::parse(metadata.get(key)?.to_str().ok()?)
-    }
-
-    /// Puts the version under `key`.
-    pub fn add_to(self, metadata: &mut tonic::metadata::MetadataMap, key: &'static str) {
-        metadata.insert(key, self.to_string().parse().expect("a version is ASCII"));
     }
 }
 

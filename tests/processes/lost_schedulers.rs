@@ -112,7 +112,7 @@ impl Progress {
         report.checkpoint.as_mut().expect("it has joined").timestamp_end_ms += 3_600_000;
         let header = header(client);
         let store = report.store_id;
-        let request = ExchangeCheckpointRequest { header, report: Some(report) };
+        let request = ExchangeCheckpointRequest { header, report: Some(report), version: None };
         wait_for_async("an exchange", async || {
             let mut scheduler = BootstrapClient::connect(url(cluster)).await.ok()?;
             scheduler.exchange_checkpoint(request.clone()).await.ok()

@@ -29,8 +29,8 @@ async fn a_new_cluster_has_the_newest_version_and_refuses_old_servers() {
     assert_eq!(status["cluster_version"], Version::CURRENT.to_string());
     assert_eq!(status["state"], "finished");
     cluster.run("upgrade finish").is(0, &format!("the cluster has version {}\n", Version::CURRENT));
-    client.history(HistoryRequest::default()).await.unwrap();
-    assert_eq!(client.cluster_version(), Some(Version::CURRENT));
+    let history = client.history(HistoryRequest::default()).await.unwrap();
+    assert_eq!(history.cluster_version, Version::CURRENT.to_string());
 
     let channel = admin::connect_lazily(&cluster.endpoints[0], &Security::default()).unwrap();
     let header = client.scheduler().header();

@@ -9,7 +9,7 @@ use engine::{Cf, WriteBatch};
 use prost::Message;
 use proto::ids::{RegionId, StoreId};
 use proto::internalpb::NodeRecords;
-use proto::{flotillapb, metapb};
+use proto::{flotillapb, metapb, previous_release};
 
 /// The format of the records; data with a later one are rejected. Formats 1 to 3 have the same
 /// layout, and only tell which releases may lead.
@@ -145,7 +145,11 @@ impl Record {
             | Self::TimestampWindow(value)
             | Self::SafePoint(value) => Bytes::copy_from_slice(&value.to_be_bytes()),
             Self::Plan(plan) => plan.encode_to_vec().into(),
-            Self::Settings(settings) => settings.encode_to_vec().into(),
+            Self::Settings(settings) => {
+                let mut settings = settings.clone();
+                previous_release::add_to_settings(&mut settings);
+                settings.encode_to_vec().into()
+            }
             Self::Pauses(pauses) => pauses.encode_to_vec().into(),
             Self::Barriers(barriers) => barriers.encode_to_vec().into(),
             Self::GcProgress(progress) => progress.encode_to_vec().into(),
@@ -166,7 +170,11 @@ impl Record {
             Some(0x03) => Self::TimestampWindow(number(key, value)?),
             Some(0x04) => Self::SafePoint(number(key, value)?),
             Some(0x05) => Self::Plan(message(key, value)?),
-            Some(0x06) => Self::Settings(message(key, value)?),
+            Some(0x06) => {
+                let mut settings = message(key, value)?;
+                previous_release::read_settings(&mut settings);
+                Self::Settings(settings)
+            }
             Some(0x07) => Self::Pauses(message(key, value)?),
             Some(0x08) => Self::Barriers(message(key, value)?),
             Some(0x09) => Self::GcProgress(message(key, value)?),
@@ -246,7 +254,14 @@ mod tests {
             Record::TimestampWindow(3),
             Record::SafePoint(4),
             Record::Plan(flotillapb::InitialPlan { regions: vec![region.clone()] }),
-            Record::Settings(flotillapb::Settings { items: vec![Default::default()], revision: 1 }),
+            Record::Settings(flotillapb::Settings {
+                items: vec![Default::default()],
+                revision: 1,
+                version: Some(flotillapb::VersionRecord {
+                    active: "0.1.5".into(),
+                    ..Default::default()
+                }),
+            }),
             Record::Pauses(flotillapb::Pauses { pauses: vec![Default::default()] }),
             Record::Barriers(flotillapb::Barriers { barriers: vec![Default::default()] }),
             Record::GcProgress(flotillapb::GcProgress {

@@ -168,7 +168,7 @@ fn join_request(name: &str, address: &str, join_token: u64) -> JoinRequest {
     let peer_address = address.to_owned();
     let client_url = format!("http://{address}");
     let member = SchedulerMember { name, peer_address, client_url, join_token, id: 0, state: 0 };
-    JoinRequest { member: Some(member), used_address: address.to_owned() }
+    JoinRequest { member: Some(member), used_address: address.to_owned(), version: None }
 }
 
 #[tokio::test]

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use proto::cluster_version::VersionReport;
 use proto::flotillapb::{HistoryBreaks, HistoryRequest, HistoryResponse};
+use proto::previous_release;
 use proto::scheduler_calls::SchedulerCall;
-use proto::version::{CLUSTER_VERSION_KEY, VERSION_KEY, Version};
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 
 use crate::client::Client;
 use crate::error::{Error, Result};
@@ -25,12 +26,8 @@ impl Scheduler {
         Box::pin(async move {
             let request = &request;
             let rpc = |channel| async move {
-                let mut request = Request::new(request.clone());
-                Version::CURRENT.add_to(request.metadata_mut(), VERSION_KEY);
-                let response = HistoryRequest::send(request, channel).await?;
-                *self.cluster_version.lock() =
-                    Version::from_metadata(response.metadata(), CLUSTER_VERSION_KEY);
-                Ok(response)
+                let request = VersionReport::own(None).attach_to(request.clone());
+                HistoryRequest::send(request, channel).await.map(previous_release::read_history)
             };
             match self.call_within(budget, CALL_TIMEOUT, rpc).await {
                 Err(CallError::Status(_, status)) if is_of_earlier_version(&status) => {
@@ -62,12 +59,6 @@ impl Client {
             .history(request, self.settings.budget)
             .await
             .map_err(operation_error)
-    }
-
-    /// The cluster's version as of the last [`Client::history`]. A scheduler before version 0.1.5
-    /// tells none.
-    pub fn cluster_version(&self) -> Option<Version> {
-        *self.driver.transport.scheduler.cluster_version.lock()
     }
 
     /// The breaks in history, at least as of the last timestamp that this client or one of its

@@ -61,7 +61,8 @@ mod tests {
             value: bytes.to_string(),
             ..ConfigItem::default()
         };
-        let cluster = Settings { items: Vec::from_iter(cluster_bytes.map(item)), revision: 1 };
+        let cluster =
+            Settings { items: Vec::from_iter(cluster_bytes.map(item)), ..Settings::default() };
         let rules = ClusterRules::new(own, &cluster);
         (rules.region_max_bytes, rules.region_max_keys)
     }

@@ -183,7 +183,11 @@ impl SchedulerClient {
         version: VersionReport,
     ) -> Result<SchedulerCheckpoint, SchedulerError> {
         report.id_max = report.id_max.max(self.split_id_max.load(Ordering::Relaxed));
-        let request = ExchangeCheckpointRequest { header: self.header(), report: Some(report) };
+        let request = ExchangeCheckpointRequest {
+            header: self.header(),
+            report: Some(report),
+            version: None,
+        };
         let rpc = |channel| ExchangeCheckpointRequest::send(version.attach_to(request), channel);
         let checkpoint = self.call(rpc).await?.checkpoint;
         checkpoint.ok_or_else(|| SchedulerError::Refused("it sent no checkpoint".to_owned()))

@@ -59,5 +59,5 @@ pub fn settings(config: &SimConfig) -> Settings {
         value: value.to_string(),
         ..Default::default()
     };
-    Settings { items: values.into_iter().map(item).collect(), revision: 0 }
+    Settings { items: values.into_iter().map(item).collect(), ..Settings::default() }
 }

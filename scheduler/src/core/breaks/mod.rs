@@ -59,7 +59,7 @@ impl Scheduler {
     ) -> Result<(Change, HistoryResponse), Error> {
         let mut draft = self.draft(now_ms);
         self.close_finished(&mut draft);
-        let HistoryRequest { header: _, open, close, backup, gateway } = request;
+        let HistoryRequest { header: _, version: _, open, close, backup, gateway } = request;
         match (open, close, backup, gateway) {
             (None, None, None, None) => {}
             (Some(open), None, None, None) => draft.open_as_asked(open)?,
@@ -77,6 +77,7 @@ impl Scheduler {
             header: None,
             breaks: Some(draft.breaks),
             registrations: Some(draft.registrations),
+            cluster_version: self.cluster_version().active.to_string(),
             timestamp_ms: self.timestamps.time_ms(now_ms),
             wall_ms: now_ms,
         };

@@ -9,7 +9,6 @@
 //! space, and no store is erased or removed on the strength of an incomplete list.
 
 pub(super) mod checkpoints;
-mod holds;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,14 +16,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use prost::Message;
 use proto::flotillapb::{
-    CheckpointReport, InitialPlan, InventoryResponse, RecoverSchedulerRequest, SchedulerCheckpoint,
+    Barriers, CheckpointReport, InitialPlan, InventoryResponse, RecoverSchedulerRequest,
+    SchedulerCheckpoint,
 };
 use proto::internalpb::Opening;
 use proto::limits::{ADDRESS_BYTES_MAX, BATCH_OPS_MAX};
 use proto::metapb::{self, StoreState};
 
 use self::checkpoints::{ID_MARGIN, TIMESTAMP_MARGIN_MS, is_later, validate, validate_report};
-use self::holds::Holds;
 use super::cluster::region_info::before_end;
 use super::cluster::regions;
 use super::cluster::store::{StateChange, with_state};
@@ -110,8 +109,12 @@ fn combine_checkpoints(reports: &[&CheckpointReport]) -> SchedulerCheckpoint {
         checkpoint.timestamp_end_ms = checkpoint.timestamp_end_ms.max(end_ms);
         checkpoint.safe_point = checkpoint.safe_point.max(theirs.safe_point);
 
-        let settings = checkpoint.settings.into_iter().chain(theirs.settings);
-        checkpoint.settings = settings.max_by_key(|settings| settings.revision);
+        let revision = |one: &SchedulerCheckpoint| one.settings.as_ref().map(|it| it.revision);
+        if revision(&theirs) >= revision(&checkpoint) {
+            checkpoint.settings = theirs.settings;
+            checkpoint.barriers = theirs.barriers;
+            checkpoint.pauses = theirs.pauses;
+        }
         let breaks = checkpoint.breaks.into_iter().chain(theirs.breaks);
         checkpoint.breaks = breaks.max_by_key(|record| record.revision);
         let registrations = checkpoint.registrations.into_iter().chain(theirs.registrations);
@@ -210,6 +213,16 @@ fn validate_regions(all: &[metapb::Region]) -> Result<(), Error> {
     Ok(())
 }
 
+/// Adds barriers to a change that may have set others already.
+fn add_barriers(mut barriers: Barriers, change: &mut Change) {
+    for record in change.puts.extract_if(.., |record| matches!(record, Record::Barriers(_))) {
+        if let Record::Barriers(others) = record {
+            barriers.barriers.extend(others.barriers);
+        }
+    }
+    change.put(Record::Barriers(barriers));
+}
+
 impl Scheduler {
     /// Fills an empty scheduler with the records of the request's cluster. Returns whether it
     /// serves that cluster already.
@@ -230,7 +243,7 @@ impl Scheduler {
                 self.cluster_id
             )));
         }
-        let mut checkpoint = match checkpoint {
+        let checkpoint = match checkpoint {
             Some(checkpoint) if cluster_id != 0 => checkpoint,
             _ => return Err(Error::invalid("cluster_id, checkpoint", "must be set")),
         };
@@ -244,8 +257,8 @@ impl Scheduler {
         self.ids.skip_used(checkpoint.id_end);
         self.ids.maintain(&mut change);
         self.adopt_history(&checkpoint, checkpoint.timestamp_end_ms, now_ms, &mut change)?;
-        let holds = checkpoint.settings.as_mut().map(Holds::take_from).unwrap_or_default();
-        holds.put_into(&mut change);
+        add_barriers(checkpoint.barriers.clone().unwrap_or_default(), &mut change);
+        change.put(Record::Pauses(checkpoint.pauses.clone().unwrap_or_default()));
         self.reports.note_recovery(&checkpoint);
         self.schedule.restart_preparation(self.time.observe(now_ms));
         change.put(Record::ClusterId(cluster_id));

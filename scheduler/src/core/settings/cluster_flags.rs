@@ -49,20 +49,11 @@ impl Config {
 }
 
 impl Scheduler {
-    /// The record of these settings, with the cluster's version as it is.
+    /// The record of these settings, with the cluster's version as it is. It lacks the flags until
+    /// the cluster has regions, so that they may be corrected.
     pub(crate) fn record_of(&self, settings: &Settings) -> flotillapb::Settings {
-        self.record_with(settings, self.version_items())
-    }
-
-    /// The record of these settings and of the items of a version. It lacks the flags until the
-    /// cluster has regions, so that they may be corrected.
-    pub(crate) fn record_with(
-        &self,
-        settings: &Settings,
-        version_items: Vec<ConfigItem>,
-    ) -> flotillapb::Settings {
         let mut record = settings.record(&self.config);
-        record.items.extend(version_items);
+        record.version.clone_from(&self.settings_record.version);
         if self.plan.is_some() {
             for Flag { name, value_in, .. } in FLAGS {
                 record.items.push(ConfigItem {

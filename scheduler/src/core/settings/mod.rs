@@ -148,7 +148,7 @@ impl Settings {
             item.default_value.clear();
             item.meaning.clear();
         }
-        flotillapb::Settings { items, revision: 0 }
+        flotillapb::Settings { items, ..flotillapb::Settings::default() }
     }
 }
 

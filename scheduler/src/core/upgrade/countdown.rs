@@ -1,42 +1,22 @@
 //! The time since the last old server has gone, after which an upgrade finishes by itself.
 //!
-//! It outlasts restarts, as an item of the settings that the previous release ignores. That release
-//! does not remove the item either, so a cluster that has gone back for a month would finish as
-//! soon as it is upgraded again. Therefore each leader writes its term into the item, and continues
-//! only the countdown of the leader just before it.
+//! It outlasts restarts, in the record of the settings. Older leaders leave it there while the
+//! cluster has gone back, so a cluster could finish as soon as it is upgraded again. Therefore each
+//! leader writes its term into it, and continues only the countdown of the leader just before it.
 
-use proto::flotillapb::{ConfigItem, Settings};
+use proto::flotillapb::version_record::Countdown;
 use proto::internalpb::UpgradeStatus;
 use proto::upgrade::Stage;
 
 use crate::core::Scheduler;
 
-const ITEM: &str = "version.countdown";
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Countdown {
-    /// The Unix time since which all servers have been new.
-    since_ms: u64,
-    /// The term of the last leader that has confirmed this.
-    term: u64,
-}
-
-impl Countdown {
-    pub(super) fn recorded_in(settings: &Settings) -> Option<Countdown> {
-        let item = settings.items.iter().find(|item| item.name == ITEM)?;
-        let (since_ms, term) = item.value.split_once(' ')?;
-        Some(Countdown { since_ms: since_ms.parse().ok()?, term: term.parse().ok()? })
-    }
-
-    pub(super) fn item(self) -> ConfigItem {
-        let value = format!("{} {}", self.since_ms, self.term);
-        ConfigItem { name: ITEM.to_owned(), value, ..ConfigItem::default() }
-    }
-}
-
 impl Scheduler {
+    pub(super) fn recorded_countdown(&self) -> Option<Countdown> {
+        self.settings_record.version.as_ref()?.countdown
+    }
+
     fn running_countdown(&self) -> Option<Countdown> {
-        let recorded = Countdown::recorded_in(&self.settings_record);
+        let recorded = self.recorded_countdown();
         recorded.filter(|countdown| self.reports.is_own_or_previous_term(countdown.term))
     }
 

@@ -30,12 +30,12 @@ mod servers;
 mod tests;
 
 use proto::cluster_version::{ClusterVersion, Feature, PREVIOUS_RELEASE};
-use proto::flotillapb::ConfigItem;
+use proto::flotillapb::version_record::Countdown;
+use proto::flotillapb::{Settings, VersionRecord};
 use proto::internalpb::UpgradeStatus;
 use proto::upgrade::Stage;
 use proto::version::Version;
 
-use self::countdown::Countdown;
 pub use self::reports::ServerId;
 pub(super) use self::reports::ServerVersions;
 use super::error::refused;
@@ -139,26 +139,20 @@ impl Scheduler {
             change.put(self.version_record(version, None));
         } else {
             let countdown = self.next_countdown(&status, unix_ms);
-            if oldest != version.active
-                || countdown != Countdown::recorded_in(&self.settings_record)
-            {
+            if oldest != version.active || countdown != self.recorded_countdown() {
                 change.put(self.version_record(ClusterVersion::at(oldest), countdown));
             }
         }
     }
 
-    /// The items that every new record of the settings must keep.
-    pub(super) fn version_items(&self) -> Vec<ConfigItem> {
-        items(self.cluster_version(), Countdown::recorded_in(&self.settings_record))
-    }
-
     fn version_record(&self, version: ClusterVersion, countdown: Option<Countdown>) -> Record {
-        Record::Settings(self.record_with(&self.settings, items(version, countdown)))
+        let version = Some(VersionRecord {
+            active: version.active.to_string(),
+            required: version.required.to_string(),
+            countdown,
+        });
+        Record::Settings(Settings { version, ..self.record_of(&self.settings) })
     }
-}
-
-fn items(version: ClusterVersion, countdown: Option<Countdown>) -> Vec<ConfigItem> {
-    version.items().into_iter().chain(countdown.map(Countdown::item)).collect()
 }
 
 /// A directory with the new version shows that a first step was taken, whose record is lost: an old

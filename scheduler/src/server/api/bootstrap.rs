@@ -10,6 +10,7 @@ use proto::flotillapb::{
 use proto::keyspacepb::keyspace_server::Keyspace;
 use proto::keyspacepb::{KeyspaceMeta, LoadKeyspaceRequest, LoadKeyspaceResponse};
 use proto::pdpb::ErrorType;
+use proto::previous_release;
 use tonic::{Request, Response, Status};
 
 use super::{Service, check_cluster};
@@ -79,11 +80,12 @@ impl Bootstrap for Service {
 
     async fn exchange_checkpoint(
         &self,
-        request: Request<ExchangeCheckpointRequest>,
+        mut request: Request<ExchangeCheckpointRequest>,
     ) -> Result<Response<ExchangeCheckpointResponse>, Status> {
-        let version = VersionReport::of(&request);
-        let ExchangeCheckpointRequest { header, report } = request.into_inner();
-        let report = report.unwrap_or_default();
+        let version = VersionReport::take_from(&mut request);
+        let ExchangeCheckpointRequest { header, report, .. } = request.into_inner();
+        let mut report = report.unwrap_or_default();
+        report.checkpoint.iter_mut().for_each(previous_release::read_checkpoint);
         if check_cluster(&self.driver, header.as_ref()).is_err() {
             // `respond` refuses the request.
             let _ = self.driver.with_core(|core, _| core.note_foreign_store(&report)).await;
@@ -96,8 +98,9 @@ impl Bootstrap for Service {
                     "store_id" => store_id);
             }
             self.driver.note_version(ServerId::Store(store_id.into()), version);
-            let checkpoint = Some(self.driver.with_core(|core, _| core.checkpoint()).await?);
-            Ok(ExchangeCheckpointResponse { header: None, checkpoint })
+            let mut checkpoint = self.driver.with_core(|core, _| core.checkpoint()).await?;
+            previous_release::add_to_checkpoint(&mut checkpoint);
+            Ok(ExchangeCheckpointResponse { header: None, checkpoint: Some(checkpoint) })
         };
         self.respond(header.as_ref(), work).await
     }

@@ -198,12 +198,15 @@ fn refused(reason: impl ToString) -> Refusal {
 
 #[tonic::async_trait]
 impl MembersService for MemberChanges {
-    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
-        let version = VersionReport::of(&request).version;
+    async fn join(
+        &self,
+        mut request: Request<JoinRequest>,
+    ) -> Result<Response<JoinResponse>, Status> {
+        let version = VersionReport::take_from(&mut request).version;
         let admitted =
             self.driver.with_core(|core, _| core.admit_version("this scheduler", version));
         admitted.await.map_err(status)?.map_err(|too_old| status(too_old.into()))?;
-        let JoinRequest { member, used_address } = request.into_inner();
+        let JoinRequest { member, used_address, .. } = request.into_inner();
         let new = member.filter(|member| member.join_token != 0);
         let new = new.ok_or_else(|| Status::invalid_argument("a member with a token is needed"))?;
         check_member(&new).map_err(Status::invalid_argument)?;
@@ -229,8 +232,11 @@ impl MembersService for MemberChanges {
         Ok(Response::new(JoinResponse { list: Some(list) }))
     }
 
-    async fn exchange(&self, request: Request<MemberView>) -> Result<Response<MemberView>, Status> {
-        let version = VersionReport::of(&request);
+    async fn exchange(
+        &self,
+        mut request: Request<MemberView>,
+    ) -> Result<Response<MemberView>, Status> {
+        let version = VersionReport::take_from(&mut request);
         let Some(id) = self.exchange.receive(request.into_inner()).await else {
             return Err(Status::failed_precondition("the sender is not of this group"));
         };

@@ -148,6 +148,7 @@ impl MemberExchange {
             boundary_format: FORMAT_ANY_BYTES,
             leader_time_ms: time_ms.unwrap_or(0),
             unreached: members.unreached(),
+            version: None,
         }
     }
 

@@ -16,8 +16,7 @@ use proto::flotillapb::{
     RemoveMemberRequest, RemoveMemberResponse,
 };
 use proto::ids::StoreId;
-use proto::version::CLUSTER_VERSION_KEY;
-use proto::version::Version;
+use proto::previous_release;
 use tonic::{Request, Response, Status};
 
 use super::{ResponseError, Service};
@@ -37,13 +36,12 @@ impl Service {
         Ok(())
     }
 
-    /// Returns the records and the cluster's version. The report of a running gateway also tells
-    /// its version.
+    /// Returns the records. The report of a running gateway also tells its version.
     async fn history_for(
         &self,
         caller: VersionReport,
         request: HistoryRequest,
-    ) -> Result<(HistoryResponse, Version), ResponseError> {
+    ) -> Result<HistoryResponse, ResponseError> {
         let decide = move |core: &mut Scheduler, now_ms| {
             let running = request.gateway.as_ref().filter(|own| !own.is_leaving && !own.is_deleted);
             if running.is_some()
@@ -57,7 +55,7 @@ impl Service {
             } else if let Some(gone) = &request.gateway {
                 core.forget_version(&ServerId::Gateway(gone.address.clone()));
             }
-            Ok((change, Ok((records, core.cluster_version().active))))
+            Ok((change, Ok(records)))
         };
         // A gateway starts in spite of a refusal in the header, but not without an answer.
         let admitted = self.driver.change(decide).await?;
@@ -88,7 +86,8 @@ impl Operations for Service {
         &self,
         request: Request<RecoverSchedulerRequest>,
     ) -> Result<Response<RecoverSchedulerResponse>, Status> {
-        let request = request.into_inner();
+        let mut request = request.into_inner();
+        request.checkpoint.iter_mut().for_each(previous_release::read_checkpoint);
         let cluster_id = request.cluster_id;
         let dry_run = request.dry_run;
         let recover = move |core: &mut Scheduler, now_ms| core.recover(request, now_ms);
@@ -203,22 +202,14 @@ impl Operations for Service {
 
     async fn history(
         &self,
-        request: Request<HistoryRequest>,
+        mut request: Request<HistoryRequest>,
     ) -> Result<Response<HistoryResponse>, Status> {
         let prefix = restricted_prefix(request.metadata());
-        let caller = VersionReport::of(&request);
+        let caller = VersionReport::take_from(&mut request);
         let request = request.into_inner();
         let header = request.header;
-        let mut cluster_version = None;
-        let work = async {
-            let (records, version) = self.history_for(caller, request).await?;
-            cluster_version = Some(version);
-            Ok(records)
-        };
-        let mut response = self.respond(header.as_ref(), work).await?;
-        if let Some(version) = cluster_version {
-            version.add_to(response.metadata_mut(), CLUSTER_VERSION_KEY);
-        }
+        let mut response = self.respond(header.as_ref(), self.history_for(caller, request)).await?;
+        previous_release::add_to_history(&mut response);
         if let Some(prefix) = prefix {
             restrict_history(response.get_mut(), &prefix);
         }

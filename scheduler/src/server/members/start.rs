@@ -153,7 +153,8 @@ async fn ask_to_join(
 ) -> Result<(u64, MemberList), Status> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| Status::invalid_argument(format!("{address}: {error}")))?;
-    let request = JoinRequest { member: Some(own.clone()), used_address: address.to_owned() };
+    let request =
+        JoinRequest { member: Some(own.clone()), used_address: address.to_owned(), version: None };
     let request = VersionReport::own(None).attach_to(request);
     let endpoint = ConnectionKind::Server.mark(endpoint);
     let response = MembersClient::new(security.connect_lazy(&endpoint)).join(request).await?;

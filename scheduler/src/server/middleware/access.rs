@@ -68,7 +68,7 @@ fn role_for_history(message: &[u8], rights: &Rights) -> Option<Role> {
 /// Whether a restricted client may make the request. It may read the records, and run gateways and
 /// imports on the keys that it may write.
 fn is_within_rights(request: &HistoryRequest, rights: &Rights) -> bool {
-    let HistoryRequest { header: _, open, close, backup, gateway } = request;
+    let HistoryRequest { header: _, version: _, open, close, backup, gateway } = request;
     let may_write = |prefix: &[u8]| !rights.read_only && rights.covers_key(prefix);
     let has_only_own_imports = open.iter().chain(close).all(|asked| {
         matches!(asked.cause(), Cause::Import | Cause::GatewayEdit)

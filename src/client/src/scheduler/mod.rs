@@ -28,7 +28,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{GetMembersRequest, GetMembersResponse, RequestHeader};
-use proto::version::Version;
 use security::Security;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
@@ -57,8 +56,6 @@ pub struct Scheduler {
     confirmed_leader: tokio::sync::watch::Sender<Option<String>>,
     /// The id of a named leader that could not be reached, and when that was tried.
     unreached_leader: Mutex<Option<(u64, Instant)>>,
-    /// The cluster's version in the last response of [`Scheduler::history`].
-    pub(crate) cluster_version: Mutex<Option<Version>>,
 }
 
 impl Scheduler {
@@ -78,7 +75,6 @@ impl Scheduler {
             search: Default::default(),
             confirmed_leader: Default::default(),
             unreached_leader: Mutex::default(),
-            cluster_version: Mutex::default(),
         })
     }
 

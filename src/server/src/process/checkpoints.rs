@@ -15,7 +15,9 @@ use engine::Engine;
 use parking_lot::Mutex;
 use proto::cluster_version::{ClusterVersion, VersionReport};
 use proto::flotillapb::store_inventory_server::{StoreInventory, StoreInventoryServer};
-use proto::flotillapb::{CheckpointReport, InventoryRequest, InventoryResponse, Settings};
+use proto::flotillapb::{
+    CheckpointReport, InventoryRequest, InventoryResponse, SchedulerCheckpoint, Settings,
+};
 use raftstore::store::{read_inventory, save_checkpoint};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
@@ -68,7 +70,7 @@ impl Checkpoints {
     /// The cluster's settings in the last checkpoint.
     pub(super) fn settings(&self) -> Settings {
         let (report, _) = &*self.report.lock();
-        report.checkpoint.as_ref().and_then(|last| last.settings.clone()).unwrap_or_default()
+        report.checkpoint.as_ref().map(SchedulerCheckpoint::cluster_settings).unwrap_or_default()
     }
 
     /// Reports the checkpoint and saves the current one. Fails only if no scheduler answers.
@@ -85,9 +87,7 @@ impl Checkpoints {
                 return Ok(());
             }
         };
-        if let Some(settings) = &current.settings {
-            self.record_required_version(settings, version).await;
-        }
+        self.record_required_version(&current.cluster_settings(), version).await;
         if report.checkpoint.as_ref() == Some(&current) {
             return Ok(());
         }

@@ -23,13 +23,13 @@
 
 use std::collections::BTreeSet;
 
+use proto::barriers::{FOLLOWER_PREFIX, MARK_TIMESTAMP, READER_PREFIX};
 use proto::flotillapb::pauses::Pause;
 use proto::flotillapb::{self, CheckpointReport, InitialPlan, SchedulerCheckpoint};
 use proto::ids::StoreId;
 use proto::limits::LOGICAL_BITS;
 use proto::metapb::{self, StoreState};
 
-use super::holds::Holds;
 use crate::core::cluster::store::StoreInfo;
 use crate::core::ids::USED_MAX;
 use crate::core::record::{Change, Record};
@@ -148,12 +148,16 @@ impl Scheduler {
     /// The checkpoint of the committed records.
     pub fn checkpoint(&self) -> SchedulerCheckpoint {
         let ends = self.window_ends();
-        let mut settings = self.settings_record.clone();
+        let mut barriers = self.barriers.record();
+        barriers.barriers.retain(|barrier| {
+            !barrier.name.starts_with(READER_PREFIX)
+                && !barrier.name.starts_with(FOLLOWER_PREFIX)
+                && barrier.timestamp != MARK_TIMESTAMP
+        });
         let pause = |(balancer, until_ms): (&String, &u64)| Pause {
             balancer: balancer.clone(),
             until_ms: *until_ms,
         };
-        Holds::new(self.barriers.record(), self.pauses.iter().map(pause)).add_to(&mut settings);
         SchedulerCheckpoint {
             breaks: Some(self.breaks.clone()),
             registrations: Some(self.registrations.clone()),
@@ -161,7 +165,9 @@ impl Scheduler {
             timestamp_end_ms: ends.timestamp_ms,
             safe_point: self.safe_point,
             stores: self.stores.iter().map(|store| store.meta.clone()).collect(),
-            settings: Some(settings),
+            settings: Some(self.settings_record.clone()),
+            barriers: Some(barriers),
+            pauses: Some(flotillapb::Pauses { pauses: self.pauses.iter().map(pause).collect() }),
             is_bootstrapped: self.is_bootstrapped(),
         }
     }
@@ -245,11 +251,10 @@ impl Scheduler {
             }
         }
         let own = self.settings_record.revision;
-        if let Some(mut settings) = theirs.settings
+        if let Some(settings) = theirs.settings
             && may_replace(own)
             && settings.revision > own
         {
-            Holds::take_from(&mut settings);
             change.put(Record::Settings(settings));
         }
     }
@@ -327,8 +332,8 @@ impl Scheduler {
             change.put(Record::Store(metapb::Store { revision, ..store.meta.clone() }));
         }
         if self.settings_record.revision == 0 {
-            let items = self.settings_record.items.clone();
-            change.put(Record::Settings(flotillapb::Settings { items, revision }));
+            let settings = flotillapb::Settings { revision, ..self.settings_record.clone() };
+            change.put(Record::Settings(settings));
         }
     }
 }

@@ -28,6 +28,8 @@ use etcd::server::LoginState;
 use futures::FutureExt;
 use futures::future::join_all;
 use proto::cluster_version::Feature;
+use proto::flotillapb::HistoryRequest;
+use proto::version::Version;
 use security::{Address, PeerSecret, host_port};
 use slog::{Logger, info, warn};
 use tokio::sync::watch;
@@ -168,7 +170,8 @@ impl PeerPort {
     async fn read_list(&self, client: &Client) -> client::Result<()> {
         // A new cluster gets its version with its first regions, for which the store waits too.
         let has_version = self.node.store.borrow().is_some();
-        let registrations = etcd::registrations(client).await?;
+        let history = client.history(HistoryRequest::default()).await?;
+        let registrations = history.registrations.unwrap_or_default().gateways;
         let prefix = &self.node.options.gateway.prefix;
         let members = etcd::MemberAddresses::of(&registrations, prefix);
         if !self.node.options.node.serve_etcd {
@@ -182,7 +185,8 @@ impl PeerPort {
         listed.extend(client.stores().await?.into_iter().map(|store| store.address));
         listed.extend(client.scheduler().addresses().iter().map(|url| host_port(url)));
         listed.retain(|address| !address.is_empty());
-        let has_feature = client.cluster_version() >= Some(Feature::PeerSecrets.since());
+        let has_feature =
+            Version::parse(&history.cluster_version) >= Some(Feature::PeerSecrets.since());
         self.change(|known| {
             if !members.is_complete {
                 listed.extend(known.record.listed.clone());

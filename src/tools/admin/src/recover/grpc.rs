@@ -53,7 +53,7 @@ impl Cluster for Admin {
     fn recover_scheduler(&self, request: RecoverSchedulerRequest) -> SchedulerAnswer<'_, bool> {
         Box::pin(async move {
             // An older scheduler would take the records, and then refuse to lead with them.
-            let settings = request.checkpoint.as_ref().and_then(|own| own.settings.clone());
+            let settings = request.checkpoint.as_ref().map(|own| own.cluster_settings());
             let required = ClusterVersion::recorded_in(&settings.unwrap_or_default()).required;
             let offered = self.members().await?.leader.unwrap_or_default().binary_version;
             if Version::parse(&offered) < Some(required) {
