@@ -7,9 +7,6 @@ use bytes::Bytes;
 /// Result type of this crate.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// The first words of an [`Error::TooOld`] that a break in history has caused.
-pub(crate) const HISTORY_BREAK: &str = "the history of these keys was broken by";
-
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -76,10 +73,13 @@ pub enum Error {
     #[error("the transaction was rolled back: {0}")]
     RolledBack(String),
     /// The timestamp is below the safe point: the versions to read may have been garbage-collected.
-    /// The error also occurs if the timestamp lies before a
-    /// [break in history](Error::is_history_break). Nothing was applied.
+    /// Nothing was applied.
     #[error("too old: {0}")]
     TooOld(String),
+    /// The timestamp lies before a [break in history](Error::is_history_break). Nothing was
+    /// applied.
+    #[error("too old: {0}")]
+    HistoryBreak(String),
     /// The transaction's writes exceed a limit. Nothing was sent.
     #[error("the transaction is too large: {size} {unit}, the limit is {limit}")]
     TooLarge {
@@ -146,6 +146,7 @@ impl Error {
             | Error::Refused(_)
             | Error::TooLarge { .. }
             | Error::TooOld(_)
+            | Error::HistoryBreak(_)
             | Error::Malformed(_) => Class::Refused,
             Error::Unreachable(_) => Class::Unreachable,
             Error::Timeout { .. } | Error::Locked { .. } => Class::Unavailable,
@@ -165,7 +166,7 @@ impl Error {
     /// Whether a watch or a snapshot has ended because its keys were changed in a way that their
     /// versions do not tell: by a recovery, a restore or a destroyed range, for example.
     pub fn is_history_break(&self) -> bool {
-        matches!(self, Error::TooOld(reason) if reason.starts_with(HISTORY_BREAK))
+        matches!(self, Error::HistoryBreak(_))
     }
 
     /// Whether the same call may succeed if it is repeated. False for an undetermined write, which

@@ -239,7 +239,7 @@ pub(crate) fn explain(error: &Error) -> String {
         Error::RolledBack(why) => {
             format!("the transaction was rolled back: {why}. Nothing was written: start a new one")
         }
-        Error::TooOld(why) if error.is_history_break() => why.clone(),
+        Error::HistoryBreak(why) => why.clone(),
         Error::TooOld(why) => {
             format!("versions of that time may have been garbage-collected. {}", with_times(why))
         }

@@ -13,7 +13,7 @@ use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::{HistoryBreak, HistoryBreaks};
 
 use super::time::Instant;
-use crate::error::{Error, HISTORY_BREAK, Result};
+use crate::error::{Error, Result};
 
 /// A revision counts as current for this long after its timestamp was asked for.
 const CURRENT_FOR: Duration = Duration::from_millis(500);
@@ -89,7 +89,9 @@ fn is_readable_within(one: &HistoryBreak) -> bool {
 fn broken(one: &HistoryBreak, advice: &str) -> Error {
     let time = i64::try_from(one.wall_ms).ok().and_then(DateTime::from_timestamp_millis);
     let time = time.unwrap_or_default().to_rfc3339_opts(SecondsFormat::Secs, true);
-    Error::TooOld(format!("{HISTORY_BREAK} {one} at {time}. {advice}"))
+    Error::HistoryBreak(format!(
+        "the history of these keys was broken by {one} at {time}. {advice}"
+    ))
 }
 
 #[cfg(test)]

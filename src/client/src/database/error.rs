@@ -93,7 +93,7 @@ impl From<ClientError> for Error {
             | ClientError::Deadlock { .. }
             | ClientError::RolledBack(_) => ErrorKind::Conflict,
             ClientError::AlreadyExists { .. } => ErrorKind::AlreadyExists,
-            ClientError::TooOld(_) => ErrorKind::TooOld,
+            ClientError::TooOld(_) | ClientError::HistoryBreak(_) => ErrorKind::TooOld,
             ClientError::Undetermined(_) => ErrorKind::Undetermined,
             ClientError::Malformed(_) => ErrorKind::Protocol,
         };

@@ -157,8 +157,8 @@ impl Watch {
     /// # Errors
     /// If a region or a lock holds the watch back for the client's time budget, the error names the
     /// region and [is retryable](Error::is_retryable): the next call goes on. [`Error::TooOld`]
-    /// means that changes after the cursor may have been garbage-collected, or names a
-    /// [break in history](Error::is_history_break).
+    /// means that changes after the cursor may have been garbage-collected, and
+    /// [`Error::HistoryBreak`] names a break in history.
     pub async fn next(&mut self) -> Result<Vec<Change>> {
         self.check().await?;
         // Only now is the caller done with the last batch. Like a transaction, the watch gets a

@@ -251,9 +251,9 @@ impl Error {
         }
     }
 
-    /// Whether garbage collection has passed the snapshot of the view.
+    /// Whether garbage collection or a break has passed the snapshot of the view.
     pub fn is_too_old(&self) -> bool {
-        matches!(self, Error::Cluster(client::Error::TooOld(_)))
+        matches!(self, Error::Cluster(client::Error::TooOld(_) | client::Error::HistoryBreak(_)))
     }
 
     /// Whether a break in history is the cause. The request has had no effect.

@@ -73,7 +73,13 @@ impl Error {
     /// Whether garbage collection has passed a timestamp that the command needs.
     pub fn is_too_old(&self) -> bool {
         use admin::Error::{BelowSafePoint, Client};
-        matches!(self, Error::Cluster(BelowSafePoint(_) | Client(client::Error::TooOld(_))))
+        matches!(
+            self,
+            Error::Cluster(
+                BelowSafePoint(_)
+                    | Client(client::Error::TooOld(_) | client::Error::HistoryBreak(_))
+            )
+        )
     }
 
     /// Whether a break may be the cause. A read fails in these ways if a lock that it resolves is

@@ -103,7 +103,7 @@ impl Client {
     /// Counts an expected error. Any other error is a bug.
     fn count(&self, error: &Error, context: &mut ClientContext<'_>) -> Result<(), String> {
         match error {
-            Error::TooOld(_) => context.history.counts.too_old += 1,
+            Error::TooOld(_) | Error::HistoryBreak(_) => context.history.counts.too_old += 1,
             error if error.is_conflict() => context.history.counts.conflicts += 1,
             error if error.is_retryable() => {}
             error => return Err(format!("a client was told: {error}")),

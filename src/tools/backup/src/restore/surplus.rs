@@ -87,7 +87,9 @@ impl Restore<'_> {
             let page = match pages.next().await {
                 Ok(Some(page)) => page,
                 Ok(None) => return Ok(Pass { deleted, is_complete: true }),
-                Err(client::Error::TooOld(_)) => return Ok(Pass { deleted, is_complete: false }),
+                Err(client::Error::TooOld(_) | client::Error::HistoryBreak(_)) => {
+                    return Ok(Pass { deleted, is_complete: false });
+                }
                 Err(error) => return Err(error.into()),
             };
             let now_ms = self.host.clock.wall_ms();

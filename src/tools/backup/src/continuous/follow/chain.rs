@@ -46,7 +46,9 @@ impl From<Error> for Interruption {
 impl From<client::Error> for Interruption {
     fn from(error: client::Error) -> Interruption {
         match error {
-            client::Error::TooOld(_) => Interruption::Ended(ChainEnd::Collected),
+            client::Error::TooOld(_) | client::Error::HistoryBreak(_) => {
+                Interruption::Ended(ChainEnd::Collected)
+            }
             _ => Interruption::Failed(error.into()),
         }
     }
