@@ -287,8 +287,9 @@ mod tests {
     #[test]
     fn bytes_of_another_kind_are_refused_by_name() {
         assert_eq!(Record::decode(b"\x01", b"123").unwrap_err().key, "01");
-        assert!(Record::decode(b"", b"").is_err());
-        assert!(Record::decode(b"\x7f", b"").is_err());
+        for key in [&b""[..], b"\x7f"] {
+            assert_eq!(Record::decode(key, b"").unwrap_err().reason, "unknown kind of record");
+        }
         let store = metapb::Store { id: 7, ..Default::default() }.encode_to_vec();
         let other_key = Key::Store(8.into()).encode();
         let error = Record::decode(&other_key, &store).unwrap_err();

@@ -407,7 +407,8 @@ mod tests {
     #[test]
     fn a_clock_beyond_every_timestamp_is_an_error() {
         let mut fixture = Fixture::new();
-        assert!(fixture.oracle.take(1, u64::MAX).is_err());
+        let taken = fixture.oracle.take(1, u64::MAX);
+        assert!(matches!(taken, Err(TimestampError::Invalid(_))), "{taken:?}");
         fixture.take(1, NOON);
     }
 }

@@ -101,7 +101,8 @@ async fn a_stream_through_a_follower_works_and_ends_with_the_leader() {
     assert!(second > first);
     group.kill(leader);
     let ended = tokio::time::timeout(DEADLINE, stream.message()).await;
-    assert!(ended.expect("it ends by itself").is_err());
+    let status = ended.expect("it ends by itself").unwrap_err();
+    assert_eq!(status.code(), Code::Unavailable, "{status}");
     assert!(group.any_timestamp(header).await > second);
 }
 

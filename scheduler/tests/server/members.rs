@@ -208,7 +208,8 @@ async fn invalid_joins_change_nothing() {
         assert_eq!(status.code(), Code::InvalidArgument);
         assert!(status.message().contains(reason), "{status}");
     }
-    assert!(client.exchange(MemberView::default()).await.is_err());
+    let status = client.exchange(MemberView::default()).await.unwrap_err();
+    assert_eq!(status.message(), "the sender is not of this group");
     // The directory of a scheduler that has created a cluster of its own.
     group.set_join(other, None);
     group.run(other).await;

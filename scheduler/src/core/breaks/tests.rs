@@ -292,7 +292,8 @@ fn no_part_of_the_data_of_a_running_gateway_is_restored() {
 fn what_an_unfinished_restore_has_left_under_a_prefix_can_be_deleted() {
     let mut leader = Leader::with_stores();
     leader.open(&operation(Cause::Restore, "restore/1-1/0", "", "")).unwrap();
-    leader.open(&operation(Cause::Import, "import/etcd", "etcd/", "etcd0")).unwrap_err();
+    let import = leader.open(&operation(Cause::Import, "import/etcd", "etcd/", "etcd0"));
+    assert!(import.unwrap_err().to_string().starts_with("another restore into these keys"));
     leader.open(&operation(Cause::GatewayEdit, "edit/1", "etcd/", "etcd0")).unwrap();
 }
 

@@ -377,7 +377,8 @@ mod tests {
         let mut stores = Stores::default();
         register(&mut stores, store(1, "a:1"), 0).unwrap();
         register(&mut stores, store(2, "a:2"), 0).unwrap();
-        register(&mut stores, store(1, "a:2"), 1).unwrap_err();
+        let early = register(&mut stores, store(1, "a:2"), 1);
+        assert!(matches!(early, Err(Error::AddressTaken { .. })), "{early:?}");
         register(&mut stores, store(2, "a:1"), 2).unwrap();
         assert_eq!(state(&stores, 1), (StoreState::Up, ""));
         register(&mut stores, store(1, "a:2"), 3).unwrap();

@@ -254,7 +254,8 @@ fn invalid_settings_and_balancers() {
     let refusal = model.core.balance(&pause, model.now_ms).unwrap_err().to_string();
     assert!(refusal.ends_with("did you mean balance-leader?"), "{refusal}");
     let strange = BalanceRequest { action: 7, ..Default::default() };
-    assert!(model.core.balance(&strange, model.now_ms).is_err());
+    let refusal = model.core.balance(&strange, model.now_ms).unwrap_err().to_string();
+    assert_eq!(refusal, "action: is none that this version knows");
 }
 
 #[test]

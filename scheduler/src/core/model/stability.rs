@@ -190,7 +190,8 @@ fn seven_hundred_regions_are_scattered_completely_and_within_the_store_limit() {
         wish: Some(OperatorRequest::Scatter(Scatter { region_ids: (1..=last).collect() })),
         ..Default::default()
     };
-    assert!(model.core.add_operator(request(701), model.now_ms).is_err());
+    let refusal = model.core.add_operator(request(701), model.now_ms).unwrap_err().to_string();
+    assert!(refusal.contains("region 701"), "{refusal}");
     assert_eq!(model.operator_count(), 0);
     let (change, response) = model.core.add_operator(request(700), model.now_ms).unwrap();
     model.heartbeat(700);

@@ -122,9 +122,9 @@ fn a_new_store_takes_over_address_and_labels_of_a_replaced_one() {
     model.assert_even(|_| true, 1);
     assert_eq!(model.store_view(9).store.unwrap().labels, [host]);
     assert_eq!(model.store_view(2).life(), StoreLife::Tombstone);
-    // The old store comes back: its address is taken.
+    // The old store comes back.
     let old = metapb::Store { id: 2, address: "store-2:1".into(), ..Default::default() };
-    assert!(model.core.put_store(old, model.now_ms).is_err());
+    assert_eq!(model.core.put_store(old, model.now_ms), Err(crate::core::Error::StoreTombstone(2.into())));
 }
 
 #[test]

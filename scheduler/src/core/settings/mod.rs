@@ -250,7 +250,8 @@ mod tests {
         changed.set("gc_life_ms", "1h30m").unwrap();
         assert_eq!(changed.value_of("region_max_bytes").unwrap(), "268435456");
         assert_eq!(changed.gc_life_ms, 5_400_000);
-        assert!(changed.set("max_replicas", "1KiB").is_err());
+        let refusal = changed.set("max_replicas", "1KiB").unwrap_err().to_string();
+        assert_eq!(refusal, "max_replicas: \"1KiB\" is not a whole number");
         changed.set("region_max_bytes", "0").unwrap();
         assert_eq!(changed.region_max_bytes, 0);
     }

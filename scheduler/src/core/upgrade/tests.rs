@@ -122,7 +122,8 @@ fn a_store_that_goes_back_at_the_last_moment_keeps_the_gate_closed() {
     assert_eq!(leader.core.cluster_version().due_in_directory(NEW), None);
     leader.finish();
     assert_eq!(leader.core.cluster_version().due_in_directory(NEW), Some(Version::CURRENT));
-    assert!(leader.core.put_store(store(3, PREVIOUS_RELEASE), NOW).is_err());
+    let refusal = leader.core.put_store(store(3, PREVIOUS_RELEASE), NOW).unwrap_err();
+    assert!(refusal.to_string().starts_with("store 3 of version 0.1.5 is too old"), "{refusal}");
     for last in [NEW, OLD, NEW] {
         assert_eq!(leader.hear(100, &[RECORDED, RECORDED, RECORDED, last]), Stage::Finishing);
         assert_eq!(leader.core.cluster_version().active, PREVIOUS_RELEASE);

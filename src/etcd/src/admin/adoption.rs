@@ -158,10 +158,11 @@ mod tests {
 
     #[test]
     fn neither_a_learner_nor_an_empty_member_shows_that_a_write_was_not_acknowledged() {
-        assert!(choose(&[data(7, 8), data(7, 7), None]).is_err());
+        let lags = |refusal: String| refusal.starts_with("etcd's newest data are at");
+        assert!(lags(choose(&[data(7, 8), data(7, 7), None]).unwrap_err()));
         let members = [("a".to_owned(), data(7, 8)), ("b".to_owned(), data(7, 7))];
         assert_eq!(choose_source(&members, &[]), Ok(Some("a")));
-        assert!(choose_source(&members, &["b".to_owned()]).is_err());
+        assert!(lags(choose_source(&members, &["b".to_owned()]).unwrap_err()));
     }
 
     #[test]

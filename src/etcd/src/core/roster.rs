@@ -371,8 +371,9 @@ mod tests {
         }
         assert_eq!(roster.list(&presence).len(), 3);
         assert!(roster.check_health(&presence, "a:1", Some(id_of("c:1"))).is_ok());
-        assert!(roster.check_health(&presence, "a:1", Some(id_of("b:1"))).is_err());
-        assert!(roster.check_room_for_one_more(&presence, "a:1").is_err());
+        let unhealthy = Err(MemberError::Unhealthy.into());
+        assert_eq!(roster.check_health(&presence, "a:1", Some(id_of("b:1"))), unhealthy);
+        assert_eq!(roster.check_room_for_one_more(&presence, "a:1"), unhealthy);
         roster.remove(id_of("b:1"));
         assert_eq!(roster.list(&presence).len(), 2);
     }

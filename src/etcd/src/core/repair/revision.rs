@@ -122,7 +122,7 @@ mod tests {
         assert!((35..REVISION_LIMIT).contains(&raised), "{raised}");
         assert_eq!(floor(34, at(0)).raised_by(1_000), 1_034);
         assert!(check_step(34, REVISION_LIMIT - 35).is_ok());
-        assert!(check_step(34, REVISION_LIMIT - 34).is_err());
+        assert!(matches!(check_step(34, REVISION_LIMIT - 34), Err(Error::Limit(_))));
         assert!(check_step(REVISION_LIMIT, 1_000).is_ok());
     }
 }

@@ -302,6 +302,7 @@ mod tests {
             Moment::of_base(&(Arc::new(LocalFiles) as _), "a".into(), file.clone()).unwrap();
         assert!(moment.check().is_ok());
         save(2);
-        assert!(moment.check().is_err());
+        let error = moment.check().unwrap_err().to_string();
+        assert!(error.contains("was overwritten after it was verified"), "{error}");
     }
 }

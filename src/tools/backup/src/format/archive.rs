@@ -412,7 +412,9 @@ mod tests {
             for bit in 0..8 {
                 let mut damaged = file.clone();
                 damaged[at] ^= 1 << bit;
-                assert!(read(&damaged).is_err(), "byte {at}, bit {bit}");
+                // Which of the checks finds it depends on the place.
+                let error = read(&damaged).unwrap_err();
+                assert!(!matches!(error, ReadError::Io(_)), "byte {at}, bit {bit}: {error}");
             }
         }
     }

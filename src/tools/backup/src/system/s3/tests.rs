@@ -120,15 +120,21 @@ fn parts_are_within_the_limits_of_s3_and_leave_room_for_growth() {
     }
 }
 
+#[track_caller]
+fn assert_lost(outcome: io::Result<()>) {
+    let error = outcome.unwrap_err().to_string();
+    assert!(error.contains("the lease is lost"), "{error}");
+}
+
 #[test]
 fn a_lost_lease_allows_no_write_even_after_its_successor_has_gone() {
     let bucket = bucket();
     let first = acquire(&bucket, SHORT_TAKEOVER);
     let second = acquire(&bucket, SHORT_TAKEOVER).keep();
-    assert!(upload(&bucket, Fence::of(&first), b"late").sync().is_err());
+    assert_lost(upload(&bucket, Fence::of(&first), b"late").sync());
     drop(second);
-    assert!(upload(&bucket, Fence::of(&first), b"later").sync().is_err());
-    assert!(open(&bucket).is_err());
+    assert_lost(upload(&bucket, Fence::of(&first), b"later").sync());
+    assert_eq!(open(&bucket).err().map(|error| error.kind()), Some(ErrorKind::NotFound));
 }
 
 #[test]
@@ -145,8 +151,9 @@ fn a_number_that_a_successor_has_freed_does_not_renew_a_lost_lease() {
     let bucket = bucket();
     let first = acquire(&bucket, SHORT_TAKEOVER);
     drop(acquire(&bucket, SHORT_TAKEOVER).keep());
-    assert!(block_on(bucket.head(&"follow.lease.2".into())).is_err());
-    assert!(renew(&first).is_err());
+    let freed = block_on(bucket.head(&"follow.lease.2".into()));
+    assert_eq!(freed.unwrap_err().kind(), ErrorKind::NotFound);
+    assert_lost(renew(&first));
 }
 
 #[test]
@@ -156,7 +163,8 @@ fn the_lease_of_an_earlier_release_is_awaited() {
     put(&bucket, lease::objects::NAME, held);
     let stopped = Bucket::new(Arc::clone(&bucket.store));
     stopped.stop_waiting();
-    assert!(block_on(Lease::acquire(objects(&stopped, "here"), Duration::MAX)).is_err());
+    let awaited = block_on(Lease::acquire(objects(&stopped, "here"), Duration::MAX));
+    assert!(awaited.err().unwrap().to_string().contains("has not expired yet"));
     let lease = acquire(&bucket, SHORT_TAKEOVER);
     renew(&lease).unwrap();
 }
@@ -178,7 +186,7 @@ fn a_released_lease_is_free_at_once_and_allows_no_write() {
     let first = acquire(&bucket, Duration::MAX);
     let fence = Fence::of(&first);
     drop(first.keep());
-    assert!(block_on(fence.check()).is_err());
+    assert_lost(block_on(fence.check()));
     acquire(&bucket, Duration::MAX);
 }
 
@@ -225,7 +233,7 @@ fn a_url_has_a_bucket_and_a_plain_path() {
         assert_eq!(parse_url(Path::new(url)), Ok(("b", Key::parse(key).unwrap())));
     }
     for url in ["s3://", "s3://../a", "s3://id:key@b/a", "s3://b/a?key=1", "s3://b/a/../c"] {
-        assert!(parse_url(Path::new(url)).is_err(), "{url}");
+        assert!(parse_url(Path::new(url)).unwrap_err().contains("a URL of S3"), "{url}");
     }
 }
 

@@ -309,6 +309,7 @@ mod tests {
         let (versions, rest) =
             take_commits(portion("h", "h\0", 1), page(&[("h", 4)], 4, ""), 9).unwrap();
         assert_eq!((versions.len(), rest), (1, vec![portion("h", "h\0", 4)]));
-        assert!(take_commits(portion("h", "h\0", 4), page(&[], 4, ""), 9).is_err());
+        let without_progress = take_commits(portion("h", "h\0", 4), page(&[], 4, ""), 9);
+        assert!(matches!(without_progress, Err(client::Error::Malformed(_))));
     }
 }
