@@ -106,7 +106,7 @@ fn all_servers_end(old: &str, reason: &str) {
         "node --addr 127.0.0.1:0 --data-dir data --join",
         "etcd --listen 127.0.0.1:0 --schedulers",
     ] {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().expect("a directory");
         let mut server = command(dir.path());
         server.current_dir(dir.path()).args(line.split(' ')).arg(old);
         Outcome::of(&mut server).ends(1).says(reason);

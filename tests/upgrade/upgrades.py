@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import shutil
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -15,6 +16,8 @@ from harness import Cluster, Server, new_address, new_binary
 from load import Load
 from polling import wait_until
 from previous import binary_of, release_before, version_of
+from releases import RELEASES
+from stored_data import archive_of
 
 FINISH_AFTER_SECONDS = 2
 SPLIT_KEYS_MAX = 250
@@ -79,6 +82,38 @@ class Upgrades(TestCase):
 
             cluster.run("config", "set", finish_soon)
             self.check_finished(cluster)
+
+    def test_a_cluster_before_the_previous_release_needs_a_stop_of_all_servers(self) -> None:
+        with ExitStack() as stack:
+            cluster = Cluster(stack, self.new)
+            older = RELEASES[RELEASES.index(release_before(self.new)) + 1]
+            shutil.unpack_archive(archive_of(older), cluster.directory)
+            data = cluster.directory / "node/data"
+            name = (data / "name").read_text().strip()
+            scheduler = cluster.add("scheduler", new_address(), f"--name={name}")
+            store = cluster.add("store", new_address(), f"--schedulers={cluster.endpoints}")
+            for server in cluster.servers:
+                server.directory = data / server.role
+            cluster.start(self.old)
+
+            for server in [store, scheduler]:
+                server.stop()
+                server.start(self.new)
+                self.assertGreater(server.process.child.wait(STEP_SECONDS_MAX), 0)
+                self.assertIn(f"this cluster has version {older.version}", server.process.stderr())
+                server.start(self.old)
+                server.wait_until_ready()
+
+            scheduler.stop()
+            store.stop()
+            cluster.start(self.new)
+            wait_until(
+                "the cluster has the version of the previous release",
+                lambda: cluster.json("upgrade", "status")["cluster_version"] == version_of(self.old),
+            )
+            store.restart(self.old)
+            self.check_state(cluster, "mixed")
+            self.assertEqual(cluster.run("get", "raw", "--output=raw"), "value")
 
     def go_up_back_and_up(self, add_servers: Callable[[Cluster], None]) -> None:
         with ExitStack() as stack:

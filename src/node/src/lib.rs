@@ -5,7 +5,7 @@
 //! table of settings, and `run`, which serves until a future resolves. They handle no signals and
 //! create no logger, so a node can run all three. [`shutdown`] handles the signals, once per
 //! process. [`etcd_flags`] lets a node stand in for etcd. `old_servers` ends a server that starts
-//! beside servers older than the previous release.
+//! beside old servers in a cluster that is too old for that.
 //!
 //! [`certificates`] creates the files for TLS. [`private_dir`] keeps the data from other users.
 //!

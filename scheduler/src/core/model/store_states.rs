@@ -124,7 +124,10 @@ fn a_new_store_takes_over_address_and_labels_of_a_replaced_one() {
     assert_eq!(model.store_view(2).life(), StoreLife::Tombstone);
     // The old store comes back.
     let old = metapb::Store { id: 2, address: "store-2:1".into(), ..Default::default() };
-    assert_eq!(model.core.put_store(old, model.now_ms), Err(crate::core::Error::StoreTombstone(2.into())));
+    assert_eq!(
+        model.core.put_store(old, model.now_ms),
+        Err(crate::core::Error::StoreTombstone(2.into()))
+    );
 }
 
 #[test]
