@@ -44,9 +44,11 @@ BEHIND_PORT_ENV := FLOTILLA_BIN=$(CURDIR)/tests/support/behind-port BIN_BEHIND_P
 
 STORES ?= 3
 SCHEDULERS ?= 1
+# Not empty: this number of nodes, in place of the stores and schedulers.
+NODES ?=
 # Empty: 2379 for the scheduler and 20160 on for the stores, or free ones where those are taken.
 PORT ?=
-DATA ?= $(CURDIR)/target/playground
+DATA ?= $(CURDIR)/target/playground$(if $(NODES),-nodes)
 
 ##@ Build and run
 
@@ -74,9 +76,9 @@ package: build ## a Debian package and an archive, in target/package; for a rele
 	FLOTILLA_BIN=$(FLOTILLA) scripts/package target/package
 
 .PHONY: playground
-playground: build ## a real cluster of child processes: STORES=3 SCHEDULERS=1 REGIONS=n REGION_MAX_SIZE=1MiB PORT=n DATA=dir
-	$(FLOTILLA) playground --stores $(STORES) --schedulers $(SCHEDULERS) $(addprefix --port ,$(PORT)) --data-dir $(DATA) \
-		$(addprefix --regions ,$(REGIONS)) $(addprefix --region-max-size ,$(REGION_MAX_SIZE))
+playground: build ## a real cluster of child processes: NODES=3, or STORES=3 SCHEDULERS=1; REGIONS=n REGION_MAX_SIZE=1MiB PORT=n DATA=dir
+	$(FLOTILLA) playground $(if $(NODES),--nodes $(NODES),--stores $(STORES) --schedulers $(SCHEDULERS)) --data-dir $(DATA) \
+		$(addprefix --port ,$(PORT)) $(addprefix --regions ,$(REGIONS)) $(addprefix --region-max-size ,$(REGION_MAX_SIZE))
 
 ##@ Before a change lands
 

@@ -1,6 +1,6 @@
 """A Flotilla cluster for one test. Copy this file beside your tests.
 
-    with Cluster(stores=3) as cluster:
+    with Cluster(nodes=3) as cluster:
         connect(cluster.endpoint)
 
 The cluster runs until its stdin is closed, so it also ends if the test process is killed.
@@ -31,16 +31,26 @@ READY_SECONDS = 30
 class Cluster:
     """Real processes on free ports, with empty data. `args` are options of `flotilla playground`.
 
+    It has this number of `nodes`, or else a scheduler and `stores`, by default three.
+
     `stop()` ends the processes and deletes the data; so does the end of `with`, or of the object.
     """
 
     endpoint: str
     endpoints: list[str]
-    # The URLs of the gateways that `--etcd` starts.
+    # The URLs of the nodes, or of the gateways that `--etcd` starts.
     etcd_endpoints: list[str]
     data_dir: str
 
-    def __init__(self, stores: int = 3, args: Iterable[str] = (), binary: str | os.PathLike[str] | None = None) -> None:
+    def __init__(
+        self,
+        stores: int | None = None,
+        args: Iterable[str] = (),
+        binary: str | os.PathLike[str] | None = None,
+        *,
+        nodes: int | None = None,
+    ) -> None:
+        counts = {"stores": stores, "nodes": nodes}
         binary = binary or os.environ.get("FLOTILLA_BIN") or "flotilla"
         command = [
             binary,
@@ -50,7 +60,7 @@ class Cluster:
             "--port=0",
             "--print=json",
             "--store-setting=reserve_disk_bytes=0",
-            f"--stores={stores}",
+            *(f"--{servers}={count}" for servers, count in counts.items() if count is not None),
             *args,
         ]
         began = time.monotonic()

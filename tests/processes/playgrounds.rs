@@ -1,11 +1,16 @@
-//! The playground itself: ids of its stores, its data directory, `ls` and `clean`.
+//! The playground itself: its nodes, ids of its stores, its data directory, `ls` and `clean`.
 
 use std::fs;
 use std::path::Path;
 
+use client::Security;
+use etcd::api::RangeRequest;
+use etcd::api::kv_client::KvClient;
 use serde_json::{Value, json};
 
-use crate::harness::{Outcome, Playground, ServerProcess, binary, command, free_ports, wait_for};
+use crate::harness::{
+    Commands, Outcome, Playground, ServerProcess, binary, command, free_ports, wait_for,
+};
 
 /// Runs a command in the home directory, and returns its stdout and stderr.
 #[track_caller]
@@ -27,6 +32,91 @@ fn names(dir: &Path) -> Vec<String> {
         entries.map(|e| e.expect("a name").file_name().into_string().expect("a name")).collect();
     names.sort();
     names
+}
+
+#[cfg(feature = "rocksdb")]
+#[test]
+fn a_playground_of_nodes_goes_on_without_any_one_of_them() {
+    let playground = Playground::new(&["--nodes=3", "--tls", "--regions=4"]);
+    let machines = playground.json(&["node", "ls"])["machines"].take();
+    let mut names = Vec::new();
+    for machine in machines.as_array().unwrap() {
+        assert!(machine["scheduler"] == "voter" || machine["scheduler"] == "leader", "{machine}");
+        names.push(machine["name"].as_str().unwrap());
+    }
+    names.sort_unstable();
+    assert_eq!(names, ["node-1", "node-2", "node-3"]);
+    assert_eq!(list(&playground.dir, "region").len(), 5, "four are for raw data");
+    for (fault, repair, node) in
+        [("kill", "start", "node-1"), ("pause", "resume", "node-2"), ("stop", "start", "node-3")]
+    {
+        playground.ok(&["playground", fault, node]);
+        playground.ok(&["put", "--txn", node, fault, "--timeout=1m"]);
+        playground.ok(&["playground", repair, node]);
+        playground.run(&format!("get --txn {node} -o raw --timeout=1m")).is(0, fault);
+    }
+}
+
+#[cfg(feature = "rocksdb")]
+#[test]
+fn a_playground_of_nodes_continues_on_other_ports_and_grows() {
+    let home = tempfile::tempdir().unwrap();
+    let home = home.path();
+    let start = |flags: &str, nodes: usize| {
+        let playground = Playground::start(home, &Vec::from_iter(flags.split_whitespace()));
+        playground.run("append starts x --timeout=1m").ends(0);
+        assert_eq!(list(home, "store").len(), nodes);
+        playground
+    };
+    for (flags, nodes) in [("--nodes=1", 1), ("--nodes=3", 3), ("", 3)] {
+        assert_eq!(start(flags, nodes).stop(), Some(0));
+    }
+    let playground = start("--nodes=1", 3);
+    for verb in ["kill", "start"] {
+        for node in ["node-1", "node-2", "node-3"] {
+            playground.ok(&["playground", verb, node]);
+        }
+    }
+    playground.run("get starts -o raw --timeout=1m").is(0, "xxxx");
+    assert_eq!(playground.stop(), Some(0));
+
+    let address = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let mut by_hand =
+        ServerProcess::new("node-1", &home.join("data"), &["node", "--addr", &address]);
+    by_hand.start();
+    wait_for("its lock", || (list(home, "playground")[0]["state"] == "running").then_some(()));
+    by_hand.kill();
+    run(home, "playground clean data --yes", 0);
+    assert!(!home.join("data").exists());
+}
+
+#[tokio::test]
+async fn the_nodes_of_a_playground_start_their_gateways_only_on_request() {
+    for (flags, has_started) in [(&["--nodes=1"][..], false), (&["--nodes=1", "--etcd"], true)] {
+        let playground = Playground::new(flags);
+        let metrics = Security::default().get(&playground.endpoints[0], "/metrics").await.unwrap();
+        assert_eq!(metrics.contains("\nflotilla_etcd_"), has_started);
+        let url = playground.report["etcd_endpoints"][0].as_str().unwrap().to_owned();
+        let read = RangeRequest { key: "k".into(), ..Default::default() };
+        let found = KvClient::connect(url).await.unwrap().range(read).await.unwrap();
+        assert_eq!(found.into_inner().count, 0);
+    }
+}
+
+#[test]
+fn nodes_are_not_mixed_with_separate_servers() {
+    let home = tempfile::tempdir().unwrap();
+    let home = home.path();
+    fs::create_dir_all(home.join("data/scheduler-1")).unwrap();
+    for (flags, cause) in [
+        ("--nodes=3 --stores=3", "cannot be used with"),
+        ("--nodes=3 --schedulers=3", "cannot be used with"),
+        ("--node-setting=tick_ms=20", "--nodes"),
+        ("--nodes=3 --data-dir=data", "a cluster of separate servers"),
+    ] {
+        let error = run(home, &format!("playground --port=0 --exec=true {flags}"), 2).1;
+        assert!(error.contains(cause), "{flags}: {error}");
+    }
 }
 
 #[test]

@@ -41,6 +41,17 @@ async fn clusters_are_separate_and_end_on_drop() {
 }
 
 #[test]
+fn a_cluster_of_nodes_has_one_process_for_each_and_ends_on_drop() {
+    let cluster = builder(3).nodes().start().unwrap();
+    let dir = cluster.data_dir().to_owned();
+    assert_eq!((processes_in(&dir), cluster.endpoints().len()), (3, 3));
+    succeeds(&cluster, &["playground", "pause", "node-1"]);
+    succeeds(&cluster, &["put", "key", "value"]);
+    drop(cluster);
+    assert_eq!((processes_in(&dir), dir.exists()), (0, false));
+}
+
+#[test]
 fn a_new_cluster_does_not_wait_for_an_election_timeout() {
     // The election timeout is 50 seconds, longer than a playground may take to start.
     let cluster =

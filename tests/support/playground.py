@@ -31,7 +31,8 @@ class Playground(Cluster):
     def __init__(
         self,
         *args: str,
-        stores: int = 3,
+        stores: int | None = None,
+        nodes: int | None = None,
         binary: str | Path | None = None,
         environment: Mapping[str, str] | None = None,
     ) -> None:
@@ -40,11 +41,11 @@ class Playground(Cluster):
             ready_file = Path(directory, "ready")
             options = [*args, f"--ready-file={ready_file}"]
             if environment is None:
-                super().__init__(stores, options, self.binary)
+                super().__init__(stores, options, self.binary, nodes=nodes)
             else:
                 # `Cluster` has no parameter for variables; it passes on those of this process.
                 with mock.patch.dict(os.environ, environment, clear=True):
-                    super().__init__(stores, options, self.binary)
+                    super().__init__(stores, options, self.binary, nodes=nodes)
             # The addresses and process ids are those of the start. Even behind a forwarded port, they are the servers'.
             self.report: dict[str, Any] = json.loads(ready_file.read_text())
 
@@ -68,7 +69,7 @@ class Playground(Cluster):
             self.flotilla("balance", "pause", motive)
 
     def leading_store(self, key: str, *options: str) -> str:
-        """Returns the name of the store that leads the region of `key`. `options` are those of `region of-key`."""
+        """Returns the name of the process that leads the region of `key`. `options` are those of `region of-key`."""
         region = json.loads(self.flotilla("region", "of-key", *options, key))
         stores = json.loads(self.flotilla("store", "ls"))
         names = [store["labels"]["process"] for store in stores if store["id"] == region["leader_store"]]

@@ -33,6 +33,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Builder {
     binary: PathBuf,
     stores: usize,
+    has_nodes: bool,
     args: Vec<OsString>,
 }
 
@@ -40,6 +41,12 @@ impl Builder {
     /// The program to run. By default that in `FLOTILLA_BIN`, else `flotilla` on the `PATH`.
     pub fn binary(self, binary: impl Into<PathBuf>) -> Builder {
         Builder { binary: binary.into(), ..self }
+    }
+
+    /// Makes each store a node, which has a scheduler and serves etcd's API too. The processes are
+    /// then named `node-1` and so on.
+    pub fn nodes(self) -> Builder {
+        Builder { has_nodes: true, ..self }
     }
 
     /// Adds options of `flotilla playground`, such as `["--regions", "16"]`.
@@ -90,10 +97,11 @@ impl Builder {
     }
 
     fn spawn(&self) -> io::Result<Child> {
+        let servers = if self.has_nodes { "nodes" } else { "stores" };
         command(&self.binary)
             .args(["playground", "--with-parent", "--ephemeral", "--port=0", "--print=json"])
             .arg("--store-setting=reserve_disk_bytes=0")
-            .arg(format!("--stores={}", self.stores))
+            .arg(format!("--{servers}={}", self.stores))
             .args(&self.args)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -150,15 +158,15 @@ impl Cluster {
     pub fn builder(stores: usize) -> Builder {
         let named = std::env::var_os("FLOTILLA_BIN").filter(|path| !path.is_empty());
         let binary = named.unwrap_or_else(|| "flotilla".into()).into();
-        Builder { binary, stores, args: Vec::new() }
+        Builder { binary, stores, has_nodes: false, args: Vec::new() }
     }
 
-    /// The address for clients, `host:port`: that of the first scheduler.
+    /// The address for clients, `host:port`: that of the first node or scheduler.
     pub fn endpoint(&self) -> &str {
         &self.endpoints[0]
     }
 
-    /// The addresses of all schedulers.
+    /// The addresses of all nodes or schedulers.
     pub fn endpoints(&self) -> &[String] {
         &self.endpoints
     }

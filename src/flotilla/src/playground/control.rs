@@ -28,7 +28,7 @@ pub(crate) enum Verb {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Process {
-    /// Process name, such as store-2 or scheduler-1
+    /// Process name, such as node-3, store-2 or scheduler-1
     name: String,
 }
 

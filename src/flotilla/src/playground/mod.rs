@@ -23,13 +23,18 @@ use crate::parse::{size, size_text};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
+    /// Run this number of nodes, as in production, in place of separate stores and schedulers
+    #[arg(long, value_name = "N", conflicts_with_all = ["stores", "schedulers"])]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=15))]
+    nodes: Option<u16>,
     /// Number of stores
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=15))]
     stores: u16,
     /// Number of schedulers: 1, 3 or 5. Of three, one may fail; of five, two
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=5))]
     schedulers: u16,
-    /// Also serve etcd's API, from this number of gateways on the ports from 23790 on
+    /// Also serve etcd's API, from this number of gateways on the ports from 23790 on. Nodes
+    /// serve it on their own ports: this starts their gateways now, and not at the first call
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     #[arg(num_args = 0..=1, default_missing_value = "1")]
     #[arg(value_parser = clap::value_parser!(u16).range(0..=9))]
@@ -40,9 +45,9 @@ pub(crate) struct Options {
     /// Split regions that grow larger than this, such as 1MiB [default: 64MiB]
     #[arg(long, value_name = "SIZE", value_parser = size_text)]
     region_max_size: Option<String>,
-    /// First port to use; 0 chooses free ports [default: 2379 for the scheduler and 20160 for the
-    /// stores, free ports if these are in use]
-    #[arg(long, visible_alias = "port-base")]
+    /// First port to use; 0 chooses free ports [default: 2379 for the nodes or schedulers and
+    /// 20160 for the stores, free ports if these are in use]
+    #[arg(long)]
     port: Option<u16>,
     /// Directory for data and logs; an existing cluster in it is continued [default:
     /// ~/.local/share/flotilla/playground]
@@ -55,8 +60,8 @@ pub(crate) struct Options {
     /// the playground by themselves, and that of --exec, use those of the admin
     #[arg(long)]
     tls: bool,
-    /// Run a shell command with FLOTILLA_ENDPOINTS set, and with --etcd also ETCDCTL_ENDPOINTS;
-    /// then stop the cluster and exit with the command's exit code
+    /// Run a shell command with FLOTILLA_ENDPOINTS set, and with --nodes or --etcd also
+    /// ETCDCTL_ENDPOINTS; then stop the cluster and exit with the command's exit code
     #[arg(long, value_name = "COMMAND")]
     exec: Option<String>,
     /// For programs that start a cluster of their own: stop when stdin is closed, as a pipe is when
@@ -78,6 +83,11 @@ pub(crate) struct Options {
     /// Setting for all gateways, as in `flotilla config default etcd`
     #[arg(long, value_name = "NAME=VALUE", requires = "etcd")]
     etcd_setting: Vec<String>,
+    /// Setting for all nodes, as in `flotilla config default node`. Nodes also get the settings for
+    /// stores, schedulers and gateways
+    #[arg(long, value_name = "NAME=VALUE", requires = "nodes")]
+    #[arg(conflicts_with_all = ["stores", "schedulers"])]
+    node_setting: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -99,14 +109,20 @@ impl Options {
             None if self.ephemeral => Location::Temporary,
             None => Location::Default,
         };
+        let gateways = self.etcd.into();
+        let counts = match self.nodes {
+            Some(nodes) => Counts { nodes: nodes.into(), gateways, ..Counts::default() },
+            None => Counts {
+                nodes: 0,
+                schedulers: self.schedulers.into(),
+                stores: self.stores.into(),
+                gateways,
+            },
+        };
         Ok(playground::Options {
             // Once the file is replaced by an upgrade, the system no longer tells this path.
             binary: std::env::current_exe().map_err(Failure::io("this binary"))?,
-            counts: Counts {
-                schedulers: self.schedulers.into(),
-                stores: self.stores.into(),
-                gateways: self.etcd.into(),
-            },
+            counts,
             first_port: self.port,
             location,
             tls: self.tls,
@@ -116,6 +132,7 @@ impl Options {
             scheduler_settings: parse_settings("--scheduler-setting", &self.scheduler_setting)?,
             store_settings: parse_settings("--store-setting", &self.store_setting)?,
             gateway_settings: parse_settings("--etcd-setting", &self.etcd_setting)?,
+            node_settings: parse_settings("--node-setting", &self.node_setting)?,
         })
     }
 
@@ -144,7 +161,7 @@ pub(crate) struct Playground {
     pub(crate) options: Options,
 }
 
-/// Runs until Ctrl-C or SIGTERM, until the command of `--exec` ends, or until no store is left.
+/// Runs until Ctrl-C or SIGTERM, or until the command of `--exec` ends.
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     let mut cluster =
         playground::Playground::start(options.resolve()?, note).map_err(with_advice)?;
@@ -189,9 +206,7 @@ async fn supervise(options: &Options, cluster: &mut playground::Playground) -> R
     };
     tokio::select! {
         status = exec => exit_code(status?),
-        () = supervisor.run() => {
-            Err(Failure::Server("all processes of the playground have ended".to_owned()))
-        }
+        never = supervisor.run() => match never {},
         _ = interrupt.recv() => { note("stopping"); Ok(()) }
         _ = terminate.recv() => Ok(()),
     }

@@ -226,7 +226,7 @@ mod tests {
         ] {
             assert_eq!(chosen(endpoints).ok(), Some(expected), "{endpoints:?}");
         }
-        assert!(chosen(&["10.0.0.1:2379"]).is_err());
+        assert!(matches!(chosen(&["10.0.0.1:2379"]), Err(Error::NotFound(_))));
         let error = chosen(&["127.0.0.1:5000"]).unwrap_err();
         assert!(matches!(error, Error::NotFound(_)));
         assert!(error.to_string().contains("127.0.0.1:5000"), "{error}");

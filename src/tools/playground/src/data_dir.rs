@@ -26,7 +26,7 @@ pub(crate) const CERTIFICATES: &str = "certs";
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Manifest {
-    /// The schedulers of the last start.
+    /// The nodes or schedulers of the last start.
     endpoints: Vec<String>,
     /// The names in the directory that playgrounds have created.
     created_entries: BTreeSet<String>,
@@ -196,9 +196,9 @@ fn names(dir: &Path) -> io::Result<Vec<String>> {
 pub struct Inspected {
     /// The path of the directory.
     pub path: PathBuf,
-    /// The playground, or else a store or scheduler, that uses it.
+    /// The playground, or else a server, that uses it.
     pub pid: Option<i32>,
-    /// The schedulers of the playground that runs in it; empty if none does.
+    /// The nodes or schedulers of the playground that runs in it; empty if none does.
     pub endpoints: Vec<String>,
     /// The disk space of what playgrounds have created.
     pub bytes: u64,
@@ -233,7 +233,9 @@ pub(crate) fn inspect(path: &Path) -> io::Result<Inspected> {
     let mut pid = lock_holder(&path.join(MANIFEST))?;
     let endpoints = if pid.is_some() { manifest.endpoints } else { Vec::new() };
     for entry in entries.iter().filter(|entry| entry.is_dir()) {
-        pid = pid.or(lock_holder(&entry.join("db/LOCK"))?);
+        for lock in ["db/LOCK", "store/db/LOCK"] {
+            pid = pid.or(lock_holder(&entry.join(lock))?);
+        }
     }
     Ok(Inspected { path: path.to_owned(), pid, endpoints, bytes })
 }

@@ -1,4 +1,4 @@
-//! A whole cluster on this machine, as child processes.
+//! A whole cluster on this machine, as child processes: nodes, or separate servers.
 //!
 //! The life of a [`Playground`]:
 //! 1. [`Playground::start`] locks the [`data_dir`], chooses [`ports`] and starts the [`processes`].
@@ -53,6 +53,8 @@ const PROBE_KEY: &str = "flotilla/playground/probe";
 #[derive(Debug)]
 pub struct Playground {
     options: Options,
+    /// The processes that were started, which in an existing directory may not be those requested.
+    counts: Counts,
     // Fields are dropped in this order, so the processes end before their directory is released.
     processes: Vec<ChildProcess>,
     ports: Ports,
@@ -69,7 +71,7 @@ impl Playground {
             Location::Temporary => DataDir::temporary()?,
         };
         private_dir::close(&dir.path, notify);
-        let counts = start::process_counts(options.counts, &dir.path, notify);
+        let counts = start::process_counts(options.counts, &dir.path, notify)?;
         let ports = Ports::choose(options.first_port, counts, notify)?;
         dir.record_start(start::endpoints(&ports), start::entries(&options, counts))?;
         if !options.with_parent
@@ -82,13 +84,14 @@ impl Playground {
                  --endpoints use the one that was started last"
             ));
         }
-        let processes = start::start_all(&options, &ports, &dir.path, notify)?;
-        Ok(Playground { options, processes, ports, dir, notify })
+        let processes = start::start_all(&options, counts, &ports, &dir.path, notify)?;
+        Ok(Playground { options, counts, processes, ports, dir, notify })
     }
 
-    /// The addresses of the gateways, host:port.
+    /// The addresses that serve etcd's API, host:port: those of the nodes, or of the gateways.
     pub fn gateways(&self) -> Vec<String> {
-        start::gateways(&self.ports)
+        let has_nodes = self.counts.nodes > 0;
+        start::addresses(if has_nodes { &self.ports.endpoints } else { &self.ports.gateways })
     }
 
     /// The certificate files of the admin. Without TLS, the paths are empty.
@@ -102,9 +105,17 @@ impl Playground {
         let security = Security::load(self.admin_certificates());
         let security = security.map_err(|error| Error::Invalid(error.to_string()))?;
         let endpoints = start::endpoints(&self.ports);
-        let gateways = self.gateways();
+        let nodes = &endpoints[..self.counts.nodes];
+        // The first call starts the gateway of a node, so none is made unless that was requested.
+        let gateways = if self.options.counts.gateways > 0 { self.gateways() } else { Vec::new() };
         let ready = async {
-            let serving = wait_until_serving(&endpoints, &gateways, &security);
+            let serving = async {
+                wait_for_write(&endpoints, &security).await;
+                // A ready node has its copies and its vote, so any one of three may be killed.
+                wait_for_page(nodes, "/readyz", &security).await;
+                // A gateway answers this page only once it has started.
+                wait_for_page(&gateways, "/version", &security).await;
+            };
             tokio::time::timeout(READY_TIMEOUT, serving).await.map_err(|_| {
                 Error::Failed(format!("the playground is not ready after {READY_TIMEOUT:?}"))
             })?;
@@ -152,8 +163,7 @@ impl Playground {
     }
 }
 
-/// Waits until a client's write succeeds and the gateways serve.
-async fn wait_until_serving(endpoints: &[String], gateways: &[String], security: &Security) {
+async fn wait_for_write(endpoints: &[String], security: &Security) {
     let settings = client::Settings { budget: Duration::from_secs(2), ..Default::default() };
     let write = async || {
         let client = Client::connect_with(endpoints, settings, security).await?;
@@ -162,9 +172,11 @@ async fn wait_until_serving(endpoints: &[String], gateways: &[String], security:
     while write().await.is_err() {
         tokio::time::sleep(PROBE_INTERVAL).await;
     }
-    for gateway in gateways {
-        // A gateway answers this page only once it has started.
-        while security.get(gateway, "/version").await.is_err() {
+}
+
+async fn wait_for_page(addresses: &[String], path: &str, security: &Security) {
+    for address in addresses {
+        while security.get(address, path).await.is_err() {
             tokio::time::sleep(PROBE_INTERVAL).await;
         }
     }

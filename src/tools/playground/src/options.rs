@@ -15,7 +15,7 @@ pub type Settings = BTreeMap<String, String>;
 pub struct Options {
     /// The path of `flotilla`, from which all servers are started.
     pub binary: PathBuf,
-    /// The processes to start. An existing cluster keeps its schedulers, and at least its stores.
+    /// The processes to start. An existing cluster keeps the servers that it has.
     pub counts: Counts,
     /// The first of consecutive ports; 0 chooses free ones. `None` prefers the default ports.
     pub first_port: Option<u16>,
@@ -35,16 +35,20 @@ pub struct Options {
     pub store_settings: Settings,
     /// Settings for all gateways, which override those that the playground chooses.
     pub gateway_settings: Settings,
+    /// Settings for all nodes. They also get those of their three roles, which these override.
+    pub node_settings: Settings,
 }
 
-/// The number of processes of each kind.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The number of processes of each kind. A playground has either nodes or separate servers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
+    /// The number of nodes.
+    pub nodes: usize,
     /// The number of schedulers.
     pub schedulers: usize,
     /// The number of stores.
     pub stores: usize,
-    /// The number of gateways.
+    /// The number of gateways. Each node has one, and requesting any starts them all at once.
     pub gateways: usize,
 }
 

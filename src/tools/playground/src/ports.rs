@@ -7,7 +7,7 @@ use tokio::net::TcpSocket;
 
 use super::options::Counts;
 
-/// Default port of a scheduler.
+/// Default port of a node or a scheduler.
 pub const SCHEDULER_PORT: u16 = 2379;
 /// Default port of a store.
 const STORE_PORT: u16 = 20160;
@@ -17,7 +17,8 @@ const GATEWAY_PORT: u16 = 23790;
 /// The port of each process.
 #[derive(Debug)]
 pub(crate) struct Ports {
-    pub(crate) schedulers: Vec<u16>,
+    /// The ports of the nodes, or of the schedulers.
+    pub(crate) endpoints: Vec<u16>,
     pub(crate) stores: Vec<u16>,
     pub(crate) gateways: Vec<u16>,
     /// Sockets that are bound to the ports, but do not listen. Linux lets a server listen on such a
@@ -61,20 +62,19 @@ impl Ports {
     }
 
     fn consecutive(
-        [first_scheduler, first_store, first_gateway]: [u16; 3],
+        [first_endpoint, first_store, first_gateway]: [u16; 3],
         counts: Counts,
     ) -> Result<Ports, Error> {
-        let count = counts.stores + counts.gateways;
-        if usize::from(first_store) + count > usize::from(u16::MAX) {
-            return Err(Error::Invalid(format!(
-                "there are no {count} ports from {first_store} on"
-            )));
-        }
-        let take = |first: u16, count| (first..).take(count).collect();
+        let take = |first: u16, count: usize| {
+            if usize::from(first) + count > usize::from(u16::MAX) {
+                return Err(Error::Invalid(format!("there are no {count} ports from {first} on")));
+            }
+            Ok((first..u16::MAX).take(count).collect())
+        };
         Ok(Ports {
-            schedulers: take(first_scheduler, counts.schedulers),
-            stores: take(first_store, counts.stores),
-            gateways: take(first_gateway, counts.gateways),
+            endpoints: take(first_endpoint, counts.nodes + counts.schedulers)?,
+            stores: take(first_store, counts.stores)?,
+            gateways: take(first_gateway, counts.gateways)?,
             _reserved: Vec::new(),
         })
     }
@@ -87,13 +87,14 @@ impl Ports {
             socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
             Ok((socket.local_addr()?.port(), socket))
         };
+        let endpoint_count = counts.nodes + counts.schedulers;
         let all: Result<(Vec<_>, Vec<_>), _> =
-            (0..counts.schedulers + counts.stores + counts.gateways).map(reserve).collect();
-        let (mut schedulers, sockets) = all.map_err(Error::io("no free port"))?;
-        let mut stores = schedulers.split_off(counts.schedulers);
+            (0..endpoint_count + counts.stores + counts.gateways).map(reserve).collect();
+        let (mut endpoints, sockets) = all.map_err(Error::io("no free port"))?;
+        let mut stores = endpoints.split_off(endpoint_count);
         let gateways = stores.split_off(counts.stores);
         let _reserved = if cfg!(target_os = "linux") { sockets } else { Vec::new() };
-        Ok(Ports { schedulers, stores, gateways, _reserved })
+        Ok(Ports { endpoints, stores, gateways, _reserved })
     }
 
     fn first_in_use(&self) -> Option<u16> {
@@ -101,7 +102,7 @@ impl Ports {
     }
 
     fn all(&self) -> impl Iterator<Item = u16> {
-        self.schedulers.iter().chain(&self.stores).chain(&self.gateways).copied()
+        self.endpoints.iter().chain(&self.stores).chain(&self.gateways).copied()
     }
 }
 
@@ -112,7 +113,7 @@ mod tests {
     #[test]
     #[cfg(target_os = "linux")]
     fn playgrounds_that_start_together_get_different_ports() {
-        let counts = Counts { schedulers: 5, stores: 13, gateways: 2 };
+        let counts = Counts { nodes: 0, schedulers: 5, stores: 13, gateways: 2 };
         let chosen: Vec<_> =
             (0..25).map(|_| Ports::choose(Some(0), counts, |_| {}).unwrap()).collect();
         let all: std::collections::BTreeSet<u16> = chosen.iter().flat_map(Ports::all).collect();
@@ -122,7 +123,7 @@ mod tests {
 
     #[test]
     fn free_ports_differ_and_a_port_in_use_is_an_error() {
-        let counts = Counts { schedulers: 3, stores: 4, gateways: 1 };
+        let counts = Counts { nodes: 0, schedulers: 3, stores: 4, gateways: 1 };
         let ports = Ports::choose(Some(0), counts, |_| {}).unwrap();
         let mut all: Vec<u16> = ports.all().collect();
         all.sort_unstable();
@@ -132,6 +133,10 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let in_use = listener.local_addr().unwrap().port();
         assert!(matches!(Ports::choose(Some(in_use), counts, |_| {}), Err(Error::Invalid(_))));
-        assert!(Ports::choose(Some(65_530), counts, |_| {}).is_err());
+        let nodes = Counts { nodes: 7, ..Counts::default() };
+        for (counts, expected) in [(counts, "4 ports from 65533"), (nodes, "7 ports from 65530")] {
+            let error = Ports::choose(Some(65_530), counts, |_| {}).unwrap_err();
+            assert_eq!(error.to_string(), format!("there are no {expected} on"));
+        }
     }
 }

@@ -127,9 +127,9 @@ fn spawn(binary: &Path, name: &str, log: &Path, args: &[String]) -> Result<(Chil
 }
 
 /// Stops the gateways first. Then the stores, in parallel, so that they can transfer leaderships
-/// and report to the schedulers; then the schedulers.
+/// and report to the schedulers; then the schedulers. Nodes stop in parallel.
 pub(crate) async fn stop_all(processes: &mut [ChildProcess]) {
-    for kind in ["etcd", "store", "scheduler"] {
+    for kind in ["etcd", "store", "scheduler", "node"] {
         let group: Vec<&mut ChildProcess> =
             processes.iter_mut().filter(|process| process.info.name.starts_with(kind)).collect();
         group.iter().for_each(|process| process.terminate());

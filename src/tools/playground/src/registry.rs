@@ -21,13 +21,13 @@ use crate::dirs;
 pub struct RunningPlayground {
     /// Process id of the playground itself.
     pub pid: i32,
-    /// Scheduler addresses, host:port.
+    /// The addresses of its nodes or schedulers, host:port.
     pub endpoints: Vec<String>,
     /// The directory of its data and logs.
     pub data_dir: PathBuf,
     /// The directory of its certificates, if it uses TLS.
     pub certificates: Option<PathBuf>,
-    /// Its child processes: schedulers, stores and gateways.
+    /// Its child processes: nodes, or schedulers, stores and gateways.
     pub processes: Vec<ProcessInfo>,
     /// It belongs to the program that has started it: commands use it only if given its address.
     #[serde(default)]
@@ -37,7 +37,7 @@ pub struct RunningPlayground {
 /// One child process of a playground.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessInfo {
-    /// A name such as `scheduler-1` or `store-2`.
+    /// A name such as `node-1` or `store-2`.
     pub name: String,
     /// The process id of its last start.
     pub pid: u32,

@@ -1,5 +1,7 @@
 //! Watches the processes of a ready playground, and keeps its entry in the registry up to date.
 
+use std::convert::Infallible;
+
 use node::{Error, Notify};
 use tokio::sync::mpsc;
 
@@ -38,9 +40,13 @@ impl Supervisor<'_> {
         &self.running
     }
 
-    /// Reports processes that end, and restarts them on request. Returns when none is running.
-    pub async fn run(&mut self) {
-        while self.processes.iter_mut().map(ChildProcess::check).filter(|runs| *runs).count() > 0 {
+    /// Reports processes that end, and restarts them on request. It goes on even if none is
+    /// running, because all nodes of a cluster may be killed and started again.
+    pub async fn run(&mut self) -> Infallible {
+        loop {
+            for process in self.processes.iter_mut() {
+                process.check();
+            }
             match tokio::time::timeout(CHECK_INTERVAL, self.start_requests.recv()).await {
                 Ok(Some(request)) => {
                     let response = match self.restart(&request.process_name) {
