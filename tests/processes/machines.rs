@@ -10,6 +10,7 @@ use proto::internalpb::node_control_client::NodeControlClient;
 use serde_json::Value;
 use tonic::{Code, Status};
 
+use crate::harness::background::Background;
 use crate::harness::commands::{list, text};
 use crate::harness::{
     Cluster, Commands, Outcome, ServerProcess, free_ports, patient, wait_for, wait_for_async,
@@ -40,6 +41,23 @@ fn founded(count: usize, flags: &[&str]) -> Cluster {
     });
     cluster.run("put kept yes").ends(0);
     cluster
+}
+
+#[test]
+fn init_counts_the_node_that_it_asks_even_if_that_cannot_call_itself() {
+    let mut cluster = empty_nodes(3, &[]);
+    let real = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let founder = &mut cluster.stores[0];
+    founder.kill();
+    founder.set_flag("advertise-addr", &cluster.endpoints[0]);
+    founder.set_address(&real);
+    founder.start();
+    let _init = Background::start(&cluster, &["init", "-e", &real]);
+    let line = wait_for("the founding", || {
+        let log = cluster.stores[0].log();
+        log.lines().find(|line| line.contains("founding a cluster")).map(str::to_owned)
+    });
+    assert!(line.contains("nodes: 3"), "{line}");
 }
 
 fn await_machines(cluster: &Cluster, what: &str, is_done: impl Fn(&[Value]) -> bool) -> Vec<Value> {
@@ -100,7 +118,8 @@ async fn empty_nodes_answer_nobody_until_their_backup_is_restored() {
     cluster.run("status").ends(7).says("init --from");
     for address in &cluster.endpoints {
         assert_eq!(etcd_get(address).await.unwrap_err().code(), Code::Unavailable);
-        assert!(Security::default().get(address, "/readyz").await.is_err());
+        let unready = Security::default().get(address, "/readyz").await.unwrap_err();
+        assert!(unready.to_string().contains("does not serve /readyz"), "{unready}");
     }
     let early = cluster.run("get kept --timeout 1s");
     assert!(![0, 3].contains(&early.code), "{}", early.text());

@@ -112,13 +112,14 @@ async fn may_found(node: &Node) -> Result<u32, InitRefusal> {
     check_init(&listed).map(|()| nodes)
 }
 
-/// Asks the nodes of the command line. Also returns the number of those that have answered.
+/// Asks the nodes of the command line. Also returns the number of those that have answered, with
+/// this node, whose call to itself may have failed.
 async fn ask_list(node: &Node) -> (Vec<(String, Listed)>, u32) {
     let addresses = node.options.listed();
     let ask = async |address| Control { address, security: node.security() }.describe().await;
     let answers = join_all(addresses.iter().map(String::as_str).map(ask)).await;
     let processes = answers.iter().flatten().flatten().map(|answer| answer.process_id);
-    let nodes = processes.collect::<BTreeSet<u64>>().len() as u32;
+    let nodes = processes.chain([node.process_id]).collect::<BTreeSet<u64>>().len() as u32;
     let mut listed = Vec::new();
     for (address, answer) in addresses.into_iter().zip(answers) {
         let answer = match answer {
@@ -135,7 +136,7 @@ async fn ask_list(node: &Node) -> (Vec<(String, Listed)>, u32) {
         };
         listed.push((address, answer));
     }
-    (listed, nodes.max(1))
+    (listed, nodes)
 }
 
 async fn search(node: &Node, log: &Logger) -> Arrival {
