@@ -80,11 +80,11 @@ impl Drop for Reached {
     }
 }
 
-fn start(dir: &TempDir, schedulers: &str) -> (Reached, Certificates) {
+fn start(dir: &TempDir, nodes: &str) -> (Reached, Certificates) {
     let certs = Certificates(dir.path().join("data/certs"));
     std::fs::create_dir_all(&certs.0).expect("a directory");
     std::fs::write(certs.0.join("access.toml"), RULES).expect("a file");
-    let args = ["--tls", "--stores=1", "--schedulers", schedulers];
+    let args = ["--tls", "--nodes", nodes];
     let playground = match std::env::var_os("BIN_BEHIND_PORT") {
         Some(_) => Reached::through_port(dir.path(), &args),
         None => Reached::Directly(Box::new(Playground::start(dir.path(), &args))),

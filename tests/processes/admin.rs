@@ -31,7 +31,7 @@ fn pause_balancing(playground: &Playground) {
 
 #[test]
 fn one_command_splits_several_regions() {
-    let playground = Playground::new(&["--stores", "1"]);
+    let playground = Playground::new(&["--nodes", "1"]);
     pause_balancing(&playground);
     playground.ok(&["region", "split", "m"]);
     wait_for("the right region", || (region_of(&playground, "m")["start"] == "m").then_some(()));
@@ -46,7 +46,7 @@ fn one_command_splits_several_regions() {
 
 #[test]
 fn regions_are_split_merged_and_led_manually() {
-    let playground = Playground::new(&["--stores", "3"]);
+    let playground = Playground::new(&["--nodes", "3"]);
     pause_balancing(&playground);
     for number in 0..40 {
         playground.ok(&["put", &format!("user{number:04}:name"), &format!("v{number}")]);
@@ -236,7 +236,7 @@ fn errors_have_a_reason(playground: &Playground) {
 #[test]
 fn a_region_is_moved_and_a_store_is_drained_and_removed() {
     let dir = tempfile::tempdir().unwrap();
-    let args = ["--stores", "4", "--regions", "6"];
+    let args = ["--nodes", "4", "--regions", "6"];
     let playground = Playground::start(dir.path(), &args);
     playground.ok(&["load", "--generate", "3000", "--value-bytes", "100"]);
     pause_balancing(&playground);
@@ -275,7 +275,7 @@ fn a_region_is_moved_and_a_store_is_drained_and_removed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_with_lost_data_is_replaced() {
-    let mut cluster = Cluster::start(4).await;
+    let mut cluster = Cluster::start_separate(4).await;
     let client = cluster.client(patient()).await;
     for number in 0..50 {
         client.put(format!("key{number:04}"), "v").await.unwrap();

@@ -1,5 +1,5 @@
-//! Transactions while stores, the scheduler, all servers at once, and clients are killed with
-//! SIGKILL, and regions split, merge and change leaders. In every snapshot the sum of all balances
+//! Transactions while single nodes, all nodes at once, and clients are killed with SIGKILL, and
+//! regions split, merge and change leaders. In every snapshot the sum of all balances
 //! is the same. Acknowledged transfers are applied, failed ones are not, and none is partly
 //! applied. The locks of killed clients are removed by the next access, once they have expired.
 //!
@@ -30,8 +30,9 @@ async fn kill_and_restart(cluster: &mut Cluster, bank: &Bank, rng: &mut SeededRn
     match rng.next_u64() % 5 {
         0 => cluster.restart_all(),
         1 => {
-            cluster.schedulers[0].kill();
-            cluster.schedulers[0].start();
+            let leader = cluster.leading_scheduler();
+            leader.kill();
+            leader.start();
         }
         _ => {
             let store = rng.index(STORES);

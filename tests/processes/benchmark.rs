@@ -51,7 +51,7 @@ fn without_etcd_it_measures_alone_and_installs_nothing() {
 #[tokio::test]
 async fn data_in_several_regions_stay_as_they_are_over_tls() {
     let dir = tempfile::tempdir().unwrap();
-    let playground = Playground::start(dir.path(), &["--tls", "--regions=8"]);
+    let playground = Playground::start(dir.path(), &["--nodes=3", "--tls", "--regions=8"]);
     let certs = Certificates(dir.path().join("data/certs"));
     let scheduler = &playground.endpoints[0];
     let client = certs.client("admin", &playground.endpoints).await;
@@ -74,7 +74,7 @@ async fn data_in_several_regions_stay_as_they_are_over_tls() {
 
 #[tokio::test]
 async fn a_new_cluster_is_measured_and_left_empty_even_after_an_interrupt() {
-    let mut cluster = Cluster::prepare(&Layout::default());
+    let mut cluster = Cluster::prepare(&Layout::separate());
     cluster.schedulers[0].start();
     let home = cluster.dir.path().to_owned();
     let scheduler = cluster.endpoints[0].clone();

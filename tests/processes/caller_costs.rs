@@ -157,7 +157,7 @@ struct Restricted {
 impl Restricted {
     async fn start(disk: Option<&Disk>) -> Restricted {
         let store_args = &["--reserve-disk-bytes=134217728"];
-        let mut cluster = Cluster::prepare(&Layout { stores: 1, store_args, ..Layout::default() });
+        let mut cluster = Cluster::prepare(&Layout { stores: 1, store_args, ..Layout::separate() });
         let certs = Certificates::for_cluster(&mut cluster, RULES);
         assert_eq!(certs.run("", "", "cert create . --client reader,shop").0, 0);
         if let Some(disk) = disk {

@@ -42,7 +42,7 @@ const NAMES: &str = "servers = ['store']\nadmins = ['admin']\nread_write = ['cli
 /// A cluster whose only region does not split, and the context of that region.
 pub(crate) async fn start(schedulers: usize) -> (Cluster, Client, Option<Context>) {
     let store_args = &["--region-max-bytes=10GiB"];
-    let layout = Layout { stores: 1, schedulers, store_args, ..Layout::default() };
+    let layout = Layout { stores: 1, schedulers, store_args, ..Layout::separate() };
     let cluster = Cluster::start_with(layout).await;
     let client = cluster.client(patient()).await;
     let (_, context) = only_region(&client).await;
@@ -482,7 +482,7 @@ async fn followers_forward_bursts_of_small_messages_and_name_their_refusals() {
 }
 
 fn with_certificates(rules: &str) -> (Cluster, Certificates) {
-    let mut cluster = Cluster::prepare(&Layout { stores: 1, ..Layout::default() });
+    let mut cluster = Cluster::prepare(&Layout { stores: 1, ..Layout::separate() });
     let certs = Certificates::for_cluster(&mut cluster, rules);
     (cluster, certs)
 }

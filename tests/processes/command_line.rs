@@ -15,7 +15,7 @@ use std::process::Stdio;
 
 #[test]
 fn arguments_are_taken_as_typed_unless_escapes_are_chosen() {
-    let cluster = Playground::new(&["--stores=1"]);
+    let cluster = Playground::new(&["--nodes=1"]);
     let stored = |value: &str| _ = cluster.run("get v -o raw").is(0, value);
     for value in [r"C:\temp\new", r#"{"q":"say \"hi\"\n"}"#, r"^\d+$", r"a\", "grüße"] {
         cluster.run_args(&["put", "v", value]).is(0, "").omits("escape");
@@ -60,7 +60,7 @@ fn arguments_are_taken_as_typed_unless_escapes_are_chosen() {
 
 #[test]
 fn get_into_a_pipe_gives_the_stored_bytes() {
-    let cluster = Playground::new(&["--stores=1"]);
+    let cluster = Playground::new(&["--nodes=1"]);
     cluster.feed("put line -", r#"{"a":"\n"}"#).is(0, "");
     cluster.run("get line").is(0, "{\"a\":\"\\n\"}\n").omits("warning");
     for file in [&b"\xff\0\x1b"[..], b"two\nlines\n"] {
@@ -74,7 +74,7 @@ fn get_into_a_pipe_gives_the_stored_bytes() {
 
 #[test]
 fn every_verb_for_data_works_in_transactional_data() {
-    let cluster = Playground::new(&["--stores=1"]);
+    let cluster = Playground::new(&["--nodes=1"]);
     cluster.run("mput a raw z raw").is(0, "");
     for (line, code, stdout) in [
         ("put a 1", 0, ""),
@@ -117,7 +117,7 @@ fn every_verb_for_data_works_in_transactional_data() {
 
 #[test]
 fn load_and_del_range_use_as_many_transactions_as_they_need() {
-    let cluster = Playground::new(&["--stores=1"]);
+    let cluster = Playground::new(&["--nodes=1"]);
     let run = |line: &str| cluster.run(&format!("{line} --txn --timeout 2m"));
     // One transaction holds 64 MiB.
     run("load --generate 11 --value-bytes 6200000 --key-prefix large").is(0, "");
@@ -130,7 +130,7 @@ fn load_and_del_range_use_as_many_transactions_as_they_need() {
 
 #[test]
 fn a_miss_names_a_key_of_the_other_space() {
-    let cluster = Playground::new(&["--stores=1"]);
+    let cluster = Playground::new(&["--nodes=1"]);
     cluster.run_args(&["txn", "put t 1"]).is(0, "");
     cluster.run("put r 1").is(0, "");
     let txn = "transactional data has the key 't'";
@@ -184,7 +184,7 @@ fn the_search_in_the_other_space_does_not_wait_for_timestamps() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn counters_expiry_and_conditional_deletion() {
-    let cluster = Playground::new(&["--stores=1"]);
+    let cluster = Playground::new(&["--nodes=1"]);
     let client = cluster.client().await;
     let entry = async || client.get_entry("n").await.unwrap().expect("it exists");
     cluster.run("incr n").is(0, "1\n");
@@ -221,7 +221,7 @@ async fn counters_expiry_and_conditional_deletion() {
 
 #[test]
 fn concurrent_increments_are_all_counted_and_keep_the_expiry() {
-    let cluster = Playground::new(&["--stores=1"]);
+    let cluster = Playground::new(&["--nodes=1"]);
     for (shell, middle) in [("shell", "expire n 1h\n"), ("shell --txn", "")] {
         let shell = format!("{shell} --timeout 2m");
         let half = "incr n\n".repeat(20);
@@ -243,7 +243,7 @@ fn concurrent_increments_are_all_counted_and_keep_the_expiry() {
 
 #[test]
 fn a_script_decides_by_its_conditions() {
-    let cluster = Playground::new(&["--stores=1"]);
+    let cluster = Playground::new(&["--nodes=1"]);
     cluster.feed("txn", "if a absent\nset a 1\nINCR n 2 # counted").is(0, "n\t2\n");
     for (condition, code) in [
         ("a = 1", 0),
@@ -270,7 +270,7 @@ fn a_script_decides_by_its_conditions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_committed_without_a_lock_that_was_asked_for() {
-    let cluster = Playground::new(&["--stores=1"]);
+    let cluster = Playground::new(&["--nodes=1"]);
     let mut holder = cluster.client().await.begin(TxnOptions::pessimistic()).await.unwrap();
     holder.lock_keys(vec!["seats".into()]).await.unwrap();
     // The time limit of a line overrides that of its transaction.
@@ -288,7 +288,7 @@ async fn nothing_is_committed_without_a_lock_that_was_asked_for() {
 
 #[test]
 fn the_shell_takes_capitals_comments_and_pasted_commands() {
-    let cluster = Playground::new(&["--stores=1"]);
+    let cluster = Playground::new(&["--nodes=1"]);
     let lines = "# it's a comment\nSET color #fff # white\n$ flotilla -o raw get color\n\
                  flotilla DELETE color\nGET color\n# the end";
     cluster.feed("shell", lines).is(3, "#fff");
@@ -298,7 +298,7 @@ fn the_shell_takes_capitals_comments_and_pasted_commands() {
 
 #[test]
 fn stores_follow_the_size_of_regions_that_is_set_for_the_cluster() {
-    let cluster = Playground::new(&["--stores=1"]);
+    let cluster = Playground::new(&["--nodes=1"]);
     cluster.run("config set region_max_bytes=64KiB merge_schedule_limit=0").ends(0);
     let value = "v".repeat(16 << 10);
     let mut keys = 0..;

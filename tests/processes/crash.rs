@@ -18,8 +18,16 @@ const CYCLES: u64 = 20;
 const WRITES: u64 = 60;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn acknowledged_writes_survive_sigkill() {
-    let mut cluster = Cluster::start(3).await;
+async fn acknowledged_writes_survive_sigkill_of_nodes() {
+    kill_under_load(Cluster::start(3).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn acknowledged_writes_survive_sigkill_of_separate_servers() {
+    kill_under_load(Cluster::start_separate(3).await).await;
+}
+
+async fn kill_under_load(mut cluster: Cluster) {
     let client = cluster.client(patient()).await;
     let load = WriteLoad::start(&client, WRITERS, 0);
     let mut rng = SeededRng::new(env_number("FLOTILLA_CRASH_SEED", 1));
@@ -31,9 +39,9 @@ async fn acknowledged_writes_survive_sigkill() {
         match rng.next_u64() % 5 {
             0 => cluster.restart_all(),
             1 => {
-                cluster.schedulers[0].kill();
-                wait_for_writes(&cluster, "without the scheduler").await;
-                cluster.schedulers[0].start();
+                cluster.leading_scheduler().kill();
+                wait_for_writes(&cluster, "without the leading scheduler").await;
+                cluster.start_killed();
             }
             _ => {
                 let store = rng.index(3);

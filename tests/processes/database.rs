@@ -9,7 +9,7 @@ use flotilla_test_cluster::Cluster;
 use crate::harness::binary;
 
 async fn start() -> (Cluster, Database) {
-    let cluster = Cluster::builder(1).binary(binary()).start().expect("the cluster starts");
+    let cluster = Cluster::builder(1).nodes().binary(binary()).start().expect("the cluster starts");
     let connecting = Database::builder().timeout(Duration::MAX).connect(cluster.endpoints());
     let db = connecting.await.expect("the scheduler answers");
     (cluster, db)

@@ -12,13 +12,16 @@ use engine::{Cf, Engine, WriteBatch};
 use crate::harness::machine::Disk;
 use crate::harness::random::{SeededRng, env_number};
 use crate::harness::write_load::WriteLoad;
-use crate::harness::{
-    Cluster, Commands, Layout, ServerProcess, free_ports, patient, wait_for, wait_for_async,
-};
+use crate::harness::{Cluster, Commands, Layout, ServerProcess, patient, wait_for, wait_for_async};
+
+/// Starts three nodes, and returns their disks in the same order.
+fn start_on_disks(store_args: &[&str]) -> Option<(Vec<Disk>, Cluster)> {
+    start_layout_on_disks(&Layout { store_args, ..Layout::default() })
+}
 
 /// Returns the disks in the order of [`Cluster::processes`].
-fn start_on_disks(store_args: &[&str]) -> Option<(Vec<Disk>, Cluster)> {
-    let mut cluster = Cluster::prepare(&Layout { store_args, ..Layout::default() });
+fn start_layout_on_disks(layout: &Layout<'_>) -> Option<(Vec<Disk>, Cluster)> {
+    let mut cluster = Cluster::prepare(layout);
     let disks: Vec<Disk> = cluster.processes().map(|_| Disk::new()).collect::<Option<_>>()?;
     for (process, disk) in cluster.processes().zip(&disks) {
         process.data_dir = disk.data_dir();
@@ -42,11 +45,20 @@ fn cut_power<'a>(machines: impl Iterator<Item = (&'a mut ServerProcess, &'a Disk
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn acknowledged_writes_survive_power_cuts() {
+async fn acknowledged_writes_survive_power_cuts_of_nodes() {
+    cut_power_under_load(0, "--memory-budget-bytes=33554432").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn acknowledged_writes_survive_power_cuts_of_separate_servers() {
+    cut_power_under_load(1, "--memory-budget-bytes=16777216").await;
+}
+
+async fn cut_power_under_load(schedulers: usize, least_memory: &str) {
     // Small limits, so that cuts meet flushes, splits and snapshots.
-    let small =
-        ["--memory-budget-bytes=16777216", "--region-max-bytes=4194304", "--log-gc-count=64"];
-    let Some((disks, mut cluster)) = start_on_disks(&small) else { return };
+    let store_args = &[least_memory, "--region-max-bytes=4194304", "--log-gc-count=64"];
+    let layout = Layout { schedulers, store_args, ..Layout::default() };
+    let Some((disks, mut cluster)) = start_layout_on_disks(&layout) else { return };
     let client = cluster.client(patient()).await;
     let store_ids = async || {
         let stores = client.status().await.ok()?.stores.into_iter();
@@ -73,7 +85,7 @@ async fn writes_go_on_while_the_disk_of_any_store_hangs() {
     let client = cluster.client(patient()).await;
     let load = WriteLoad::start(&client, 4, 0);
     // One of them leads when its turn comes.
-    for disk in &disks[1..] {
+    for disk in &disks {
         load.wait_for_writes(100, &cluster, "with all disks").await;
         let _frozen = disk.freeze();
         load.wait_for_writes(100, &cluster, "while a disk hangs").await;
@@ -85,7 +97,7 @@ async fn writes_go_on_while_the_disk_of_any_store_hangs() {
 async fn new_data_are_refused_until_a_majority_has_space_again() {
     // Writes are refused below 96 MiB, and accepted again from 108 MiB.
     let args = [
-        "--memory-budget-bytes=16777216",
+        "--memory-budget-bytes=33554432",
         "--reserve-disk-bytes=134217728",
         "--region-max-bytes=1073741824",
     ];
@@ -96,7 +108,7 @@ async fn new_data_are_refused_until_a_majority_has_space_again() {
         brief.put("probe", "").await.err().filter(|error| error.to_string().contains("disk full"))
     };
     // One of the pairs are the followers.
-    for pair in [[1, 2], [1, 3], [2, 3]] {
+    for pair in [[0, 1], [0, 2], [1, 2]] {
         client.put("kept", "1").await.expect("there is space");
         pair.into_iter().for_each(|disk| disks[disk].fill(80 << 20));
         wait_for_async("a refusal", refused).await;
@@ -106,11 +118,11 @@ async fn new_data_are_refused_until_a_majority_has_space_again() {
     cluster.load("bulk/", 60_000);
     // The engine frees its logs meanwhile.
     wait_for_async("a refusal", async || {
-        disks[1..].iter().for_each(|disk| disk.fill(90 << 20));
+        disks.iter().for_each(|disk| disk.fill(90 << 20));
         tokio::time::sleep(Duration::from_secs(3)).await;
         let refusal = refused().await;
         if refusal.is_none() {
-            disks[1..].iter().for_each(Disk::empty);
+            disks.iter().for_each(Disk::empty);
         }
         refusal
     })
@@ -122,17 +134,19 @@ async fn new_data_are_refused_until_a_majority_has_space_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_full_store_stays_up_and_catches_up_later() {
-    let args = ["--memory-budget-bytes=16777216", "--reserve-disk-bytes=33554432"];
+    let args = ["--memory-budget-bytes=33554432", "--reserve-disk-bytes=33554432"];
     let Some((disks, mut cluster)) = start_on_disks(&args) else { return };
     cluster.client(patient()).await;
-    wait_for("the reserve", || disks[1].data_dir().join("reserved_space").exists().then_some(()));
-    disks[1].fill(12 << 20);
+    wait_for("the reserve", || {
+        cluster.stores[0].store_dir().join("reserved_space").exists().then_some(())
+    });
+    disks[0].fill(12 << 20);
     let problem = format!("{}: the disk is full", cluster.stores[0].address());
     let status = || Some(cluster.run("status")).filter(|status| status.stderr.contains(&problem));
     wait_for("a status that names the disk", status).ends(7);
     cluster.load("bulk/", 40_000);
     assert!(cluster.stores[0].is_running(), "{}", cluster.logs());
-    disks[1].empty();
+    disks[0].empty();
     for line in ["status", "region check --all"] {
         wait_for("three equal replicas", || (cluster.run(line).code == 0).then_some(()));
     }
@@ -140,7 +154,7 @@ async fn a_single_full_store_stays_up_and_catches_up_later() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_counter_on_a_full_disk_is_updated_with_deletions_on_another_store() {
-    let store_args = &["--memory-budget-bytes=16777216", "--reserve-disk-bytes=134217728"];
+    let store_args = &["--memory-budget-bytes=33554432", "--reserve-disk-bytes=134217728"];
     let Some((disks, cluster)) = start_on_disks(store_args) else { return };
     let client = cluster.client(patient()).await;
     let kinds = [TxnOptions::optimistic(), TxnOptions::pessimistic().two_phase()];
@@ -151,7 +165,7 @@ async fn a_counter_on_a_full_disk_is_updated_with_deletions_on_another_store() {
     txn.commit().await.unwrap();
     cluster.run("balance pause").ends(0);
     cluster.run("region split --txn row/").ends(0);
-    disks[1..].iter().for_each(|disk| disk.fill(80 << 20));
+    disks.iter().for_each(|disk| disk.fill(80 << 20));
     wait_for_async("full stores that lead a region each", async || {
         let status = client.status().await.ok()?;
         for (region, store) in status.regions.iter().zip(&status.stores) {
@@ -179,7 +193,7 @@ async fn a_counter_on_a_full_disk_is_updated_with_deletions_on_another_store() {
             assert_eq!(outcome.commit_ts().is_some(), commits, "{options:?}");
         }
     }
-    disks[1..].iter().for_each(Disk::empty);
+    disks.iter().for_each(Disk::empty);
     assert_eq!(client.has_space_for("probed", patient().budget).await, Ok(true));
     assert_eq!(client.mvcc("probed", None).await, Ok(Default::default()), "nothing is written");
 }
@@ -187,14 +201,10 @@ async fn a_counter_on_a_full_disk_is_updated_with_deletions_on_another_store() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_starts_on_a_full_disk_and_serves_reads_and_deletions() {
     let Some(disk) = Disk::new() else { return };
-    let dir = tempfile::tempdir().expect("a directory");
-    let address = format!("127.0.0.1:{}", free_ports(1)[0]);
-    let args = ["node", "--addr", &address, "--reserve-disk-bytes=134217728"];
-    let mut node = ServerProcess::new("node", dir.path(), &args);
-    node.data_dir = disk.data_dir();
-    node.start();
-    let endpoints = vec![address];
-    let mut cluster = Cluster { schedulers: vec![], stores: vec![node], endpoints, dir };
+    let store_args = &["--reserve-disk-bytes=134217728"];
+    let mut cluster = Cluster::prepare(&Layout { stores: 1, store_args, ..Layout::default() });
+    cluster.stores[0].data_dir = disk.data_dir();
+    cluster.stores[0].start();
     cluster.run("mput kept 1 other 2").ends(0);
     let reserve = disk.data_dir().join("store/reserved_space");
     wait_for("the reserve", || (reserve.metadata().ok()?.len() > 0).then_some(()));

@@ -174,7 +174,7 @@ fn failures_of_a_playground_with_tls_are_found_and_repaired() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_low_file_limit_plaintext_and_a_slow_disk_are_found() {
     let store_args = &["--store-heartbeat-ms=200", "--log-sync-delay-ms=150"];
-    let mut cluster = Cluster::prepare(&Layout { stores: 1, store_args, ..Layout::default() });
+    let mut cluster = Cluster::prepare(&Layout { stores: 1, store_args, ..Layout::separate() });
     let user = User::of(&cluster);
     let loopback = cluster.stores[0].address().to_owned();
     cluster.stores[0].set_address(&loopback.replace("127.0.0.1", "0.0.0.0"));
@@ -205,7 +205,7 @@ async fn a_low_file_limit_plaintext_and_a_slow_disk_are_found() {
 #[test]
 fn clocks_that_run_or_ran_ahead_are_found() {
     let (Some(of_scheduler), Some(of_store)) = (WallClock::new(), WallClock::new()) else { return };
-    let mut cluster = Cluster::prepare(&Layout { stores: 1, ..Layout::default() });
+    let mut cluster = Cluster::prepare(&Layout { stores: 1, ..Layout::separate() });
     cluster.schedulers[0].launcher = of_scheduler.launcher();
     cluster.stores[0].launcher = of_store.launcher();
     let user = User::of(&cluster);
@@ -238,7 +238,7 @@ fn clocks_that_run_or_ran_ahead_are_found() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_that_fills_up_or_hangs_is_found() {
     let Some(disk) = Disk::new() else { return };
-    let store_args = &["--memory-budget-bytes=16777216", "--reserve-disk-bytes=67108864"];
+    let store_args = &["--memory-budget-bytes=33554432", "--reserve-disk-bytes=67108864"];
     let mut cluster = Cluster::prepare(&Layout { stores: 1, store_args, ..Layout::default() });
     cluster.stores[0].data_dir = disk.data_dir();
     disk.fill(200 << 20);
@@ -293,7 +293,8 @@ async fn a_long_transaction_and_its_locks_are_found_and_explained() {
     // Without a conflict, the commit fails only if versions were removed at the new safe point.
     let hex: String = key.bytes().map(|byte| format!("{byte:02x}")).collect();
     user.ok(&format!("txn --hex 'put {hex} 00'"));
-    assert!(txn.commit().await.is_err());
+    let commit = txn.commit().await;
+    assert!(matches!(commit, Err(client::Error::TooOld(_))), "{commit:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -417,7 +418,7 @@ async fn a_region_that_one_row_fills_is_found_until_the_row_is_deleted() {
 fn a_store_without_room_for_its_share_of_the_regions_is_found() {
     let Some(disk) = Disk::new() else { return };
     let store_args = &["--memory-budget-bytes=16777216", "--reserve-disk-bytes=16777216"];
-    let mut cluster = Cluster::prepare(&Layout { stores: 2, store_args, ..Layout::default() });
+    let mut cluster = Cluster::prepare(&Layout { stores: 2, store_args, ..Layout::separate() });
     cluster.schedulers[0].set_flag("replicas", "1");
     cluster.stores[0].data_dir = disk.data_dir().join("1");
     cluster.stores[1].data_dir = disk.data_dir().join("2");

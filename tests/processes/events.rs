@@ -16,7 +16,7 @@ async fn overview(cluster: &Cluster) -> Option<Overview> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_scheduler_does_not_report_old_changes_of_leader_as_elections() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_separate(3).await;
     cluster.run("balance pause");
     let first = wait_for_async("an overview", async || overview(&cluster).await).await;
     // The regions swap their leaders: whichever store reports first has a stale heartbeat.

@@ -25,7 +25,7 @@ async fn write(client: &Client, versions: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gc_run_removes_old_versions_and_respects_barriers() {
-    let playground = Playground::new(&["--stores", "3"]);
+    let playground = Playground::new(&["--nodes", "3"]);
     let client = playground.client().await;
     write(&client, 3).await;
 
@@ -76,7 +76,7 @@ fn blocked_scan(playground: &Playground) -> (Child, u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_scan_into_a_full_pipe_and_a_client_that_collects_are_not_overtaken() {
-    let playground = Playground::new(&["--stores", "1"]);
+    let playground = Playground::new(&["--nodes", "1"]);
     let client = playground.client().await;
     // The data fill more than one page of a scan.
     for value in ["a", "b"] {
@@ -106,7 +106,7 @@ async fn a_scan_into_a_full_pipe_and_a_client_that_collects_are_not_overtaken() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gc_run_says_why_it_waits_without_a_majority() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_separate(3).await;
     cluster.run("put k v --txn").ends(0);
     cluster.stores[1].kill();
     cluster.stores[2].kill();

@@ -13,7 +13,7 @@ async fn start() -> (Cluster, Client) {
     let layout = Layout {
         store_args: &["--store-heartbeat-ms=100"],
         scheduler_args: &["--store-down-ms=1000"],
-        ..Layout::default()
+        ..Layout::separate()
     };
     let cluster = Cluster::start_with(layout).await;
     let client = cluster.client(Settings::default()).await;

@@ -9,9 +9,7 @@ use client::Security;
 use crate::harness::background::Background;
 use crate::harness::certificates::Certificates;
 use crate::harness::forwarded_port::forward;
-use crate::harness::{
-    Cluster, Commands, Outcome, Playground, ServerProcess, free_ports, patient, wait_for,
-};
+use crate::harness::{Cluster, Commands, Outcome, Playground, patient, wait_for};
 
 /// Repeats the command, because on a busy machine the search may reach its time limit.
 fn await_note(servers: &impl Commands, args: &[&str], note: &str) {
@@ -20,7 +18,7 @@ fn await_note(servers: &impl Commands, args: &[&str], note: &str) {
 
 #[test]
 fn verbs_use_the_keys_of_a_gateway() {
-    let cluster = Playground::new(&["--stores=1", "--etcd"]);
+    let cluster = Playground::new(&["--nodes=1", "--etcd"]);
     cluster.run("put a 1 --etcd").is(0, "");
     cluster.run("--etcd put b 2").is(0, "");
     cluster.run("put r raw").is(0, "");
@@ -50,14 +48,19 @@ fn verbs_use_the_keys_of_a_gateway() {
     for operation in ["if r absent", "insert r 1", "incr r", "put r 1", "mput r 1", "del r"] {
         await_note(&cluster, &["txn", operation], "raw data has the key 'r'");
     }
+}
 
+#[test]
+fn the_option_needs_a_gateway_beside_separate_servers() {
+    let cluster = Playground::new(&["--stores=1", "--etcd"]);
+    cluster.run("put a 1 --etcd").is(0, "");
     cluster.run("playground stop etcd-1").ends(0);
     cluster.run("get a --etcd").is(4, "").says("--etcd needs a gateway");
 }
 
 #[test]
 fn a_descending_scan_in_pages_reads_one_revision() {
-    let cluster = Playground::new(&["--stores=1", "--etcd"]);
+    let cluster = Playground::new(&["--nodes=1", "--etcd"]);
     let value = "v".repeat(4 << 10);
     let puts: Vec<_> = (0..1_100).map(|number| format!("put k{number:04} {value}")).collect();
     cluster.feed("shell --etcd", puts.join("\n")).ends(0);
@@ -81,14 +84,14 @@ fn a_descending_scan_in_pages_reads_one_revision() {
 
 #[test]
 fn a_watch_outlasts_its_gateway() {
-    let cluster = Playground::new(&["--stores=1", "--etcd"]);
+    let cluster = Playground::new(&["--nodes=1", "--etcd"]);
     let mut command = cluster.command();
     command.args(["watch", "k", "--etcd", "--limit=2"]);
     let mut watch = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     BufReader::new(watch.stderr.as_mut().unwrap()).read_line(&mut String::new()).unwrap();
     cluster.feed("shell --etcd", "put k 1; put other 2").ends(0);
-    cluster.run("playground kill etcd-1").ends(0);
-    cluster.run("playground start etcd-1").ends(0);
+    cluster.run("playground kill node-1").ends(0);
+    cluster.run("playground start node-1").ends(0);
     wait_for("a deletion", || (cluster.run("del k --etcd").code == 0).then_some(()));
     wait_for("the end of the watch", || watch.try_wait().unwrap());
     Outcome::from(watch.wait_with_output().unwrap()).is(0, "put\tk\t1\ndelete\tk\t\n");
@@ -96,14 +99,14 @@ fn a_watch_outlasts_its_gateway() {
 
 #[test]
 fn a_watch_leaves_a_paused_gateway_within_seconds() {
-    let cluster = Playground::new(&["--stores=1", "--etcd"]);
+    let cluster = Playground::new(&["--nodes=1", "--etcd"]);
     let mut watch = Background::start(&cluster, &["watch", "k", "--etcd"]);
     watch.prints("watching", 1);
-    cluster.run("playground pause etcd-1").ends(0);
+    cluster.run("playground pause node-1").ends(0);
     let paused = Instant::now();
     watch.prints("waits for a gateway", 1);
     let waited = paused.elapsed();
-    cluster.run("playground resume etcd-1").ends(0);
+    cluster.run("playground resume node-1").ends(0);
     assert!(waited < Duration::from_secs(10), "{waited:?}");
     wait_for("a write", || (cluster.run("put k 1 --etcd").code == 0).then_some(()));
     watch.prints("put\tk\t1", 1);
@@ -111,7 +114,7 @@ fn a_watch_leaves_a_paused_gateway_within_seconds() {
 
 #[test]
 fn a_gateway_is_called_with_the_certificate_of_the_command() {
-    let cluster = Playground::new(&["--stores=1", "--etcd", "--tls"]);
+    let cluster = Playground::new(&["--nodes=1", "--etcd", "--tls"]);
     let certificates = Certificates(cluster.dir.join("data/certs"));
     let run = |line| certificates.run("admin", &cluster.endpoints[0], line);
     assert_eq!(run("put k 1 --etcd"), (0, String::new()));
@@ -120,12 +123,9 @@ fn a_gateway_is_called_with_the_certificate_of_the_command() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_gateway_of_a_node_starts_for_the_option_but_not_for_a_note() {
-    let dir = tempfile::tempdir().unwrap();
-    let address = format!("127.0.0.1:{}", free_ports(1)[0]);
-    let mut node = ServerProcess::new("node", dir.path(), &["node", "--addr", &address]);
-    node.start();
-    let endpoints = vec![forward(&address).await];
-    let cluster = Cluster { schedulers: vec![], stores: vec![node], endpoints, dir };
+    let mut cluster = Cluster::start(1).await;
+    let address = cluster.endpoints[0].clone();
+    cluster.endpoints[0] = forward(&address).await;
     cluster.client(patient()).await.put("r", "raw").await.unwrap();
     await_note(&cluster, &["get", "r", "--txn"], "raw data has the key 'r'");
     cluster.run("count --txn").is(0, "0\n");

@@ -31,7 +31,7 @@ async fn count(client: &Client, prefix: &'static str) -> usize {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_clients_and_a_bulk_load_fit_into_256_open_files() {
     let store_args = &["--memory-budget-bytes=16777216"];
-    let mut cluster = Cluster::prepare(&Layout { stores: 1, store_args, ..Layout::default() });
+    let mut cluster = Cluster::prepare(&Layout { stores: 1, store_args, ..Layout::separate() });
     cluster.processes().for_each(|process| process.launcher = after("ulimit -n 256"));
     cluster.processes().for_each(ServerProcess::start);
     let client = cluster.client(patient()).await;
@@ -47,7 +47,7 @@ async fn idle_clients_and_a_bulk_load_fit_into_256_open_files() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_that_is_full_of_active_clients_accepts_raft_links() {
-    let mut cluster = Cluster::prepare(&Layout { stores: 2, ..Layout::default() });
+    let mut cluster = Cluster::prepare(&Layout { stores: 2, ..Layout::separate() });
     cluster.stores[0].launcher = after("ulimit -n 128");
     cluster.processes().for_each(ServerProcess::start);
     cluster.client(patient()).await;
@@ -101,7 +101,7 @@ async fn stores_stay_within_their_budget_with_a_slow_follower_and_256_clients_th
     let budget = env_number("FLOTILLA_TEST_BUDGET_MIB", 384) << 20;
     let limits = ["1", "2", "3"].map(|store| MemoryLimit::new(store, budget));
     let store_args = &[&*format!("--memory-budget-bytes={budget}"), "--region-max-bytes=8388608"];
-    let mut cluster = Cluster::prepare(&Layout { store_args, ..Layout::default() });
+    let mut cluster = Cluster::prepare(&Layout { store_args, ..Layout::separate() });
     for (store, limit) in cluster.stores.iter_mut().zip(&limits) {
         store.launcher = limit.as_ref().map(MemoryLimit::launcher).unwrap_or_default();
     }

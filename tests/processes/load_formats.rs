@@ -4,7 +4,7 @@ use crate::harness::{Commands, Playground};
 
 #[test]
 fn every_export_is_loaded_unchanged() {
-    let playground = Playground::new(&["--stores", "1"]);
+    let playground = Playground::new(&["--nodes", "1"]);
     let ok = |line: &str, input: &[u8]| playground.feed(line, input).ends(0).bytes.clone();
     let all_bytes: Vec<u8> = (0..=u8::MAX).collect();
     let texts =
@@ -43,7 +43,7 @@ fn every_export_is_loaded_unchanged() {
 
 #[test]
 fn every_export_keeps_times_to_live() {
-    let playground = Playground::new(&["--stores", "1"]);
+    let playground = Playground::new(&["--nodes", "1"]);
     playground.run("mput a 1 c ttl_seconds=5").ends(0);
     playground.run("put b 2 --ttl 1h").ends(0);
     for (export, load) in [
@@ -69,7 +69,7 @@ fn every_export_keeps_times_to_live() {
 #[test]
 fn guesses_and_the_assumed_format_are_named() {
     let dir = tempfile::tempdir().unwrap();
-    let playground = Playground::start(dir.path(), &["--stores", "1"]);
+    let playground = Playground::start(dir.path(), &["--nodes", "1"]);
     let sheet = "\u{feff}Key;Value;Note\r\npath;C:\\temp\\new;x\r\ntext;\"1,5\n\"\"ü\"\"\";\r\n";
     let file = dir.path().join("sheet.csv");
     std::fs::write(&file, sheet.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>())

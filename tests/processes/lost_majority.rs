@@ -15,7 +15,7 @@ async fn start(stores: usize) -> (Cluster, Client, Vec<u64>) {
         stores,
         store_args: &["--store-heartbeat-ms=200", "--drain-ms=200"],
         scheduler_args: &["--store-down-ms=1500"],
-        ..Layout::default()
+        ..Layout::separate()
     };
     let cluster = Cluster::start_with(layout).await;
     let client = cluster.client(patient()).await;

@@ -13,7 +13,7 @@ use crate::identity::copy_files;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_are_executed_after_the_scheduler_was_restored_from_a_copy() {
-    let mut cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::start_separate(1).await;
     let backup = cluster.schedulers[0].data_dir.clone();
     // Both copies hand out the same ids.
     for round in ["first", "second"] {
@@ -33,7 +33,7 @@ async fn writes_are_executed_after_the_scheduler_was_restored_from_a_copy() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_store_outlives_a_scheduler_with_an_empty_directory() {
-    let mut cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::start_separate(1).await;
     let own = cluster.schedulers[0].data_dir.clone();
     for data_dir in [own.with_extension("empty"), own] {
         cluster.schedulers[0].kill();
@@ -46,7 +46,7 @@ async fn a_running_store_outlives_a_scheduler_with_an_empty_directory() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_and_a_client_that_were_given_one_of_three_schedulers_find_the_others() {
-    let mut cluster = Cluster::prepare(&Layout { stores: 1, schedulers: 3, ..Layout::default() });
+    let mut cluster = Cluster::prepare(&Layout { stores: 1, schedulers: 3, ..Layout::separate() });
     let args = ["store", "--addr=127.0.0.1:0", "--schedulers", &cluster.endpoints[0]];
     cluster.stores[0] = ServerProcess::new("store", cluster.dir.path(), &args);
     cluster.processes().for_each(ServerProcess::start);
@@ -86,7 +86,7 @@ fn wait_for_status(cluster: &Cluster, code: i32, words: &str) {
 
 async fn start(stores: usize, schedulers: usize) -> Cluster {
     let store_args = &["--store-heartbeat-ms=100"];
-    Cluster::start_with(Layout { stores, schedulers, store_args, ..Layout::default() }).await
+    Cluster::start_with(Layout { stores, schedulers, store_args, ..Layout::separate() }).await
 }
 
 async fn report_of(store: &ServerProcess) -> CheckpointReport {
@@ -230,7 +230,7 @@ async fn three_empty_schedulers_are_recovered_from_the_stores() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_recovery_begins_while_a_scheduler_at_another_address_serves_the_stores() {
     let cluster = start(1, 1).await;
-    let mut empty = Cluster::prepare(&Layout { stores: 1, ..Layout::default() });
+    let mut empty = Cluster::prepare(&Layout { stores: 1, ..Layout::separate() });
     empty.schedulers[0].start();
     wait_for("a scheduler", || (attempt(&empty, "members").0 == 0).then_some(()));
     let store = cluster.stores[0].address();

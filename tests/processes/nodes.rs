@@ -13,10 +13,10 @@ use tonic::{Code, Status};
 
 use crate::harness::write_load::WriteLoad;
 use crate::harness::{
-    Cluster, Commands, ServerProcess, free_ports, patient, wait_for, wait_for_async,
+    Cluster, Commands, Layout, ServerProcess, free_ports, patient, wait_for, wait_for_async,
 };
 
-/// A lone node. The harness lists nodes as its stores.
+/// A lone node, with none of the flags that name its cluster.
 fn lone_node() -> Cluster {
     let dir = tempfile::tempdir().expect("a directory");
     let mut cluster = Cluster { schedulers: vec![], stores: vec![], endpoints: vec![], dir };
@@ -26,7 +26,7 @@ fn lone_node() -> Cluster {
 
 fn add_node(cluster: &mut Cluster, flags: &[&str]) -> String {
     let address = format!("127.0.0.1:{}", free_ports(1)[0]);
-    let name = format!("node-{}", cluster.stores.len());
+    let name = format!("node-{}", cluster.stores.len() + 1);
     let args = [&["node", "--addr", &address], flags].concat();
     let mut node = ServerProcess::new(&name, cluster.dir.path(), &args);
     node.start();
@@ -137,16 +137,9 @@ async fn a_second_node_that_stops_again_leaves_the_first_serving() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_node_replaces_the_scheduler_at_its_address_only_if_that_is_gone() {
-    let dir = tempfile::tempdir().unwrap();
-    let endpoints: Vec<_> = free_ports(3).iter().map(|port| format!("127.0.0.1:{port}")).collect();
-    let peers = endpoints.join(",");
-    let node = |at: &String| {
-        let args = ["node", "--addr", at, "--peers", &peers, "--store-down-ms=3000"];
-        ServerProcess::new(at, dir.path(), &args)
-    };
-    let stores = endpoints.iter().map(node).collect();
-    let mut cluster = Cluster { schedulers: vec![], stores, endpoints, dir };
-    cluster.restart_all();
+    let layout = Layout { scheduler_args: &["--store-down-ms=3000"], ..Layout::default() };
+    let mut cluster = Cluster::start_with(layout).await;
+    let peers = cluster.endpoints.join(",");
     let client = cluster.client(patient()).await;
     let is_registered = async |member| {
         let path = format!("/flotilla/roll/{member}");

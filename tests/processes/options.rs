@@ -27,7 +27,7 @@ fn a_missing_certificate_is_not_an_invalid_setting() {
 
 #[test]
 fn the_benchmark_prints_json_and_needs_time() {
-    let cluster = Playground::new(&["--stores=1"]);
+    let cluster = Playground::new(&["--nodes=1"]);
     let flags = "--no-etcd --cases=put-plain,get-plain --rounds=1 --warmup=0 --keys=1000";
     let bench = format!("bench --cluster={} {flags} --seconds=", cluster.endpoints[0]);
     cluster.run(&format!("{bench}0")).is(2, "");

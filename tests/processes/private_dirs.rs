@@ -43,6 +43,6 @@ fn a_server_closes_an_existing_directory_and_creates_private_files() {
 fn a_playground_closes_its_directory() {
     let dir = tempfile::tempdir().unwrap();
     create_open(&dir.path().join("data"));
-    let playground = Playground::start(dir.path(), &["--stores=1"]);
+    let playground = Playground::start(dir.path(), &["--nodes=1"]);
     assert_private(Path::new(text(&playground.report["data_dir"])));
 }

@@ -9,9 +9,7 @@ use std::os::unix::net::UnixDatagram;
 use std::sync::mpsc::{Receiver, channel};
 
 use crate::harness::background::Background;
-use crate::harness::{
-    Cluster, Commands, DEADLINE, Layout, ServerProcess, free_ports, patient, wait_for,
-};
+use crate::harness::{Cluster, Commands, DEADLINE, Layout, free_ports, patient, wait_for};
 
 const SHORT_SILENCE: &str = "--store-down-ms=3000";
 const LOST_COPY: &str = "has lost its copy on store";
@@ -46,7 +44,7 @@ fn limit_copies(cluster: &Cluster, limit: u32) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_with_a_new_disk_waits_for_its_copies_through_restarts() {
-    let layout = Layout { scheduler_args: &[SHORT_SILENCE], ..Layout::default() };
+    let layout = Layout { scheduler_args: &[SHORT_SILENCE], ..Layout::separate() };
     let mut cluster = Cluster::start_with(layout).await;
     let client = cluster.client(patient()).await;
     client.put("k", "v").await.unwrap();
@@ -72,7 +70,7 @@ async fn a_store_with_a_new_disk_waits_for_its_copies_through_restarts() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_successor_at_a_new_address_still_waits_after_it_has_got_a_copy_and_restarts() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_separate(3).await;
     let client = cluster.client(patient()).await;
     client.put("k", "v").await.unwrap();
     limit_copies(&cluster, 0);
@@ -93,26 +91,6 @@ async fn a_successor_at_a_new_address_still_waits_after_it_has_got_a_copy_and_re
     await_failure(&address, "/readyz", "which does not answer");
 }
 
-fn three_nodes() -> Cluster {
-    let dir = tempfile::tempdir().expect("a directory");
-    let endpoints: Vec<_> = free_ports(3).iter().map(|port| format!("127.0.0.1:{port}")).collect();
-    let peers = endpoints.join(",");
-    let node = |at: &String| {
-        ServerProcess::new(
-            at,
-            dir.path(),
-            &["node", "--addr", at, "--peers", &peers, SHORT_SILENCE],
-        )
-    };
-    let stores = endpoints.iter().map(node).collect();
-    let mut cluster = Cluster { schedulers: vec![], stores, endpoints, dir };
-    cluster.restart_all();
-    for address in &cluster.endpoints {
-        await_success(address, "/readyz");
-    }
-    cluster
-}
-
 /// Returns the notifications. A thread receives them, because a full socket blocks its sender.
 fn listen_as_systemd(socket: UnixDatagram) -> Receiver<String> {
     socket.set_read_timeout(Some(DEADLINE)).expect("it is not zero");
@@ -128,7 +106,8 @@ fn listen_as_systemd(socket: UnixDatagram) -> Receiver<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_a_new_disk_keeps_systemd_waiting_until_it_has_its_copies_and_its_vote() {
-    let mut cluster = three_nodes();
+    let layout = Layout { scheduler_args: &[SHORT_SILENCE], ..Layout::default() };
+    let mut cluster = Cluster::start_with(layout).await;
     let client = cluster.client(patient()).await;
     limit_copies(&cluster, 0);
     cluster.stores[2].kill();

@@ -66,7 +66,7 @@ fn leading_store(playground: &Playground) -> Pid {
 #[test]
 fn the_package_index_is_loaded_while_the_leader_is_killed() {
     let index = package_index();
-    let playground = Playground::new(&["--stores", "3"]);
+    let playground = Playground::new(&["--nodes", "3"]);
     let leader_pid = leading_store(&playground);
 
     let input = index.values().cloned().collect::<Vec<_>>().join("\n");

@@ -37,8 +37,8 @@ fn assert_error(output: &Output, code: i32, words: &[&str]) {
 #[cfg(feature = "rocksdb")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_refuses_unsuitable_data() {
-    let mut first = crate::harness::Cluster::start(1).await;
-    let mut second = crate::harness::Cluster::start(1).await;
+    let mut first = crate::harness::Cluster::start_separate(1).await;
+    let mut second = crate::harness::Cluster::start_separate(1).await;
     let port = free_ports(1)[0];
     let addr = format!("127.0.0.1:{port}");
     let dir = first.dir.path().to_owned();

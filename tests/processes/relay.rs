@@ -47,7 +47,7 @@ async fn scanned(stub: &mut TikvClient<Channel>, request: RawScanRequest) -> Vec
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn plain_calls_span_regions_at_every_address() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_separate(3).await;
     cluster.run("region split m --wait").ends(0);
     for process in cluster.processes() {
         let stub = &mut stub(process.address()).send_compressed(Gzip);
@@ -86,7 +86,7 @@ async fn plain_calls_span_regions_at_every_address() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_plain_compare_and_swap_deletes_only_the_expected_value() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_separate(1).await;
     let mut stub = stub(&cluster.endpoints[0]);
     stub.raw_put(put("k", None)).await.unwrap();
     let delete_if = |expected: Option<&'static str>| RawCasRequest {
@@ -115,7 +115,7 @@ async fn a_plain_compare_and_swap_deletes_only_the_expected_value() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_client_behind_a_forwarded_port_is_sent_to_the_relay() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_separate(1).await;
     let cluster_id = cluster.client(patient()).await.cluster_id();
     let forwarded = forward(&cluster.endpoints[0]).await;
     let store = cluster.stores[0].address();
@@ -189,7 +189,7 @@ impl PutStream {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_relayed_write_is_reported_as_not_done_only_if_it_was_not_sent() {
-    let mut cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::start_separate(1).await;
     let (_, context) = only_region(&cluster.client(patient()).await).await;
     let named = put("\x01", context);
     let mut unary = stub(&cluster.endpoints[0]);
@@ -223,7 +223,7 @@ async fn a_relayed_write_is_reported_as_not_done_only_if_it_was_not_sent() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_rules_of_the_store_hold_on_every_way_through_a_scheduler() {
-    let mut cluster = Cluster::prepare(&Layout { stores: 1, ..Layout::default() });
+    let mut cluster = Cluster::prepare(&Layout { stores: 1, ..Layout::separate() });
     let rules = "servers = ['store']\nadmins = ['admin']\nclients.client.prefix = 'shop/'";
     let certs = Certificates::for_cluster(&mut cluster, rules);
     cluster.schedulers[0].set_flag("access-path", "");
@@ -263,7 +263,7 @@ async fn the_rules_of_the_store_hold_on_every_way_through_a_scheduler() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transactional_call_without_a_region_ends_with_a_status() {
-    let mut cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::start_separate(1).await;
     for process in cluster.processes() {
         let mut stub = stub(process.address());
         let get = GetRequest { key: "k".into(), version: 1, ..Default::default() };
@@ -314,7 +314,7 @@ fn scan_from(start: &'static str, context: &Context) -> RawScanRequest {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_python_scan_gets_the_rows_of_the_region_as_its_client_knows_it() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_separate(3).await;
     let client = cluster.client(patient()).await;
     cluster.run("balance pause").ends(0);
     cluster.run("mput a 1 f 1 n 1 t 1").ends(0);
@@ -354,7 +354,7 @@ async fn a_python_scan_gets_the_rows_of_the_region_as_its_client_knows_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_python_scan_that_cannot_be_served_ends_with_a_status() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_separate(1).await;
     let (store, context) = only_region(&cluster.client(patient()).await).await;
     let context = context.unwrap();
     let mut stub = python_stub(&store);

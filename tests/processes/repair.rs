@@ -10,7 +10,6 @@ use proto::flotillapb::change_store_request::{self as change, Change};
 
 const WRITERS: u64 = 6;
 const STORES: usize = 5;
-const SCHEDULERS: usize = 3;
 const REPLICAS: usize = 3;
 const REGIONS: usize = 12;
 
@@ -24,9 +23,9 @@ const SCHEDULER_ARGS: [&str; 2] = ["--store-down-ms=1000", "--max-store-down-ms=
 async fn start() -> (Cluster, Client, Operations) {
     let layout = Layout {
         stores: STORES,
-        schedulers: SCHEDULERS,
         store_args: &STORE_ARGS,
         scheduler_args: &SCHEDULER_ARGS,
+        ..Layout::default()
     };
     let cluster = Cluster::start_with(layout).await;
     let client = cluster.client(patient()).await;
@@ -81,6 +80,13 @@ async fn the_replicas_of_dead_stores_are_recreated() {
             Ok(())
         };
         wait_until(&cluster, "every region has three replicas elsewhere", repaired).await;
+        let name = &cluster.stores[dead].name;
+        wait_until(&cluster, "three other nodes have the schedulers", async || {
+            let members = client.members().await.map_err(|error| error.to_string())?;
+            let is_replaced = members.len() == 3 && members.iter().all(|one| one.name != *name);
+            if is_replaced { Ok(()) } else { Err(format!("{members:?}")) }
+        })
+        .await;
     }
     load.wait_for_writes(WRITES, &cluster, "after both repairs").await;
     let writes = load.stop().await;

@@ -10,7 +10,7 @@ use crate::harness::{Cluster, Layout, wait_for};
 
 const RULES: &str = "servers = ['store']\nadmins = ['admin']\n";
 
-/// A cluster of one store, and the certificates `reports`, `shop` and `app`.
+/// A node, and the certificates `reports`, `shop` and `app`.
 fn start(has_access_file: bool) -> (Cluster, Certificates) {
     let mut cluster = Cluster::prepare(&Layout { stores: 1, ..Layout::default() });
     let certs = Certificates::for_cluster(&mut cluster, RULES);
@@ -53,7 +53,7 @@ async fn a_certificate_keeps_its_restrictions_without_an_access_file() {
     }
     wait_for_outcome(&cluster, &certs, "earlier", "put k w", "states no rights");
 
-    // The scheduler relays this call, and the store does not see the certificate.
+    // The node relays this call, and its store does not see the certificate.
     for name in ["reports", "shop"] {
         let put = RawPutRequest { key: "k".into(), value: "w".into(), ..Default::default() };
         let refusal = TikvClient::new(certs.channel(name, entry)).raw_put(put).await.unwrap_err();

@@ -29,7 +29,7 @@ fn await_ok(server: &ServerProcess, request: &str) {
 #[test]
 fn probes_are_answered_before_a_scheduler_runs_and_without_a_certificate() {
     for has_tls in [false, true] {
-        let mut cluster = Cluster::prepare(&Layout { stores: 1, ..Layout::default() });
+        let mut cluster = Cluster::prepare(&Layout { stores: 1, ..Layout::separate() });
         if has_tls {
             let certificates = Certificates(cluster.dir.path().to_owned());
             certificates.create_authority("ca");
@@ -49,7 +49,7 @@ fn probes_are_answered_before_a_scheduler_runs_and_without_a_certificate() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unknown_paths_are_not_found_and_a_hangup_ends_no_server() {
-    let mut cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::start_separate(1).await;
     for server in cluster.processes() {
         kill(server.pid(), Signal::SIGHUP).unwrap();
         for request in ["GET /health", "DELETE /pd/api/v1/store/1", "POST /nothing"] {
@@ -78,16 +78,25 @@ async fn a_store_that_restarts_leaves_no_write_in_doubt() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rolling_restart_under_load_fails_no_request() {
+async fn a_rolling_restart_of_nodes_under_load_fails_no_request() {
+    restart_in_turn(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rolling_restart_of_separate_servers_under_load_fails_no_request() {
+    restart_in_turn(3).await;
+}
+
+async fn restart_in_turn(schedulers: usize) {
     let store_args = &["--log-gc-count=64"];
-    let layout = Layout { schedulers: 3, store_args, ..Layout::default() };
+    let layout = Layout { schedulers, store_args, ..Layout::default() };
     let mut cluster = Cluster::start_with(layout).await;
     let client = cluster.client(patient()).await;
     let load = WriteLoad::start(&client, 4, 100);
     load.wait_for_writes(500, &cluster, "the first writes").await;
     Operations::new(&client, &cluster.endpoints).split_until(6).await;
     let ids = cluster.store_ids(&client).await;
-    for number in 0..3 {
+    for number in 0..schedulers {
         assert_eq!(cluster.schedulers[number].stop(), Some(0));
         cluster.schedulers[number].start();
         await_ok(&cluster.schedulers[number], "GET /readyz");
@@ -98,7 +107,11 @@ async fn a_rolling_restart_under_load_fails_no_request() {
         load.wait_for_writes(1000, &cluster, "writes without a store").await;
         let next = ids[(number + 1) % 3];
         let text = cluster.run(&format!("store safe-to-stop {next}")).ends(7).text();
-        assert!(text.contains(&format!("store {id} does not answer")), "{text}");
+        let stopped = match schedulers {
+            0 => cluster.stores[number].name.clone(),
+            _ => format!("store {id}"),
+        };
+        assert!(text.contains(&format!("{stopped} does not answer")), "{text}");
         cluster.stores[number].start();
         await_ok(&cluster.stores[number], "GET /readyz");
     }

@@ -76,7 +76,7 @@ fn seconds_until_probe(connection: &TcpStream) -> Option<u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_port_keeps_quiet_connections_alive() {
     let member = Member::start("127.0.0.1");
-    let mut cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::start_separate(1).await;
     let separate = cluster.processes().map(|process| process.address().to_owned());
     for address in separate.chain(member.addresses()) {
         let (quiet, _) = send(&address, "GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n");

@@ -33,7 +33,7 @@ async fn every_member_tells_a_caller_what_doctor_finds_with_its_certificate() {
     let access = "servers = ['store', 'scheduler']\nadmins = ['admin']\nread_write = ['client']\n\
                   clients.shop.prefix = 'shop/'\n";
     std::fs::write(certs.0.join("access.toml"), access).unwrap();
-    let playground = Playground::start(dir.path(), &["--tls", "--stores=1", "--schedulers=3"]);
+    let playground = Playground::start(dir.path(), &["--tls", "--nodes=3"]);
     assert_eq!(certs.run("", "", "cert create . --client shop").0, 0);
     let client = certs.client("client", &playground.endpoints).await;
     let mut txn = client.begin(TxnOptions::pessimistic()).await.unwrap();
@@ -80,7 +80,7 @@ async fn doctor_finds_a_leader_that_has_just_hung_through_one_follower() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn callers_share_an_examination_even_on_all_interfaces() {
-    let mut cluster = Cluster::prepare(&Layout { stores: 1, ..Layout::default() });
+    let mut cluster = Cluster::prepare(&Layout { stores: 1, ..Layout::separate() });
     let address = cluster.endpoints[0].clone();
     cluster.schedulers[0].set_address(&address.replace("127.0.0.1", "0.0.0.0"));
     cluster.processes().for_each(ServerProcess::start);

@@ -1,5 +1,5 @@
-//! Chaos test: five stores and three schedulers under load, while regions constantly split, merge,
-//! move and change leaders, and random processes are killed with SIGKILL. Afterwards every
+//! Chaos test: five nodes, or five stores and three schedulers, under load. Regions constantly
+//! split, merge, move and change leaders, and random processes are killed with SIGKILL. Afterwards every
 //! acknowledged write exists, and the cluster satisfies the invariants of `harness/invariants.rs`.
 //!
 //! `FLOTILLA_STORM_CYCLES` sets the number of cycles, `FLOTILLA_CRASH_SEED` the random choices.
@@ -36,10 +36,11 @@ const STORE_ARGS: [&str; 3] =
 /// The peers of a store are replaced soon after the time that a restart takes.
 const SCHEDULER_ARGS: [&str; 2] = ["--store-down-ms=2000", "--max-store-down-ms=8000"];
 
-async fn start() -> Cluster {
+/// Without schedulers, the stores are nodes.
+async fn start(schedulers: usize) -> Cluster {
     let layout = Layout {
         stores: STORES,
-        schedulers: SCHEDULERS,
+        schedulers,
         store_args: &STORE_ARGS,
         scheduler_args: &SCHEDULER_ARGS,
     };
@@ -54,9 +55,10 @@ async fn change_regions(operations: &Operations, rng: &mut SeededRng) {
 }
 
 /// The stores and schedulers to kill.
-fn random_processes(rng: &mut SeededRng) -> (Vec<usize>, Vec<usize>) {
+fn random_processes(rng: &mut SeededRng, schedulers: usize) -> (Vec<usize>, Vec<usize>) {
     match rng.next_u64() % 8 {
-        0 => ((0..STORES).collect(), (0..SCHEDULERS).collect()),
+        0 => ((0..STORES).collect(), (0..schedulers).collect()),
+        _ if schedulers == 0 => (vec![rng.index(STORES)], Vec::new()),
         1 | 2 => (Vec::new(), vec![rng.index(SCHEDULERS)]),
         3 => (vec![rng.index(STORES)], vec![rng.index(SCHEDULERS)]),
         _ => (vec![rng.index(STORES)], Vec::new()),
@@ -69,7 +71,7 @@ async fn kill_and_restart(
     rng: &mut SeededRng,
     cycle: u64,
 ) {
-    let (stores, schedulers) = random_processes(rng);
+    let (stores, schedulers) = random_processes(rng, cluster.schedulers.len());
     stores.iter().for_each(|at| cluster.stores[*at].kill());
     schedulers.iter().for_each(|at| cluster.schedulers[*at].kill());
     if stores.len() < 2 {
@@ -81,8 +83,16 @@ async fn kill_and_restart(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changing_regions_survive_sigkill() {
-    let mut cluster = start().await;
+async fn changing_regions_survive_sigkill_of_nodes() {
+    kill_while_regions_change(start(0).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn changing_regions_survive_sigkill_of_separate_servers() {
+    kill_while_regions_change(start(SCHEDULERS).await).await;
+}
+
+async fn kill_while_regions_change(mut cluster: Cluster) {
     let client = cluster.client(patient()).await;
     let operations = Operations::new(&client, &cluster.endpoints);
     // Small regions are merged, but not immediately after a split.
@@ -122,7 +132,7 @@ async fn changing_regions_survive_sigkill() {
 /// stores continue to serve.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_stores_serve_without_a_majority_of_schedulers() {
-    let mut cluster = start().await;
+    let mut cluster = start(SCHEDULERS).await;
     let client = cluster.client(patient()).await;
     Operations::new(&client, &cluster.endpoints).split_until(6).await;
     let load = WriteLoad::start(&client, WRITERS, 200);

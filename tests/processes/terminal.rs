@@ -6,18 +6,22 @@ use std::process::Command;
 
 use nix::sys::signal::{Signal, kill};
 
-use crate::harness::{Cluster, Commands, binary, command, wait_for};
+use crate::harness::{Cluster, Commands, Layout, binary, command, wait_for};
 
 struct Terminal(Cluster);
 
 impl Terminal {
     /// A shell at its first prompt. When it ends, the screen shows its exit code.
     async fn start() -> Option<Terminal> {
+        Terminal::start_with(Layout { stores: 1, ..Layout::default() }).await
+    }
+
+    async fn start_with(layout: Layout<'_>) -> Option<Terminal> {
         if Command::new("tmux").arg("-V").output().is_err() {
             println!("skipped: tmux is not installed");
             return None;
         }
-        let terminal = Terminal(Cluster::start(1).await);
+        let terminal = Terminal(Cluster::start_with(layout).await);
         let script = r#"trap : INT; "$0" -e "$1" -o plain --timeout 10m; echo "code $?"; read end"#;
         let binary = binary().display().to_string();
         let endpoint = &terminal.0.endpoints[0];
@@ -136,7 +140,7 @@ async fn help_is_short_and_the_screen_is_cleared() {
     terminal.send("help options\r");
     terminal.prompt_after("--timeout");
     terminal.send("scheduler remove nobody\r");
-    terminal.prompt_after("there are scheduler-1");
+    terminal.prompt_after("there are node-1");
 }
 
 #[tokio::test]
@@ -152,7 +156,9 @@ async fn tab_lists_the_choices() {
 
 #[tokio::test]
 async fn ctrl_c_ends_the_request_and_the_waiting_lines_but_not_the_shell() {
-    let Some(terminal) = Terminal::start().await else { return };
+    // A save shows its progress only if a scheduler answers.
+    let layout = Layout { stores: 1, ..Layout::separate() };
+    let Some(terminal) = Terminal::start_with(layout).await else { return };
     let store = terminal.0.stores[0].pid();
     kill(store, Signal::SIGSTOP).unwrap();
     for enter in [Terminal::send, Terminal::paste] {
@@ -192,7 +198,7 @@ async fn a_part_of_a_transaction_is_not_committed_after_a_mistake_or_ctrl_c() {
 }
 
 #[tokio::test]
-async fn top_fits_the_window_and_outlasts_its_scheduler() {
+async fn top_fits_the_window_and_outlasts_its_node() {
     let Some(mut terminal) = Terminal::start().await else { return };
     terminal.send("top -o table -i 100ms\r");
     let is_frame = |screen: &str| {
@@ -203,9 +209,9 @@ async fn top_fits_the_window_and_outlasts_its_scheduler() {
     terminal.tmux(&["resize-window", "-x40", "-y6"]);
     terminal.wait("cut lines", |screen| is_frame(screen) && screen.contains('…'));
     terminal.tmux(&["resize-window", "-x100", "-y30"]);
-    terminal.0.schedulers[0].kill();
+    terminal.0.stores[0].kill();
     terminal.wait("a failure", |screen| screen.starts_with("no update"));
-    terminal.0.schedulers[0].start();
+    terminal.0.stores[0].start();
     terminal.wait("an update", |screen| is_frame(screen) && screen.contains("keys read/s"));
     terminal.send("\x03");
     terminal.prompt_after("interrupted");

@@ -8,11 +8,12 @@ use security::{AccessRules, CertificateInfo, NO_ACCESS_FILE, Security, SecurityC
 
 use crate::harness::certificates::Certificates;
 use crate::harness::{Cluster, Layout, wait_for, wait_for_async};
+use client::Error::{Timeout, Undetermined, Unreachable};
 
 const SERVER: &str = "subjectAltName=IP:127.0.0.1";
 const CLIENT: &str = "extendedKeyUsage=clientAuth";
 
-/// A running cluster of one store, whose certificate expires in ten days.
+/// A running node, whose certificate expires in ten days.
 fn secured_cluster() -> (Cluster, Certificates) {
     let mut cluster = Cluster::prepare(&Layout { stores: 1, ..Layout::default() });
     let certs = Certificates(cluster.dir.path().to_owned());
@@ -73,7 +74,7 @@ async fn certificates_are_renewed_without_a_restart_and_connections_stay() {
             (code == 0 && text.matches("expires within 10 days").count() == count).then_some(())
         });
     };
-    warnings(2);
+    warnings(1);
     certs.issue("expired", "ca", 90, CLIENT);
     let client = certs.client("expired", &cluster.endpoints).await;
     client.put("a", "1").await.unwrap();
@@ -84,13 +85,13 @@ async fn certificates_are_renewed_without_a_restart_and_connections_stay() {
     for process in cluster.processes() {
         wait_for("a warning", || process.log().contains("it is not the key of").then_some(()));
     }
-    warnings(2);
+    warnings(1);
     let failed_reloads = |verb, count| {
         let found = || certs.run("app", &endpoint, verb).1.matches("cannot use its").count();
         wait_for("the warnings of failed reloads", || (found() == count).then_some(()));
     };
-    failed_reloads("status", 2);
-    failed_reloads("doctor", 2);
+    failed_reloads("status", 1);
+    failed_reloads("doctor", 1);
     certs.issue("server", "ca", 90, SERVER);
     warnings(0);
     failed_reloads("status", 0);
@@ -117,7 +118,9 @@ async fn removing_an_authority_ends_the_connections_of_its_certificates() {
 
     std::fs::write(&path, own).unwrap();
     let is_refused = async || {
-        let failed = foreign.put("k", "v").await.is_err();
+        let outcome = foreign.put("k", "v").await;
+        // The connection may end before or after the write was sent.
+        let failed = matches!(outcome, Err(Undetermined(_) | Unreachable(_) | Timeout { .. }));
         let mut logs = cluster.processes().map(|process| process.log());
         (failed && logs.any(|log| log.contains("access refused"))).then_some(())
     };
@@ -256,7 +259,7 @@ async fn a_cluster_changes_from_plaintext_to_tls_while_it_serves() {
     use crate::harness::patient;
     use crate::harness::write_load::WriteLoad;
 
-    let mut cluster = Cluster::start_with(Layout { schedulers: 3, ..Layout::default() }).await;
+    let mut cluster = Cluster::start(3).await;
     let certs = Certificates(cluster.dir.path().to_owned());
     assert_eq!(certs.run("", "", "cert create .").0, 0);
     let endpoints = cluster.endpoints.join(",");
@@ -268,15 +271,15 @@ async fn a_cluster_changes_from_plaintext_to_tls_while_it_serves() {
         };
         client.delete_range("", "").await.unwrap();
         let load = WriteLoad::start(&client, 2, 16);
-        for number in 0..6 {
-            let process = cluster.processes().nth(number).unwrap();
+        for number in 0..3 {
+            let process = &mut cluster.stores[number];
             assert_eq!(process.stop(), Some(0));
-            certs.give_to(process, if number < 3 { "scheduler" } else { "store" });
+            certs.give_to(process, "store");
             process.set_flag("tls-mode", mode);
             load.wait_for_writes(10, &cluster, mode).await;
             client.timestamp().await.unwrap();
             assert_ne!(certs.run(user, &endpoints, "status").0, 0, "a server is down");
-            cluster.processes().nth(number).unwrap().start();
+            cluster.stores[number].start();
             wait_for(mode, || (certs.run(user, &endpoints, "status").0 == 0).then_some(()));
         }
         load.stop().await.verify(&client, &cluster).await;

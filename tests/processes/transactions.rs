@@ -85,7 +85,7 @@ fn assert_contains(text: &str, words: &[&str]) {
 
 #[test]
 fn transactions_in_shells_and_scripts() {
-    let playground = Playground::new(&["--stores", "1"]);
+    let playground = Playground::new(&["--nodes", "1"]);
     transactions_are_isolated_and_conflict(&playground);
     pessimistic_transactions_wait_for_locks(&playground);
     a_deadlock_ends_one_transaction(&playground);
@@ -150,7 +150,7 @@ fn pessimistic_transactions_wait_for_locks(playground: &Playground) {
     );
 
     b.enter("lock seats");
-    assert!(b.lines.try_recv().is_err(), "it waits");
+    assert_eq!(b.lines.try_recv(), Err(std::sync::mpsc::TryRecvError::Empty), "it waits");
     a.run("put seats 0; commit");
     let output = b.output();
     assert_eq!(output, "seats\t0\n");
@@ -364,7 +364,7 @@ fn mvcc_prints_the_history_of_a_key(playground: &Playground) {
 /// them.
 #[test]
 fn the_locks_of_a_killed_shell_expire() {
-    let playground = Playground::new(&["--stores", "1"]);
+    let playground = Playground::new(&["--nodes", "1"]);
     let mut killed = Shell::start(&playground);
     killed.run("begin --pessimistic; put k never");
     killed.child.kill().expect("it is running");
@@ -381,7 +381,7 @@ fn the_locks_of_a_killed_shell_expire() {
 #[test]
 fn a_shell_does_not_commit_without_a_write_that_has_failed() {
     let dir = tempfile::tempdir().unwrap();
-    let playground = Playground::start(dir.path(), &["--stores", "1"]);
+    let playground = Playground::start(dir.path(), &["--nodes", "1"]);
     let mut holder = Shell::start(&playground);
     let mut shell = Shell::start(&playground);
     holder.run("begin --pessimistic; lock to");
@@ -400,7 +400,7 @@ fn a_shell_does_not_commit_without_a_write_that_has_failed() {
 #[test]
 fn a_shell_writes_no_raw_data_after_a_skipped_begin() {
     let dir = tempfile::tempdir().unwrap();
-    let playground = Playground::start(dir.path(), &["--stores", "1"]);
+    let playground = Playground::start(dir.path(), &["--nodes", "1"]);
     let mut shell = Shell::start(&playground);
     for line in ["commit; begin", "get missing; begin; put a 1", "begin; put a 'open"] {
         shell.run(&format!("{line}\nput astray 1\ncommit"));
@@ -414,15 +414,15 @@ fn a_shell_writes_no_raw_data_after_a_skipped_begin() {
 #[test]
 fn a_shell_stays_with_its_cluster() {
     let dir = tempfile::tempdir().unwrap();
-    let first = Playground::start(dir.path(), &["--stores=1", "--tls"]);
+    let first = Playground::start(dir.path(), &["--nodes=1", "--tls"]);
     let mut shell = Shell::start_with(&first, &["--timeout=1m"]);
     shell.run("put kept 1");
 
     // Both register in one directory.
     let other = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(dir.path().join("flotilla"), other.path().join("flotilla")).unwrap();
-    let second = Playground::start(other.path(), &["--stores=1"]);
-    let store = first.report["processes"][1]["address"].as_str().unwrap();
+    let second = Playground::start(other.path(), &["--nodes=1"]);
+    let store = first.report["processes"][0]["address"].as_str().unwrap();
     assert_contains(&shell.run("store ls"), &[store]);
     let refused = shell.run(&format!("del-range --all --yes -e {}", second.endpoints[0]));
     assert_contains(&refused, &["another shell"]);

@@ -30,7 +30,7 @@ fn a_command_that_waits_for_stdin_can_be_interrupted() {
 
 #[test]
 fn verbs_for_data() {
-    let playground = Playground::new(&[]);
+    let playground = Playground::new(&["--nodes=3"]);
 
     // One key.
     assert_eq!(playground.ok(&["put", "a", "1"]), "");
@@ -247,22 +247,22 @@ fn a_playground_continues_an_existing_cluster_of_another_size() {
         command.args(["playground", "--port", "0", "--exec", &exec, "--data-dir"]).arg(&data);
         Outcome::of(command.args(counts))
     };
-    run(&["--stores", "3"], "put kept yes").ends(0);
+    run(&["--nodes", "3"], "put kept yes").ends(0);
 
     // The number of schedulers is fixed. An additional store joins.
-    run(&["--stores", "4", "--schedulers", "3"], "get kept")
+    run(&["--nodes", "4", "--schedulers", "3"], "get kept")
         .is(0, "yes\n")
         .says("starting 1, not 3")
         .says("store-4");
 
     // All stores are started, because each may have data that the others need for a majority.
-    run(&["--stores", "1"], "get kept").is(0, "yes\n").says("starting 4, not 1");
+    run(&["--nodes", "1"], "get kept").is(0, "yes\n").says("starting 4, not 1");
 }
 
 #[test]
 fn commands_find_the_running_playground() {
     let dir = tempfile::tempdir().unwrap();
-    let playground = Playground::start(dir.path(), &["--stores", "1"]);
+    let playground = Playground::start(dir.path(), &["--nodes", "1"]);
     let run = |args: &[&str]| Outcome::of(command(dir.path()).args(args));
     run(&["put", "found", "yes"]).ends(0);
     assert_eq!(playground.stop(), Some(0));

@@ -117,7 +117,7 @@ async fn a_write_wakes_its_watch_and_a_running_watch_outlasts_garbage_collection
 #[cfg(feature = "rocksdb")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unavailable_region_is_named_and_the_watch_goes_on_afterwards() {
-    let mut cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::start_separate(1).await;
     let client = cluster.client(patient()).await;
     let (region, _) = client.regions().await.unwrap().remove(0);
     let hasty = client.with_settings(Settings { budget: Duration::from_secs(2), ..patient() });

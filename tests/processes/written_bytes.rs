@@ -13,8 +13,8 @@ const VALUES: u64 = 256;
 /// The entry and the applied value both pass the write-ahead log, and only the value is flushed.
 #[tokio::test]
 async fn a_large_value_is_written_three_times_before_compactions() {
-    let builder = Cluster::builder(1).binary(binary());
-    let cluster = builder.args(["--store-setting=memory_budget_bytes=128MiB"]).start().unwrap();
+    let builder = Cluster::builder(1).nodes().binary(binary());
+    let cluster = builder.args(["--node-setting=memory_budget_bytes=256MiB"]).start().unwrap();
     let client = Client::connect(cluster.endpoints(), patient()).await.unwrap();
     let mut rng = Jitter::new(1);
     let words = (0..VALUE_BYTES / 8).map(|_| rng.next_u64());
@@ -40,7 +40,7 @@ async fn a_large_value_is_written_three_times_before_compactions() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gateway_stores_a_large_value_once() {
     const PUTS: usize = 20;
-    let playground = Playground::new(&["--stores=1", "--etcd"]);
+    let playground = Playground::new(&["--nodes=1", "--etcd"]);
     let client = playground.client().await;
     let logged_bytes = async || {
         let counters = client.status().await.unwrap().stores.remove(0).answer.unwrap().counters;

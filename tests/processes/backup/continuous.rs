@@ -92,8 +92,11 @@ async fn every_moment_equals_a_save_while_processes_are_killed_and_regions_chang
             bank.wait_for_transfers(20, &cluster, "before the kill").await;
             moments.push(client.timestamp().await.unwrap() - rng.next_u64() % 4);
         }
-        let process =
-            if cycle == 2 { &mut cluster.schedulers[0] } else { &mut cluster.stores[rng.index(3)] };
+        let process = if cycle == 2 {
+            cluster.leading_scheduler()
+        } else {
+            &mut cluster.stores[rng.index(3)]
+        };
         process.kill();
         process.start();
         if cycle == 1 {
@@ -212,7 +215,7 @@ async fn the_follower_of_a_copy_leaves_the_chain_of_the_original_alone() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_loss_the_earlier_backups_stay_and_a_restore_asks_which_is_meant() {
-    let mut cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::start_separate(1).await;
     let client = cluster.client(patient()).await;
     let dir = &directory(&cluster);
     let store = cluster.store_ids(&client).await[0];

@@ -9,15 +9,13 @@ use proto::limits::LOGICAL_BITS;
 use super::start;
 use crate::harness::background::Background;
 use crate::harness::certificates::Certificates;
-use crate::harness::{
-    Cluster, Commands, Playground, ServerProcess, free_ports, patient, wait_for, wait_for_async,
-};
+use crate::harness::{Cluster, Commands, Layout, Playground, patient, wait_for, wait_for_async};
 
 const REFUSAL: &str = "such as \"shop/order\"";
 
 #[test]
 fn a_prefix_with_keys_of_etcds_api_is_refused_unless_they_are_not_meant() {
-    let cluster = Playground::new(&["--stores=1", "--etcd"]);
+    let cluster = Playground::new(&["--nodes=1", "--etcd"]);
     let dir = tempfile::tempdir().unwrap();
     let run = |line: &str| cluster.run(&line.replace("DIR", dir.path().to_str().unwrap()));
     run("put shop/note 1 --txn").ends(0);
@@ -42,10 +40,8 @@ fn a_prefix_with_keys_of_etcds_api_is_refused_unless_they_are_not_meant() {
 
 #[test]
 fn a_restricted_client_asks_its_node_for_keys_of_etcds_api() {
-    let dir = tempfile::tempdir().unwrap();
-    let address = format!("127.0.0.1:{}", free_ports(1)[0]);
-    let node = ServerProcess::new("node", dir.path(), &["node", "--addr", &address]);
-    let mut cluster = Cluster { schedulers: vec![], stores: vec![node], endpoints: vec![], dir };
+    let mut cluster = Cluster::prepare(&Layout { stores: 1, ..Layout::default() });
+    let address = cluster.endpoints[0].clone();
     let rules = "servers = ['store']\nadmins = ['admin']\nclients.client.prefix = 'shop/'\n";
     let certificates = Certificates::for_cluster(&mut cluster, rules);
     cluster.stores[0].start();
@@ -60,7 +56,7 @@ fn a_restricted_client_asks_its_node_for_keys_of_etcds_api() {
 
 #[test]
 fn a_backup_process_ends_when_its_prefix_gets_a_key_of_etcds_api() {
-    let cluster = Playground::new(&["--stores=1", "--etcd"]);
+    let cluster = Playground::new(&["--nodes=1", "--etcd"]);
     let dir = tempfile::tempdir().unwrap();
     let follow = ["backup", "follow", dir.path().to_str().unwrap(), "--prefix", "shop/"];
     let mut follower = Background::start(&cluster, &follow);

@@ -216,7 +216,7 @@ async fn check_consistency(status: &ClusterStatus, row: &RegionRow) -> Result<()
 }
 
 fn no_snapshot_files(store: &ServerProcess) -> Result<(), String> {
-    let dir = store.data_dir.join("snapshots");
+    let dir = store.store_dir().join("snapshots");
     let Ok(files) = std::fs::read_dir(&dir) else { return Ok(()) };
     let left: Vec<String> =
         files.flatten().map(|file| file.file_name().to_string_lossy().into_owned()).collect();

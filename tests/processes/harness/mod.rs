@@ -1,5 +1,7 @@
 //! Real processes for tests: a cluster whose processes can be killed and restarted individually,
 //! and a playground. Each uses a new directory and free ports, and is stopped when the test ends.
+//!
+//! A test runs on nodes, unless it is about separate servers: [`Layout::separate`] starts those.
 
 #![allow(dead_code, reason = "no test file uses everything")]
 
@@ -21,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use client::{Client, Settings};
+use client::{Client, Security, Settings};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
@@ -99,7 +101,7 @@ pub(crate) fn free_ports(count: usize) -> Vec<u16> {
     (0..count).map(|_| ports::port()).collect()
 }
 
-/// A scheduler or store, which can be killed and started again.
+/// A node, scheduler or store, which can be killed and started again.
 pub(crate) struct ServerProcess {
     pub(crate) name: String,
     pub(crate) data_dir: PathBuf,
@@ -167,6 +169,11 @@ impl ServerProcess {
         self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
+    /// The directory of its store.
+    pub(crate) fn store_dir(&self) -> PathBuf {
+        if self.args[0] == "node" { self.data_dir.join("store") } else { self.data_dir.clone() }
+    }
+
     /// The address it listens on.
     pub(crate) fn address(&self) -> &str {
         let at = self.args.iter().position(|arg| arg == "--addr").expect("there is an address");
@@ -205,6 +212,7 @@ impl Drop for ServerProcess {
 /// The processes of a cluster and their settings.
 pub(crate) struct Layout<'a> {
     pub(crate) stores: usize,
+    /// The number of separate schedulers. Without any, each store is part of a node.
     pub(crate) schedulers: usize,
     /// Additional flags of every store, such as `--tick-ms=20`.
     pub(crate) store_args: &'a [&'a str],
@@ -214,29 +222,50 @@ pub(crate) struct Layout<'a> {
 
 impl Default for Layout<'_> {
     fn default() -> Self {
-        Layout { stores: 3, schedulers: 1, store_args: &[], scheduler_args: &[] }
+        Layout { stores: 3, schedulers: 0, store_args: &[], scheduler_args: &[] }
+    }
+}
+
+impl Layout<'_> {
+    /// Three stores and a separate scheduler.
+    pub(crate) fn separate() -> Self {
+        Layout { schedulers: 1, ..Layout::default() }
     }
 }
 
 pub(crate) struct Cluster {
+    /// The separate schedulers.
     pub(crate) schedulers: Vec<ServerProcess>,
+    /// The nodes, or the separate stores.
     pub(crate) stores: Vec<ServerProcess>,
     pub(crate) endpoints: Vec<String>,
     pub(crate) dir: TempDir,
 }
 
 impl Cluster {
-    /// Starts a cluster with one scheduler, and waits until a write succeeds.
-    pub(crate) async fn start(stores: usize) -> Cluster {
-        Cluster::start_with(Layout { stores, ..Layout::default() }).await
+    /// Starts a cluster of nodes.
+    pub(crate) async fn start(nodes: usize) -> Cluster {
+        Cluster::start_with(Layout { stores: nodes, ..Layout::default() }).await
     }
 
-    /// Starts a cluster, and waits until a write succeeds.
+    /// Starts a cluster of stores and one separate scheduler.
+    pub(crate) async fn start_separate(stores: usize) -> Cluster {
+        Cluster::start_with(Layout { stores, ..Layout::separate() }).await
+    }
+
+    /// Starts a cluster, and waits until a write succeeds and all nodes are ready.
     pub(crate) async fn start_with(layout: Layout<'_>) -> Cluster {
         let mut cluster = Cluster::prepare(&layout);
         cluster.schedulers.iter_mut().for_each(ServerProcess::start);
         cluster.stores.iter_mut().for_each(ServerProcess::start);
         cluster.client(patient()).await;
+        if layout.schedulers == 0 {
+            let security = Security::default();
+            for node in &cluster.endpoints {
+                let is_ready = async || security.get(node, "/readyz").await.ok();
+                wait_for_async("a node that is ready", is_ready).await;
+            }
+        }
         cluster
     }
 
@@ -245,6 +274,9 @@ impl Cluster {
         let dir = tempfile::tempdir().expect("a directory");
         let ports = free_ports(layout.stores + layout.schedulers);
         let mut addresses = ports.iter().map(|port| format!("127.0.0.1:{port}"));
+        if layout.schedulers == 0 {
+            return Cluster::prepare_nodes(layout, addresses.collect(), dir);
+        }
         let endpoints: Vec<String> = addresses.by_ref().take(layout.schedulers).collect();
         let peers = (1..).zip(&endpoints).map(|(number, at)| format!("scheduler-{number}={at}"));
         let peers = format!("--peers={}", peers.collect::<Vec<_>>().join(","));
@@ -271,8 +303,41 @@ impl Cluster {
         Cluster { schedulers, stores, endpoints, dir }
     }
 
+    /// The first three nodes found the cluster, or the first one if there are fewer. Others join.
+    fn prepare_nodes(layout: &Layout<'_>, endpoints: Vec<String>, dir: TempDir) -> Cluster {
+        let founders = if endpoints.len() >= 3 { 3 } else { 1 };
+        let peers =
+            (1..=founders).zip(&endpoints).map(|(number, at)| format!("node-{number}={at}"));
+        let peers = format!("--peers={}", peers.collect::<Vec<_>>().join(","));
+        let join = format!("--join={}", endpoints[..founders].join(","));
+        let node = |(number, at): (usize, &String)| {
+            let name = format!("node-{number}");
+            let contacts = if number <= founders { &peers } else { &join };
+            let own = ["node", "--addr", at, "--name", &name, contacts];
+            let args = [&own, layout.store_args, layout.scheduler_args].concat();
+            ServerProcess::new(&name, dir.path(), &args)
+        };
+        let stores = (1..).zip(&endpoints).map(node).collect();
+        Cluster { schedulers: Vec::new(), stores, endpoints, dir }
+    }
+
+    /// The node or separate scheduler that leads the group of schedulers.
+    pub(crate) fn leading_scheduler(&mut self) -> &mut ServerProcess {
+        let name = wait_for("a scheduler that leads", || {
+            let listed = serde_json::from_str(&self.run("members -o json").stdout).ok()?;
+            let leader = list(&listed).iter().find(|member| member["leads"] == true)?;
+            Some(text(&leader["name"]).to_owned())
+        });
+        self.processes().find(|process| process.name == name).expect("a process has its name")
+    }
+
     pub(crate) fn processes(&mut self) -> impl Iterator<Item = &mut ServerProcess> {
         self.schedulers.iter_mut().chain(&mut self.stores)
+    }
+
+    /// Starts the processes that the test has killed or stopped.
+    pub(crate) fn start_killed(&mut self) {
+        self.processes().filter(|process| process.child.is_none()).for_each(ServerProcess::start);
     }
 
     /// Kills all processes, then starts them again.
@@ -370,10 +435,11 @@ impl Playground {
         Playground { endpoints, report, dir: dir.to_owned(), child, temporary: None }
     }
 
-    /// The process ids of the stores.
+    /// The process ids of the nodes, or of the separate stores.
     pub(crate) fn store_pids(&self) -> Vec<Pid> {
         let processes = list(&self.report["processes"]).iter();
-        let stores = processes.filter(|process| text(&process["name"]).starts_with("store"));
+        let has_store = |name: &str| name.starts_with("node") || name.starts_with("store");
+        let stores = processes.filter(|process| has_store(text(&process["name"])));
         stores.map(|store| Pid::from_raw(number(&store["pid"]) as i32)).collect()
     }
 
