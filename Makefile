@@ -252,7 +252,7 @@ test-packaging: build ## as root, on clean hosts in namespaces: the packages, th
 	$(TEST_ENV) tests/packaging/run test_packages test_large_machine test_readme test_image test_compose test_pods test_three_machines test_version
 test-monitoring: build ## the status page in Chromium; metrics and dashboard in Prometheus
 	$(TEST_ENV) python3 -B -m unittest discover -v -s tests/monitoring
-test-backups: build ## backups in a real S3 server under faults, and the drill of losing everything: CASES=drill
+test-backups: build ## backups in a real S3 server under faults, and the drill of losing everything: CASES=drill_of_nodes
 	$(TEST_ENV) tests/backups/run $(CASES)
 test-s3-vendors: build ## the same in MinIO and Ceph, with versioning and Object Lock; it installs both, Ceph only as root
 	$(TEST_ENV) tests/backups/run --server=minio $(CASES)

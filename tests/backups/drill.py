@@ -12,6 +12,7 @@ import re
 import shutil
 import socket
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 from commands import Process
@@ -25,20 +26,21 @@ SECOND = 1000 << 18
 RAW_WINDOW = 15 * SECOND
 LOAD_SECONDS = 30
 PORTS = [2379, 20160, 23790]
+NODE = "flotilla node --addr $HOST:2379 --join $S --data-dir $DATA"
 SPACES: list[list[str]] = [[], ["--txn"]]
 
 
-def documented_steps() -> list[list[str]]:
-    """The commands of each block of the section."""
+def documented_steps(heading: str) -> list[list[str]]:
+    """The commands of each block between a heading and the next one."""
     page = (CHECKOUT / "docs/operate/recovery.md").read_text()
-    section = page.split("\n## Everything is lost\n")[1].split("\n## ")[0]
+    section = page.split(f"# {heading}\n")[1].split("\n#")[0]
     return [re.findall(r"(?m)^ *\$ (.*)", block) for block in re.findall(r"(?s)```console(.*?)```", section)]
 
 
 class Machines:
     """Three new machines. The commands of the case go to them from now on."""
 
-    def __init__(self, case: Case) -> None:
+    def __init__(self, case: Case, etcd_port: int) -> None:
         self.case = case
         network = f"127.{random.randrange(1, 255)}.{random.randrange(256)}"
         self.hosts = {name: f"{network}.{number}" for number, name in enumerate("abc", 1)}
@@ -53,7 +55,7 @@ class Machines:
             P=",".join(f"{name}={host}:2379" for name, host in self.hosts.items()),
             S=schedulers,
             FLOTILLA_ENDPOINTS=schedulers,
-            ETCDCTL_ENDPOINTS=",".join(f"{host}:23790" for host in self.hosts.values()),
+            ETCDCTL_ENDPOINTS=",".join(f"{host}:{etcd_port}" for host in self.hosts.values()),
         )
 
     def shell(self, command: str, name: str = "a") -> Process:
@@ -89,15 +91,51 @@ class Machines:
         shutil.rmtree(self.disks)
 
 
-def drill(case: Case) -> None:
+def drill_of_nodes(case: Case) -> None:
+    [[restore]] = documented_steps("Restore nodes")
+
+    def start(command: str) -> tuple[Machines, str]:
+        machines = Machines(case, etcd_port=2379)
+        machines.start_on_each([NODE])
+        return machines, machines.shell(command).ends()
+
+    drill(case, lambda: start("flotilla init")[0], lambda: start(restore))
+
+
+def drill_of_separate_servers(case: Case) -> None:
+    servers, [status], inspect, [restore], [raise_revision], gateways, _ = documented_steps("Restore separate servers")
+
+    def start_servers() -> Machines:
+        machines = Machines(case, etcd_port=23790)
+        machines.start_on_each(servers)
+        machines.repeat_until_success(status)
+        return machines
+
+    def start_old() -> Machines:
+        old = start_servers()
+        old.start_on_each(gateways)
+        return old
+
+    def start_new() -> tuple[Machines, str]:
+        new = start_servers()
+        for command in inspect:
+            new.shell(command).ends()
+        printed = new.shell(restore).ends()
+        new.shell(raise_revision).ends()
+        new.start_on_each(gateways)
+        return new, printed
+
+    drill(case, start_old, start_new)
+
+
+def drill(case: Case, start_old: Callable[[], Machines], start_new: Callable[[], tuple[Machines, str]]) -> None:
+    """`start_new` restores the backup, and also returns what the restore has printed."""
     kubernetes_programs()
-    [follow], servers, [status], inspect, [restore], [raise_revision], gateways, [follow_again] = documented_steps()
+    [[follow]] = documented_steps("Everything is lost")
+    [follow_again] = documented_steps("Restore separate servers")[-1]
     case.environment.update(BACKUP=f"{case.url}/old", NEW_BACKUP=f"{case.url}/new")
 
-    old = Machines(case)
-    old.start_on_each(servers)
-    old.repeat_until_success(status)
-    old.start_on_each(gateways)
+    old = start_old()
     for space in SPACES:
         case.start("load", "--generate=2000", "--key-prefix=stock/", *space).ends()
         case.start("region", "split", "shop/500", *space).ends()
@@ -117,15 +155,9 @@ def drill(case: Case) -> None:
         writer.stopping.set()
     old.lose()
 
-    new = Machines(case)
-    new.start_on_each(servers)
-    new.repeat_until_success(status)
-    for command in inspect:
-        new.shell(command).ends()
-    [moment] = map(int, re.findall(r"as of.*\((\d+)\)", new.shell(restore).ends()))
+    new, printed = start_new()
+    [moment] = map(int, re.findall(r"as of.*\((\d+)\)", printed))
     assert moment >= covered
-    new.shell(raise_revision).ends()
-    new.start_on_each(gateways)
 
     assert [read(case, "stock/", *space) for space in SPACES] == stock
     compare(case, writers, moment)

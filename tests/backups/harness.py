@@ -65,7 +65,7 @@ class Case:
 
     def new_cluster(self, mebibytes: int = 0, value_bytes: int = 16384) -> None:
         """Later commands use this cluster, which has that much raw data."""
-        self.environment["FLOTILLA_ENDPOINTS"] = self.stack.enter_context(Cluster(stores=1)).endpoint
+        self.environment["FLOTILLA_ENDPOINTS"] = self.stack.enter_context(Cluster(nodes=1)).endpoint
         if mebibytes:
             self.start("load", f"--generate={(mebibytes << 20) // value_bytes}", f"--value-bytes={value_bytes}").ends()
 

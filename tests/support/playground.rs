@@ -26,32 +26,32 @@ pub struct Region {
 }
 
 impl Playground {
-    /// Starts three stores and a scheduler, and waits until they serve.
+    /// Starts three nodes, and waits until they serve.
     #[must_use]
     pub fn start() -> Self {
         Self::start_with(3, &[])
     }
 
-    /// Starts a cluster with further arguments for `flotilla playground`.
+    /// Starts nodes with further arguments for `flotilla playground`.
     #[must_use]
-    pub fn start_with(stores: usize, args: &[&str]) -> Self {
+    pub fn start_with(nodes: usize, args: &[&str]) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let ready_file = dir.path().join("ready");
         let builder =
-            Cluster::builder(stores).args(args).args(["--ready-file"]).args([&ready_file]);
+            Cluster::builder(nodes).nodes().args(args).args(["--ready-file"]).args([&ready_file]);
         let cluster = builder.start().expect("the playground starts");
         let ready = std::fs::read(ready_file).expect("it is written before the report");
         let mut ready: Value = serde_json::from_slice(&ready).expect("it is JSON");
         Self { cluster, processes: ready["processes"].take() }
     }
 
-    /// The schedulers' addresses, `host:port`.
+    /// The nodes' addresses, `host:port`.
     #[must_use]
     pub fn endpoints(&self) -> Vec<String> {
         self.cluster.endpoints().to_vec()
     }
 
-    /// The first scheduler's address.
+    /// The first node's address.
     #[must_use]
     pub fn endpoint(&self) -> String {
         self.cluster.endpoint().to_owned()
@@ -93,7 +93,7 @@ impl Playground {
         items(&self.json(&["region", "ls"])).map(region).collect()
     }
 
-    /// The process id of the store with the most leaders.
+    /// The process id of the node with the most leaders.
     #[must_use]
     pub fn leading_store_pid(&self) -> u32 {
         let status = self.json(&["status"]);
@@ -103,7 +103,7 @@ impl Playground {
         text(&process.expect("the ready file lists every store")["pid"]).parse().expect("a number")
     }
 
-    /// The name of the store that was started with this process id, as `flotilla playground kill`
+    /// The name of the node that was started with this process id, as `flotilla playground kill`
     /// takes it.
     #[must_use]
     pub fn store_name(&self, pid: u32) -> String {

@@ -116,6 +116,8 @@ class ApiServer(unittest.TestCase):
             concurrent.futures.ThreadPoolExecutor(4) as self.readers,
             ControlPlane(programs, self.cluster) as self.api,
         ):
+            # With two addresses, the watches that a kill interrupts all move to the other one.
+            del self.cluster.etcd_endpoints[2:]
             self.api.start()
             self.api.call("POST", "/api/v1/namespaces", {"metadata": {"name": "test"}})
             self.create_deployment(replicas=3)

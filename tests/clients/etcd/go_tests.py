@@ -118,7 +118,7 @@ def storage_functions():
 class Storage(unittest.TestCase):
     def test_the_storage_tests_of_kubernetes_pass(self):
         binary, functions = storage_tests(), storage_functions()
-        with Cluster() as cluster:
+        with Cluster(nodes=3) as cluster:
             passed, skipped = run_tests(binary, FLOTILLA_ENDPOINTS=",".join(cluster.endpoints))
         self.assertEqual(skipped, set())
         self.assertEqual(set(functions) - passed, set())

@@ -1,6 +1,7 @@
-"""A cluster with gateways, and the polling that the tests of this folder share."""
+"""A cluster of nodes, and the polling that the tests of this folder share."""
 
 import http.client
+import json
 import os
 import re
 import sys
@@ -39,12 +40,17 @@ def metric(gateway, name):
 
 
 class Playground(playground.Playground):
-    """Three stores and two gateways. Leaders move only when a test kills them."""
+    """Three nodes. Leaders move only when a test moves or kills them."""
 
     def __init__(self):
-        super().__init__("--etcd=2")
+        super().__init__("--etcd", nodes=3)
         self.pause_leader_balancing()
 
-    def log_leader(self):
-        """The name of the store that leads the region to which the gateways commit."""
-        return self.leading_store(LOG_END, "--txn")
+    def move_log_leader(self, node):
+        """Makes a node lead the region to which the gateways commit."""
+        region = json.loads(self.flotilla("region", "of-key", "--txn", LOG_END))
+        stores = json.loads(self.flotilla("store", "ls"))
+        [store] = [store["id"] for store in stores if store["labels"]["process"] == node]
+        if region["leader_store"] != store:
+            self.flotilla("region", "transfer-leader", region["id"], store)
+        assert self.leading_store(LOG_END, "--txn") == node

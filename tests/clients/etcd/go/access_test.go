@@ -44,7 +44,7 @@ func (c *cluster) tlsAs(name string) *tls.Config {
 
 func TestCertificatesDecideTheRights(t *testing.T) {
 	ctx := begin(t)
-	c := startCluster(t, "--stores=1", "--etcd=2", "--tls")
+	c := startCluster(t, "--nodes=3", "--etcd", "--tls")
 	c.run(t, "cert", "create", c.Certificates, "--client=reports,shop,unlisted")
 	check(os.WriteFile(c.file("access.new"), []byte(accessRules), 0o600))
 	check(os.Rename(c.file("access.new"), c.file("access.toml")))

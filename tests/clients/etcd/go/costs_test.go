@@ -14,14 +14,14 @@ import (
 // the store has served since its last call, apart from those for the last key of the log. The gateway's own work
 // adds a few in ten seconds.
 func countScans(ctx context.Context, t *testing.T, keys, valueBytes int) (*server, func() int64) {
-	c, prefix := startCluster(t, "--stores=1"), newPrefix(t)
+	c, prefix := startCluster(t, "--nodes=1"), newPrefix(t)
 	writer := c.startGateway(t, prefix)
 	for number := range keys {
 		writer.put(ctx, fmt.Sprintf("key-%03d", number), strings.Repeat("v", valueBytes), 0)
 	}
 	writer.awaitApplied(ctx, t)
 	writer.kill()
-	gateway, store, last := c.startGateway(t, prefix), dial(t, "http://"+c.Processes[1].Address, nil), int64(0)
+	gateway, store, last := c.startGateway(t, prefix), dial(t, "http://"+c.Endpoints[0], nil), int64(0)
 	scans := func() int64 {
 		before := last
 		last = store.sample(t, `flotilla_request_duration_seconds_count{request="KvScan"}`) - gateway.metric(t, "log_checks")

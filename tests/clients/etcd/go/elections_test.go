@@ -121,9 +121,9 @@ func lockWith(ctx context.Context, s *server, lease int64) func() (*locks.LockRe
 	})
 }
 
-// heldLock starts a cluster with two gateways and the leases 1 to 3, of which the first has the lock.
-func heldLock(ctx context.Context, t *testing.T) (c *cluster, a, b *server) {
-	c = startCluster(t, "--stores=1", "--etcd=2")
+// heldLock starts a cluster with two or more gateways and the leases 1 to 3, of which the first has the lock.
+func heldLock(ctx context.Context, t *testing.T, flags ...string) (c *cluster, a, b *server) {
+	c = startCluster(t, flags...)
 	a, b = dial(t, c.Gateways[0], nil), dial(t, c.Gateways[1], nil)
 	for id := range int64(3) {
 		must(a.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: id + 1, TTL: 1000}))
@@ -141,19 +141,19 @@ func revokeOwner(ctx context.Context, t *testing.T, s *server) {
 
 func TestLateWithdrawalTakesNoLockAway(t *testing.T) {
 	ctx := begin(t)
-	c, a, b := heldLock(ctx, t)
+	c, a, b := heldLock(ctx, t, "--nodes=3", "--etcd")
 	impatient, giveUp := context.WithCancel(ctx)
 	defer giveUp()
 	for lease := int64(2); lease <= 3; lease++ {
 		lockWith(impatient, b, lease)
 		awaitKeys(ctx, t, b, lease)
 	}
-	c.run(t, "playground", "pause", "etcd-2")
+	c.run(t, "playground", "pause", "node-2")
 	giveUp()
 	// Either gateway may be the writer. A write that goes to a paused one times out.
 	revokeOwner(ctx, t, a)
 	must(lockWith(ctx, a, 2)())
-	c.run(t, "playground", "resume", "etcd-2")
+	c.run(t, "playground", "resume", "node-2")
 	eventually(t, "a key is withdrawn", func() bool { return must(a.list(ctx, 0)).Count < 2 })
 	b.put(ctx, "the withdrawals came before this write", "", 0)
 	expect(t, "the owner", must(a.list(ctx, 0)).Kvs[0].Lease, 2)
@@ -161,7 +161,7 @@ func TestLateWithdrawalTakesNoLockAway(t *testing.T) {
 
 func TestWaitersForALockOutlastAnOutage(t *testing.T) {
 	ctx := begin(t)
-	c, a, _ := heldLock(ctx, t)
+	c, a, _ := heldLock(ctx, t, "--stores=1", "--etcd=2")
 	impatient, giveUp := context.WithCancel(ctx)
 	defer giveUp()
 	lockWith(impatient, a, 2)
@@ -179,7 +179,7 @@ func TestWaitersForALockOutlastAnOutage(t *testing.T) {
 
 func TestLocksThatAreGivenUpEarlyLeaveNoKey(t *testing.T) {
 	ctx := begin(t)
-	_, a, _ := heldLock(ctx, t)
+	_, a, _ := heldLock(ctx, t, "--nodes=3", "--etcd")
 	for id := int64(10); id < 60; id++ {
 		must(a.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: id, TTL: 1000}))
 		brief, cancel := context.WithTimeout(ctx, time.Duration(id)*100*time.Microsecond)

@@ -29,11 +29,19 @@ import (
 // theWriter stands for the gateway that writes the log at the time of a fault.
 const theWriter = "writer"
 
+// kind returns how the names of the processes with a role begin.
+func (c *cluster) kind(role string) string {
+	if c.Processes[0].Name == "node-1" {
+		return "node"
+	}
+	return role
+}
+
 func (c *cluster) writer(t *testing.T) (process string) {
 	eventually(t, "a gateway writes", func() bool {
 		for index, url := range c.Gateways {
 			if dial(t, url, nil).metric(t, "is_writer") == 1 {
-				process = fmt.Sprint("etcd-", index+1)
+				process = fmt.Sprint(c.kind("etcd"), "-", index+1)
 			}
 		}
 		return process != ""
@@ -46,15 +54,16 @@ func (c *cluster) writer(t *testing.T) (process string) {
 func injectFaults(t *testing.T, c *cluster, advance func(when string)) {
 	type fault struct{ verb, repair, process string }
 	random := rand.New(rand.NewPCG(*seed, 0))
-	one := func(kind string) string { return fmt.Sprint(kind, "-", random.IntN(3)+1) }
+	store := c.kind("store")
+	one := func(role string) string { return fmt.Sprint(c.kind(role), "-", random.IntN(3)+1) }
 	var faults []fault
 	for round := range scaled(1, 4) {
 		// Every store is killed, so a leader of each region is among them.
-		faults = append(faults, fault{"kill", "start", "store-1"}, fault{"kill", "start", "store-2"}, fault{"kill", "start", "store-3"},
+		faults = append(faults, fault{"kill", "start", store + "-1"}, fault{"kill", "start", store + "-2"}, fault{"kill", "start", store + "-3"},
 			fault{"kill", "start", theWriter}, fault{"pause", "resume", theWriter})
 		if round > 0 {
 			faults = append(faults, fault{"kill", "start", one("etcd")}, fault{"stop", "start", theWriter}, fault{"pause", "resume", one("etcd")},
-				fault{"pause", "resume", one("store")}, fault{"kill", "start", "scheduler-1"})
+				fault{"pause", "resume", one("store")}, fault{"kill", "start", c.kind("scheduler") + "-1"})
 		}
 	}
 	random.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
@@ -238,7 +247,13 @@ func matchEvents(t *testing.T, history []porcupine.Operation, events []*mvccpb.E
 	return matched, len(unclaimed)
 }
 
-func TestHistoriesUnderFaultsAreLinearizable(t *testing.T) {
+func TestHistoriesUnderFaultsOfNodesAreLinearizable(t *testing.T) {
+	ctx := begin(t)
+	c := startCluster(t, "--nodes=3", "--etcd", "--region-max-size=1MiB")
+	checkHistories(ctx, t, c, func(advance func(when string)) { injectFaults(t, c, advance) })
+}
+
+func TestHistoriesUnderFaultsOfSeparateServersAreLinearizable(t *testing.T) {
 	ctx := begin(t)
 	c := startCluster(t, "--stores=3", "--etcd=3", "--region-max-size=1MiB")
 	checkHistories(ctx, t, c, func(advance func(when string)) { injectFaults(t, c, advance) })
@@ -378,7 +393,7 @@ func (c *contest) compete(ctx context.Context, t *testing.T, client *clientv3.Cl
 
 func TestLocksElectionsAndLeasesUnderFaults(t *testing.T) {
 	ctx := begin(t)
-	c := startCluster(t, "--stores=3", "--etcd=3", "--region-max-size=1MiB")
+	c := startCluster(t, "--nodes=3", "--etcd", "--region-max-size=1MiB")
 	client := newClient(t, c.Gateways...)
 
 	const ttl, longTTL = 12, 1000

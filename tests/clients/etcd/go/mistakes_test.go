@@ -25,7 +25,7 @@ func TestImportLeavesForeignKeysAlone(t *testing.T) {
 }
 
 func TestImportFromASchedulerBlocksNothing(t *testing.T) {
-	ctx, c, prefix := begin(t), sharedCluster(), newPrefix(t)
+	ctx, c, prefix := begin(t), startCluster(t, "--stores=1"), newPrefix(t)
 	expectFailure(t, errorOf(c.try("etcd", "import", "--from", c.Endpoints[0], "--prefix", prefix)), "scheduler")
 	c.startGateway(t, prefix).put(ctx, "key", "value", 0)
 }
@@ -85,7 +85,7 @@ func TestClientWithAPasswordConnects(t *testing.T) {
 }
 
 func TestRestoreDoesNotMergeTwoLogs(t *testing.T) {
-	ctx, c, prefix, file := begin(t), startCluster(t, "--stores=1"), newPrefix(t), filepath.Join(t.TempDir(), "backup")
+	ctx, c, prefix, file := begin(t), startCluster(t, "--nodes=1"), newPrefix(t), filepath.Join(t.TempDir(), "backup")
 	gateway := c.startGateway(t, prefix)
 	gateway.put(ctx, "key", "old", 0)
 	c.run(t, "backup", "save", file, "--prefix", prefix)
@@ -107,7 +107,7 @@ func TestImportFromItsOwnGatewayBlocksNothing(t *testing.T) {
 }
 
 func TestRowsWithoutTheirLogAreRepaired(t *testing.T) {
-	ctx, c, prefix := begin(t), startCluster(t, "--stores=1"), newPrefix(t)
+	ctx, c, prefix := begin(t), startCluster(t, "--nodes=1"), newPrefix(t)
 	gateway := c.startGateway(t, prefix)
 	last := gateway.put(ctx, "key", "value", 0)
 	gateway.awaitApplied(ctx, t)
@@ -120,7 +120,7 @@ func TestRowsWithoutTheirLogAreRepaired(t *testing.T) {
 }
 
 func TestSecondRestoreReusesNoRevision(t *testing.T) {
-	ctx, c, prefix, file := begin(t), startCluster(t, "--stores=1"), newPrefix(t), filepath.Join(t.TempDir(), "backup")
+	ctx, c, prefix, file := begin(t), startCluster(t, "--nodes=1"), newPrefix(t), filepath.Join(t.TempDir(), "backup")
 	gateway := c.startGateway(t, prefix)
 	last := gateway.put(ctx, "key", "saved", 0)
 	c.run(t, "backup", "save", file, "--prefix", prefix)

@@ -216,7 +216,7 @@ func TestRestoreBringsBackKeysHistoryAndLeases(t *testing.T) {
 
 	for name, backup := range map[string][]string{"file": {file}, "moment": {continuous, "--at", moment}} {
 		t.Run(name, func(t *testing.T) {
-			target := startCluster(t, "--stores=1")
+			target := startCluster(t, "--nodes=1")
 			raise := []string{"etcd", "raise-revision", "--by=1000", "--prefix", prefix}
 			expectFailure(t, errorOf(target.try(raise...)), "has no data")
 			target.run(t, append([]string{"backup", "restore"}, backup...)...)

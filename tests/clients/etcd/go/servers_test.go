@@ -59,7 +59,7 @@ func startCluster(t *testing.T, flags ...string) *cluster {
 	c := launchCluster(flags...)
 	t.Cleanup(func() {
 		for _, process := range c.Processes {
-			if strings.HasPrefix(process.Name, "etcd") {
+			if strings.HasPrefix(process.Name, "etcd") || strings.HasPrefix(process.Name, "node") {
 				showLogOnFailure(t, process.Name, process.Log)
 			}
 		}
@@ -72,7 +72,7 @@ var stopSharedCluster = func() {}
 
 // sharedCluster serves the tests that inject no faults into stores. Each uses prefixes of its own.
 var sharedCluster = sync.OnceValue(func() *cluster {
-	c := launchCluster("--stores=1", "--region-max-size=1MiB")
+	c := launchCluster("--nodes=1", "--region-max-size=1MiB")
 	stopSharedCluster = c.stop
 	return c
 })

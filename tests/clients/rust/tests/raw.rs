@@ -150,7 +150,7 @@ async fn no_acknowledged_write_is_lost_when_a_leader_is_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn raw_calls_and_transactions_work_over_tls() {
-    let playground = Playground::start_with(3, &["--tls", "--schedulers", "3"]);
+    let playground = Playground::start_with(3, &["--tls"]);
     let file = |name| playground.dir().join("certs").join(name);
     let config = tikv_client::Config::default();
     let config = config.with_security(file("ca.pem"), file("client.pem"), file("client.key"));
@@ -163,5 +163,6 @@ async fn raw_calls_and_transactions_work_over_tls() {
     let mut txn = client.await.expect("it connects").begin_pessimistic().await.expect("begin");
     txn.put("k".to_owned(), "w".to_owned()).await.expect("put");
     txn.commit().await.expect("commit");
-    assert!(RawClient::new(playground.endpoints()).await.is_err(), "plaintext is refused");
+    let plaintext = RawClient::new(playground.endpoints()).await.err().expect("it is refused");
+    assert!(plaintext.to_string().contains("PD cluster failed to respond"), "{plaintext}");
 }
