@@ -131,7 +131,7 @@ impl Scheduler {
             }
             return;
         }
-        // After a stop of all servers of an older cluster, the way back leads to the previous release.
+        // Once all servers of an older cluster are new, the way back leads to the previous release.
         let oldest =
             if is_unhindered { version.active.max(PREVIOUS_RELEASE) } else { version.active };
         if is_unhindered && is_finish_due(&status, unix_ms) {

@@ -35,7 +35,7 @@ pub struct Snapshot {
 
 impl Client {
     /// A snapshot at a timestamp. Reads fail with [`Error::TooOld`] if it is below the cluster's
-    /// safe point, and with [`Error::HistoryBreak`] if their keys were recovered or destroyed since.
+    /// safe point, and with [`Error::HistoryBreak`] after a recovery or destruction of their keys.
     pub fn snapshot(&self, timestamp: u64) -> Snapshot {
         self.snapshot_for(ReaderKind::Snapshot, timestamp)
     }
