@@ -25,6 +25,8 @@
 
 #![warn(missing_docs)]
 
+#[cfg(feature = "grpc")]
+pub mod addressee;
 pub mod barriers;
 pub mod boundary;
 pub mod catch_ups;
@@ -42,6 +44,7 @@ pub mod key_set;
 pub mod keys;
 pub mod limits;
 pub mod previous_release;
+pub mod quorum;
 #[cfg(feature = "grpc")]
 pub mod scheduler_calls;
 mod store;

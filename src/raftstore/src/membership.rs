@@ -14,6 +14,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use proto::eraftpb::ConfChangeType;
 use proto::metapb::{self, PeerRole};
+pub use proto::quorum::has_majority;
 use proto::{flotillapb, pdpb};
 use raft::conf_change::Membership;
 use raft::{ConfChange, ConfChangeKind, ConfChangeV2, ConfState, NodeId, Transition};
@@ -59,16 +60,6 @@ pub fn is_joint(region: &metapb::Region) -> bool {
 /// Whether the peer has a vote, now or after the joint membership.
 pub fn is_voter(peer: &metapb::Peer) -> bool {
     peer.role() != PeerRole::Learner
-}
-
-/// Whether the peers that `counts` are a majority of the voters; in a joint membership, of the old
-/// and of the new ones.
-pub fn has_majority(region: &metapb::Region, counts: impl Fn(&metapb::Peer) -> bool) -> bool {
-    [PeerRole::IncomingVoter, PeerRole::DemotingVoter].into_iter().all(|joint| {
-        let voters =
-            region.peers.iter().filter(|peer| [PeerRole::Voter, joint].contains(&peer.role()));
-        2 * voters.clone().filter(|peer| counts(peer)).count() > voters.count()
-    })
 }
 
 /// Why a change of peers is refused. The result is the same at the leader and at every applier.

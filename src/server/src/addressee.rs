@@ -1,22 +1,8 @@
-//! Calls of the command line to one store name that store and its cluster in their metadata. So
-//! another store that has taken over the address refuses them.
+//! Refuses a call that is [addressed](proto::addressee) to another store.
 
+use proto::addressee::{METADATA_KEY, text};
 use tonic::{Request, Status};
 use transport::Identity;
-
-const METADATA_KEY: &str = "flotilla-addressee";
-
-fn text(cluster_id: u64, store_id: u64) -> String {
-    format!("store {store_id} of cluster {cluster_id}")
-}
-
-/// A request that only this store of this cluster executes.
-pub fn addressed<T>(message: T, cluster_id: u64, store_id: u64) -> Request<T> {
-    let mut request = Request::new(message);
-    let value = text(cluster_id, store_id).parse().expect("the text is ASCII");
-    request.metadata_mut().insert(METADATA_KEY, value);
-    request
-}
 
 /// The message of a request that names no store, or this one.
 pub(crate) fn admit<T>(request: Request<T>, identity: Option<Identity>) -> Result<T, Status> {
@@ -34,6 +20,8 @@ pub(crate) fn admit<T>(request: Request<T>, identity: Option<Identity>) -> Resul
 
 #[cfg(test)]
 mod tests {
+    use proto::addressee::addressed;
+
     use super::*;
 
     #[test]

@@ -36,7 +36,6 @@ mod readiness;
 mod scheduler_client;
 mod wall_clock;
 
-pub use addressee::addressed;
 pub use config::{Config, ConfigError};
 pub use local_replicas::{LocalReplicas, ReplicaSnapshot};
 pub use process::disk_reserve::release_reserve_if_needed;

@@ -17,11 +17,11 @@ use bytes::Bytes;
 use engine::{Cf, Engine};
 use proto::flotillapb::RecoveryPlan;
 use proto::metapb::Region;
+use proto::quorum::has_majority;
 use raftstore::Reply;
 use raftstore::command::{Mutation, Request};
 use raftstore::keys::{self, Family, RawCf};
 use raftstore::msg::{StoreMsg, WriteRequest};
-use raftstore::recovery::has_majority;
 use std::collections::BTreeMap;
 
 /// The counter of a region is its start key in this family, which the clients do not use.

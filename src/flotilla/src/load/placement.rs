@@ -4,8 +4,9 @@
 //! A pipe can be read only once, and is loaded without placement.
 
 use admin::Admin;
-use admin::placement::{self, Divider, PARTS_PER_BATCH, boundary_between};
+use admin::placement::{self, Divider, PARTS_PER_BATCH};
 use bytes::Bytes;
+use proto::boundary::boundary_between;
 use proto::codec;
 use tokio::sync::oneshot;
 

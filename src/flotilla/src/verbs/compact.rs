@@ -85,7 +85,7 @@ async fn compact(
     let mut total_bytes = 0;
     let mut shown = 0;
     loop {
-        let addressed = server::addressed(request.clone(), request.cluster_id, store.id);
+        let addressed = proto::addressee::addressed(request.clone(), request.cluster_id, store.id);
         let part = tokio::time::timeout(PART_TIMEOUT, client.compact(addressed)).await;
         let part = part.map_err(|_| Status::deadline_exceeded("no answer in time"))??.into_inner();
         let before = *before.get_or_insert(part.disk_bytes_before);

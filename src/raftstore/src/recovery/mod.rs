@@ -32,4 +32,3 @@ pub(crate) use self::fence::Fence;
 pub use self::fence::fence_of;
 pub use self::plan::{PlanError, plan};
 pub use self::report::{intact_regions, report};
-pub use crate::membership::has_majority;

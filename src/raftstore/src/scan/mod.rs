@@ -22,4 +22,4 @@ mod tests;
 pub use expired::{Cursor, EXPIRED_KEYS_MAX, ExpiredBatch, expiry_work, find_expired};
 pub use hash::data_hash;
 pub(crate) use split_keys::split_key_of_sample;
-pub use split_keys::{SPLIT_PARTS_MAX, boundary_between, is_valid_split_key, measure};
+pub use split_keys::{SPLIT_PARTS_MAX, is_valid_split_key, measure};

@@ -16,8 +16,8 @@
 
 use bytes::Bytes;
 use engine::Snapshot;
-use proto::boundary::{BOUNDARY_BYTES_MAX, first_key_from};
-use proto::{codec, metapb};
+use proto::boundary::{BOUNDARY_BYTES_MAX, boundary_between, encoding_between};
+use proto::metapb;
 
 use super::source::Source;
 use crate::msg::{Amount, SplitCheck, SplitChecked};
@@ -204,46 +204,6 @@ impl SplitKeyFinder {
         }
         chosen
     }
-}
-
-/// Bytes of a key in the first group of its encoding.
-const GROUP: usize = 8;
-
-/// Returns a short boundary `b` with `previous < b <= next`, an encoding if there is one. `None` if
-/// the keys are equal.
-pub fn boundary_between(previous: &[u8], next: &[u8]) -> Option<Bytes> {
-    encoding_between(previous, next)
-        .or_else(|| shortest_between(previous, next).map(Bytes::copy_from_slice))
-}
-
-/// Returns an encoding `b` with `previous < b <= next`, if there is one.
-pub(super) fn encoding_between(previous: &[u8], next: &[u8]) -> Option<Bytes> {
-    let start = |key: &[u8]| key.first_chunk::<{ GROUP + 1 }>().copied();
-    if start(next).is_some_and(|bytes| start(previous) == Some(bytes) && bytes[GROUP] < 0xf7) {
-        // All that lies between the keys has a ninth byte that is no marker. A size check gets here
-        // for each row of such a table.
-        return None;
-    }
-    let shortest = shortest_between(previous, next)?;
-    let fits = |boundary: &Bytes| previous < &boundary[..] && &boundary[..] <= next;
-    let short = (shortest.len() < GROUP).then(|| codec::encode(shortest));
-    // This boundary is greater than all keys that start with the eight bytes of `previous`, unless
-    // 0xff follows them.
-    let behind_group = || codec::encode(&previous[..previous.len().min(GROUP)]);
-    let own = || codec::encoded_prefix(next).map(Bytes::copy_from_slice);
-    let least = || codec::encode(&first_key_from(&[previous, &[0]].concat()));
-    short
-        .filter(fits)
-        .or_else(|| Some(behind_group()).filter(fits))
-        .or_else(|| own().filter(fits))
-        .or_else(|| Some(least()).filter(fits))
-}
-
-/// Returns the shortest key `b` with `previous < b <= next`. It ends with the first byte in which
-/// the two differ.
-fn shortest_between<'a>(previous: &[u8], next: &'a [u8]) -> Option<&'a [u8]> {
-    let common = previous.iter().zip(next).take_while(|(a, b)| a == b).count();
-    next.get(..=common)
 }
 
 /// Whether `region` may be split at `key`.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use engine::mem::MemEngine;
 use engine::{Cf, Engine, WriteBatch};
 use proptest::prelude::*;
+use proto::boundary::boundary_between;
 use proto::ids::RegionId;
 use proto::{codec, metapb};
 use std::sync::Arc;

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use proto::flotillapb::add_operator_request::{Scatter, Split, Wish as OperatorRequest};
 use proto::flotillapb::{ListRegionsRequest, Operator, OperatorState, StoreLife};
 use proto::metapb::PeerRole;
-pub use raftstore::scan::boundary_between;
 
 use crate::clock::{Deadline, SystemClock};
 use crate::error::Error;

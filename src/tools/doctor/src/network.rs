@@ -56,7 +56,7 @@ impl Servers for Network {
     ) -> Answer<'a, CountLocksResponse, String> {
         Box::pin(async move {
             let mut locks = LocksClient::new(connect_lazily(&store.address, &self.security)?);
-            let request = server::addressed(CountLocksRequest {}, cluster_id, store.id);
+            let request = proto::addressee::addressed(CountLocksRequest {}, cluster_id, store.id);
             let answer = locks.count_locks(request).await;
             answer.map(tonic::Response::into_inner).map_err(|status| describe(&status))
         })

@@ -183,7 +183,8 @@ async fn check_at_leader(
         Err(reason) => return Ok(Err(reason)),
     };
     let request = CheckConsistencyRequest { context: Some(context) };
-    let check = client.check_consistency(server::addressed(request, admin.cluster_id, store.id));
+    let check =
+        client.check_consistency(proto::addressee::addressed(request, admin.cluster_id, store.id));
     Ok(match tokio::time::timeout(CHECK_TIMEOUT, check).await {
         Ok(Err(status)) if status.code() == tonic::Code::PermissionDenied => {
             return Err(Failure::refused(describe(&status)));

@@ -1,7 +1,8 @@
 //! Cuts a backup into the parts of [`admin::placement`] while it is verified.
 
-use admin::placement::{Divider, PARTS_PER_BATCH, boundary_between};
+use admin::placement::{Divider, PARTS_PER_BATCH};
 use bytes::Bytes;
+use proto::boundary::boundary_between;
 use proto::codec;
 
 use crate::format::{Block, Section};

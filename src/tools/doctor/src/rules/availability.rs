@@ -8,7 +8,7 @@ use client::StoreRow;
 use proto::errorpb::Cause;
 use proto::flotillapb::{DrainBlocker, RegionView, StoreLife, StoreView};
 use proto::metapb::{Impairment, Region};
-use raftstore::recovery::has_majority;
+use proto::quorum::has_majority;
 
 use super::nodes;
 use crate::facts::{Cluster, Facts, Server, longest_uptime_ms};

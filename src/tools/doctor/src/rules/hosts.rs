@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use admin::text;
 use proto::metapb::Region;
-use raftstore::recovery::has_majority;
+use proto::quorum::has_majority;
 use scheduler::core::{host_label, share_host};
 
 use crate::facts::Cluster;
