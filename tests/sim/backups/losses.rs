@@ -2,12 +2,12 @@
 
 use std::pin::pin;
 
-use admin::recover::majority::{self, ApplyError, Recovery};
-use admin::recover::schedulers::{self, Outcome};
 use bytes::Bytes;
 use futures::FutureExt;
 use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::history_request::OpenBreak;
+use recovery::majority::{self, ApplyError, Recovery};
+use recovery::schedulers::{self, Outcome};
 
 use super::destruction::delete_versions;
 use super::follower::KEEP_MS_MAX;

@@ -14,7 +14,7 @@ use self::servers::Request;
 use crate::cluster::Cluster;
 use crate::failure::Failure;
 use crate::rng::Rng;
-use admin::recover::majority::Recovery;
+use recovery::majority::Recovery;
 
 /// Runs recoveries for a caller that steps the cluster itself, as the backup drill does.
 ///

@@ -15,8 +15,8 @@ use crate::layout::{store_id, store_index};
 use crate::rng::{Rng, Stream};
 use crate::run::{FAILED_OPERATORS_MAX, Run};
 use admin::Clock;
-use admin::recover::majority::{self, ApplyError, Recovery, Survey};
 use proto::flotillapb::RecoveryPlan;
+use recovery::majority::{self, ApplyError, Recovery, Survey};
 use std::cell::Cell;
 use std::time::Duration;
 

@@ -13,7 +13,7 @@ use crate::layout::{store_address, store_id};
 use crate::rng::{Rng, Stream};
 use crate::run::Run;
 use crate::time::Nanos;
-use admin::recover::schedulers::{Options, Outcome, Report, recover};
+use recovery::schedulers::{Options, Outcome, Report, recover};
 
 /// Election timeouts of work before each loss.
 const WORK_ELECTIONS: u64 = 8;

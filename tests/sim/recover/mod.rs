@@ -1,4 +1,4 @@
-//! The real procedures of [`admin::recover`] on the simulated cluster.
+//! The real procedures of the crate [`recovery`] on the simulated cluster.
 //!
 //! A *command* is one run of a procedure, as a user starts it. It is a future that is polled
 //! between the events of the cluster. While faults last, its requests are lost or arrive after it

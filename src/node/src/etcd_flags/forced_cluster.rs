@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use admin::SystemClock;
-use admin::recover::nodes::Loss;
+use recovery::nodes::Loss;
 use slog::{Logger, info, warn};
 use tokio::time::sleep;
 

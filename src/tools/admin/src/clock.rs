@@ -56,7 +56,7 @@ impl<'a> Deadline<'a> {
     }
 
     /// The time since the deadline was set.
-    pub(crate) fn elapsed(&self) -> Duration {
+    pub fn elapsed(&self) -> Duration {
         self.clock.now() - self.started
     }
 

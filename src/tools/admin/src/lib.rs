@@ -3,7 +3,7 @@
 //!
 //! - [`Admin`] calls the schedulers. Its [`Error`] tells refusals apart by their codes.
 //! - [`Clock`] gives the time, so that the simulator can replace it.
-//! - [`recover`] brings a cluster back after the loss of a majority, or of its schedulers.
+//! - [`recover`] has the calls of a recovery.
 //! - [`nodes`] founds a cluster of nodes, lists its machines, and removes one.
 //! - [`operators`] and [`safe_to_stop`] wait for a change of regions, and until a store may stop.
 //! - [`placement`] prepares the regions for a restore or a load.

@@ -2,14 +2,13 @@
 
 use std::cmp::Reverse;
 
+use admin::Error;
+use admin::recover::Cluster;
 use bytes::Bytes;
 use proto::boundary::first_key_from;
 use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::history_request::OpenBreak;
 use proto::flotillapb::{HistoryBreak, HistoryRequest, RecoveredRange, RecoveryPlan};
-
-use super::cluster::Cluster;
-use crate::error::Error;
 
 /// A recovery has at most this many breaks. Further ranges are joined with their neighbours.
 const BREAKS_MAX: usize = 16;
@@ -21,7 +20,7 @@ const TTL_SECONDS: u64 = 600;
 type Range = (Bytes, Bytes);
 
 /// Opens the breaks of a plan. This must succeed before a store executes the plan.
-pub(super) async fn open(cluster: &dyn Cluster, plan: &RecoveryPlan) -> Result<(), Error> {
+pub(crate) async fn open(cluster: &dyn Cluster, plan: &RecoveryPlan) -> Result<(), Error> {
     for one in breaks_of(plan) {
         cluster.change_history(HistoryRequest { open: Some(one), ..Default::default() }).await?;
     }
@@ -29,7 +28,7 @@ pub(super) async fn open(cluster: &dyn Cluster, plan: &RecoveryPlan) -> Result<(
 }
 
 /// Closes the breaks of an executed plan, and those of interrupted plans that it has replaced.
-pub(super) async fn close(cluster: &dyn Cluster, plan: &RecoveryPlan) -> Result<(), Error> {
+pub(crate) async fn close(cluster: &dyn Cluster, plan: &RecoveryPlan) -> Result<(), Error> {
     let closing = |one| HistoryRequest { close: Some(one), ..Default::default() };
     let mut recorded = Vec::new();
     for one in breaks_of(plan) {

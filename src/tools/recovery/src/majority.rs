@@ -16,16 +16,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use admin::recover::Cluster;
+use admin::{Clock, Deadline, Error, text};
 use proto::flotillapb::{RecoveryFence, RecoveryPlan, RegionPeer, RegionView, SurvivorReport};
 use proto::metapb::{Peer, Region};
 use raftstore::recovery::{self, fence_of};
 
-use super::breaks;
-use super::cluster::Cluster;
-use super::stores::Stores;
-use crate::clock::{Clock, Deadline};
-use crate::error::Error;
-use crate::text;
+use crate::breaks;
+use crate::stores::Stores;
 
 /// Time for a store to restart, and for the regions to elect leaders.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -81,17 +79,17 @@ impl Survey {
         Ok(Survey { reports, known: Vec::new() })
     }
 
-    pub(super) fn of(reports: Vec<SurvivorReport>, known: Vec<RegionView>) -> Survey {
+    pub(crate) fn of(reports: Vec<SurvivorReport>, known: Vec<RegionView>) -> Survey {
         Survey { reports, known: known.into_iter().filter_map(|view| view.region).collect() }
     }
 
-    pub(super) fn plan(&self, lost: &[u64]) -> Result<RecoveryPlan, Error> {
+    pub(crate) fn plan(&self, lost: &[u64]) -> Result<RecoveryPlan, Error> {
         let plan = recovery::plan(lost, &self.reports, &self.known);
         plan.map_err(|error| Error::refused(error.to_string()))
     }
 
     /// The plan that some stores have executed, and others not yet.
-    pub(super) fn begun_plan(&self) -> Option<RecoveryPlan> {
+    pub(crate) fn begun_plan(&self) -> Option<RecoveryPlan> {
         self.unfinished().values().find_map(|fence| self.executed_plan(fence.plan_id))
     }
 
@@ -238,7 +236,7 @@ impl<'a> Recovery<'a> {
     }
 
     /// Checks again that the stores are silent, because the user may have taken long to confirm.
-    pub(super) async fn exclude_lost_stores(&self) -> Result<(), Error> {
+    pub(crate) async fn exclude_lost_stores(&self) -> Result<(), Error> {
         for id in self.stores().await?.to_exclude {
             // After a lost answer the request is repeated, and refused because the store is gone.
             if let Err(error) = self.cluster.exclude_store(id).await

@@ -13,20 +13,17 @@
 
 use std::time::Duration;
 
+use admin::nodes::control::Control;
+use admin::recover::Cluster;
+use admin::{Admin, CALL_TIMEOUT, Clock, Deadline, Error, describe};
 use futures::future::{join_all, try_join_all};
 use proto::flotillapb::{RecoveryPlan, StoreLife};
 use proto::internalpb::{LeaveLostGroupRequest, Opening};
 use proto::metapb::{Store, StoreState};
 use security::{Security, host_port};
 
-use super::cluster::Cluster;
-use super::majority::{self, ApplyError, Recovery, Survey};
-use super::schedulers::{self, Answers, Options};
-use crate::clock::{Clock, Deadline};
-use crate::connection::{CALL_TIMEOUT, describe};
-use crate::error::Error;
-use crate::nodes::control::Control;
-use crate::schedulers::Admin;
+use crate::majority::{self, ApplyError, Recovery, Survey};
+use crate::schedulers::{self, Answers, Options};
 
 /// Schedulers that have a majority elect a leader within this time.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(8);

@@ -8,15 +8,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use admin::recover::Cluster;
+use admin::{Error, describe};
 use futures::future::join_all;
 use proto::flotillapb::{InventoryResponse, RecoverSchedulerRequest};
 use proto::metapb::StoreState;
 use scheduler::core::{RecoveryPlan, plan_recovery};
 use tonic::{Code, Status};
-
-use super::cluster::Cluster;
-use crate::connection::describe;
-use crate::error::Error;
 
 /// What the user asks for.
 #[derive(Clone, Debug)]
@@ -77,7 +75,7 @@ pub async fn recover(cluster: &dyn Cluster, options: &Options) -> Result<Report,
 }
 
 #[derive(Default)]
-pub(super) struct Answers {
+pub(crate) struct Answers {
     inventories: Vec<InventoryResponse>,
     /// Why there is no inventory, by address.
     failures: BTreeMap<String, Status>,
@@ -85,7 +83,7 @@ pub(super) struct Answers {
 
 impl Answers {
     /// Asks the given stores, and all that their checkpoints name. Fails if none answers.
-    pub(super) async fn collect(cluster: &dyn Cluster, given: &[String]) -> Result<Answers, Error> {
+    pub(crate) async fn collect(cluster: &dyn Cluster, given: &[String]) -> Result<Answers, Error> {
         let mut answers = Answers::default();
         let mut next: BTreeSet<String> = given.iter().cloned().collect();
         let mut asked = BTreeSet::new();
@@ -103,12 +101,12 @@ impl Answers {
         Ok(answers)
     }
 
-    pub(super) fn plan(&self) -> Result<RecoveryPlan, Error> {
+    pub(crate) fn plan(&self) -> Result<RecoveryPlan, Error> {
         plan_recovery(&self.inventories).map_err(Error::from_refusal)
     }
 
     /// Fails if a leading scheduler still serves any store.
-    pub(super) fn check_schedulers_lost(&self) -> Result<(), Error> {
+    pub(crate) fn check_schedulers_lost(&self) -> Result<(), Error> {
         let served = self.inventories.iter().filter(|inventory| inventory.has_scheduler);
         let reports = served.filter_map(|inventory| inventory.report.as_ref());
         let addresses: BTreeSet<&str> = reports.map(|report| report.address.as_str()).collect();

@@ -1,25 +1,22 @@
 //! The stores of a recovery: checks that the lost ones are silent, and calls the others.
 
+use admin::recover::Cluster;
+use admin::{Deadline, Error, describe};
 use futures::future::try_join_all;
 use proto::flotillapb::{RecoveryFence, RecoveryPlan, StoreLife, SurvivorReport};
 use proto::metapb::Store;
 use tonic::{Code, Status};
 
-use super::cluster::Cluster;
-use crate::clock::Deadline;
-use crate::connection::describe;
-use crate::error::Error;
-
 /// The members of a cluster, divided into surviving and lost ones.
-pub(super) struct Stores<'a> {
-    pub(super) surviving: Vec<Survivor<'a>>,
+pub(crate) struct Stores<'a> {
+    pub(crate) surviving: Vec<Survivor<'a>>,
     /// The lost stores that the scheduler has not removed yet.
-    pub(super) to_exclude: Vec<u64>,
+    pub(crate) to_exclude: Vec<u64>,
 }
 
 impl<'a> Stores<'a> {
     /// Fails if a store of `lost` is unknown or alive.
-    pub(super) async fn without(cluster: &'a dyn Cluster, lost: &[u64]) -> Result<Self, Error> {
+    pub(crate) async fn without(cluster: &'a dyn Cluster, lost: &[u64]) -> Result<Self, Error> {
         let mut stores = Stores { surviving: Vec::new(), to_exclude: Vec::new() };
         let mut unknown = lost.to_vec();
         for view in cluster.all_stores().await? {
@@ -54,32 +51,32 @@ impl<'a> Stores<'a> {
     }
 
     /// The reports of all surviving stores, in their order.
-    pub(super) async fn reports(&self) -> Result<Vec<SurvivorReport>, Error> {
+    pub(crate) async fn reports(&self) -> Result<Vec<SurvivorReport>, Error> {
         try_join_all(self.surviving.iter().map(Survivor::report)).await
     }
 }
 
 /// A store that is not lost.
-pub(super) struct Survivor<'a> {
+pub(crate) struct Survivor<'a> {
     cluster: &'a dyn Cluster,
     store: Store,
 }
 
 impl Survivor<'_> {
-    pub(super) fn id(&self) -> u64 {
+    pub(crate) fn id(&self) -> u64 {
         self.store.id
     }
 
-    pub(super) async fn report(&self) -> Result<SurvivorReport, Error> {
+    pub(crate) async fn report(&self) -> Result<SurvivorReport, Error> {
         self.cluster.report(&self.store).await.map_err(|status| self.error(&status))
     }
 
-    pub(super) async fn fence(&self, fence: RecoveryFence) -> Result<(), Error> {
+    pub(crate) async fn fence(&self, fence: RecoveryFence) -> Result<(), Error> {
         self.cluster.fence(&self.store, fence).await.map_err(|status| self.error(&status))
     }
 
     /// Returns when the store has executed the plan and runs again.
-    pub(super) async fn execute(
+    pub(crate) async fn execute(
         &self,
         plan: &RecoveryPlan,
         deadline: Deadline<'_>,

@@ -1,11 +1,11 @@
-//! `recover plan|apply|show`: the command line of [`admin::recover::majority`]. Without a
+//! `recover plan|apply|show`: the command line of [`recovery::majority`]. Without a
 //! subcommand, the module `nodes` runs the whole recovery.
 
 mod nodes;
 mod print;
 
-use admin::recover::majority::{self, ApplyError, Recovery, Survey};
 use admin::{Admin, SystemClock, text};
+use recovery::majority::{self, ApplyError, Recovery, Survey};
 
 use crate::context::Context;
 use crate::failure::Failure;

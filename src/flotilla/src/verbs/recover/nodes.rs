@@ -1,9 +1,9 @@
-//! `recover` without a subcommand: the command line of [`admin::recover::nodes`].
+//! `recover` without a subcommand: the command line of [`recovery::nodes`].
 
 use admin::SystemClock;
-use admin::recover::majority;
-use admin::recover::nodes::{Loss, Schedulers};
 use proto::metapb::Store;
+use recovery::majority;
+use recovery::nodes::{Loss, Schedulers};
 
 use super::print;
 use crate::context::Context;

@@ -1,9 +1,9 @@
-//! `scheduler recover`: the command line of [`admin::recover::schedulers`].
+//! `scheduler recover`: the command line of [`recovery::schedulers`].
 
-use admin::recover::schedulers::{Options, Outcome, Report, recover};
 use clap::builder::NonEmptyStringValueParser;
 use proto::limits::LOGICAL_BITS;
 use proto::metapb::{Store, StoreState};
+use recovery::schedulers::{Options, Outcome, Report, recover};
 use scheduler::core::RecoveryPlan;
 use serde_json::json;
 

@@ -59,7 +59,7 @@ impl Control<'_> {
     }
 
     /// Makes a node discard its scheduler, and waits until it has started again.
-    pub(crate) async fn leave_lost_group(
+    pub async fn leave_lost_group(
         &self,
         request: LeaveLostGroupRequest,
         deadline: &Deadline<'_>,
