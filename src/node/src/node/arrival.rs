@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
 use super::shared::{Node, Phase};
-use super::state::{Founding, Purpose};
+use super::state::{Founding, Origin, Purpose};
 use crate::error::Error;
 
 /// The pause between two searches grows with the wait, within these limits.
@@ -83,7 +83,7 @@ pub(super) async fn wait(
         if let Ok(nodes) = outcome {
             let purpose = if awaits_restore { Purpose::Restore } else { Purpose::NewCluster };
             node.state.change(|state| {
-                state.founding = Some(Founding { purpose, nodes, is_done: false });
+                state.origin = Origin::ToldToFound(Founding { purpose, nodes });
                 state.awaits_restore = awaits_restore;
             })?;
             info!(log, "founding a cluster, as `flotilla init` has asked"; "nodes" => nodes);

@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 
 use super::arrival::Init;
 use super::shared::{Node, Phase};
-use super::state::{Founding, State};
+use super::state::{Founding, Origin, State};
 
 /// Time for a leading scheduler to answer. The caller waits only a little longer.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -147,8 +147,8 @@ impl NodeControl for Service {
             self.check_no_leader(cluster_id),
             self.check_no_separate_scheduler(cluster_id)
         )?;
-        let founding = founds.then_some(Founding::FOR_RECOVERY);
-        let next = State { founding, has_lost_group: true, survivors, ..State::default() };
+        let origin = Origin::LostGroup(founds.then_some(Founding::FOR_RECOVERY));
+        let next = State { origin, survivors, ..State::default() };
         let recorded = self.node.state.change(|state| *state = next);
         recorded.map_err(|error| Status::internal(error.to_string()))?;
         self.node.restart.notify_one();

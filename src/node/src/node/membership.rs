@@ -19,7 +19,7 @@ use super::arrival::{self, Arrival, Init};
 use super::options::has_cluster;
 use super::own_scheduler::{OwnScheduler, is_empty};
 use super::shared::{Node, Phase};
-use super::state::Founding;
+use super::state::{Founding, Origin};
 use crate::error::Error;
 
 /// The pause between two reports of a node whose membership is complete.
@@ -53,7 +53,7 @@ impl Membership {
         let directory = Directory {
             has_scheduler: member.is_some(),
             has_store: has_cluster(&settings.data_dir),
-            is_told_to_found: node.state.get().founding.is_some_and(|told| !told.is_done),
+            is_told_to_found: matches!(node.state.get().origin, Origin::ToldToFound(_)),
             has_emptied_scheduler: is_empty(&settings.scheduler_dir()),
         };
         if !directory.has_scheduler && !directory.has_store {
@@ -77,10 +77,8 @@ impl Membership {
             Start::FoundAsTold => scheduler.found_as_told()?,
             Start::FoundForRecovery => {
                 warn!(log, "the scheduler is empty, and waits for `flotilla recover`");
-                node.state.change(|state| {
-                    state.founded_unasked_at = None;
-                    state.founding = Some(Founding::FOR_RECOVERY);
-                })?;
+                node.state
+                    .change(|state| state.origin = Origin::ToldToFound(Founding::FOR_RECOVERY))?;
                 scheduler.found_as_told()?;
             }
             Start::FoundAlone => scheduler.found_unasked()?,
@@ -173,10 +171,7 @@ impl Membership {
     fn report(&self) -> Result<NodeReport, Error> {
         let member = self.scheduler.member()?;
         if member.is_some() {
-            self.node.state.change(|state| {
-                let founding = state.founding.as_mut().filter(|_| !state.has_lost_group);
-                founding.into_iter().for_each(|founding| founding.is_done = true);
-            })?;
+            self.node.state.change(|state| state.origin.on_identity())?;
         }
         let options = &self.node.options;
         // The setting stays on the command line, while another node may get that address. And the
@@ -232,7 +227,8 @@ async fn await_call_of_earlier_cluster(node: &Node) {
     if state.has_yielded || node.options.stands_in_for_etcd() {
         return std::future::pending().await;
     }
-    let has_founded_unasked = state.founded_unasked_at.as_deref() == Some(node.options.address());
+    let has_founded_unasked =
+        state.origin == Origin::FoundedUnasked(node.options.address().to_owned());
     let mut calls = node.port.foreign_calls.subscribe();
     let mut store = node.store.subscribe();
     loop {

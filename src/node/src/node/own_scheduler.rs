@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::identity;
 use super::part::Part;
 use super::shared::Node;
+use super::state::Origin;
 use crate::error::Error;
 
 /// A scheduler that has not been accepted after this time is given up. The leader may ask again.
@@ -49,9 +50,10 @@ impl OwnScheduler {
             running: None,
             joining_since: None,
         };
-        if own.node.state.get().has_lost_group {
+        if let Origin::LostGroup(next) = own.node.state.get().origin {
             delete(&dir)?;
-            own.node.state.change(|state| state.has_lost_group = false)?;
+            let origin = next.map_or(Origin::Joined, Origin::ToldToFound);
+            own.node.state.change(|state| state.origin = origin)?;
         }
         if dir.exists() && !is_empty(&dir) {
             own.opened = Some(own.environment()?);
@@ -102,7 +104,7 @@ impl OwnScheduler {
     /// Starts the member in the directory.
     pub(super) fn resume(&mut self, member: StoredMember) -> Result<(), Error> {
         let options = &self.node.options;
-        let is_founder = self.node.state.get().founding.is_some();
+        let is_founder = self.node.state.get().origin.founding().is_some();
         let config = match member.name {
             // The stored list tells who the others are, and the command line where they may be.
             Some(name) if member.has_list => {
@@ -120,7 +122,7 @@ impl OwnScheduler {
     /// Begins a group with the first members of the command line, which may be only this node.
     pub(super) fn found_unasked(&mut self) -> Result<(), Error> {
         let address = self.node.options.address().to_owned();
-        self.node.state.change(|state| state.founded_unasked_at = Some(address))?;
+        self.node.state.change(|state| state.origin = Origin::FoundedUnasked(address))?;
         self.start(self.node.options.scheduler.clone())
     }
 
@@ -140,7 +142,7 @@ impl OwnScheduler {
         let options = &self.node.options;
         let peers = vec![format!("{name}={}", options.address())];
         let mut config = Config { name, peers, join: Vec::new(), ..options.scheduler.clone() };
-        if let Some(founding) = self.node.state.get().founding {
+        if let Some(founding) = self.node.state.get().origin.founding() {
             config.opening = founding.opening();
             config.initial_stores = founding.nodes;
             config.replicas = config.replicas.min(founding.nodes);
@@ -159,10 +161,7 @@ impl OwnScheduler {
     /// Lets the port pass the calls for a scheduler on to other nodes.
     pub(super) fn go_without(&self) -> Result<(), Error> {
         self.node.port.go_without(NodeRole::Scheduler);
-        self.node.state.change(|state| {
-            state.founded_unasked_at = None;
-            state.founding = state.founding.filter(|_| state.has_lost_group);
-        })
+        self.node.state.change(|state| state.origin.on_no_scheduler())
     }
 
     /// Waits until a running scheduler has ended by itself. Call [`Self::handle_end`] then.

@@ -16,34 +16,116 @@ const STATE_FILE: &str = "node.json";
 /// This file exists once the node has ended because an earlier cluster has called it.
 const CALLED_FILE: &str = "called_by_another_cluster";
 
+/// The flags may be set in any combination, and with any [`Origin`].
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct State {
+    #[serde(flatten)]
+    pub(super) origin: Origin,
     /// Whether the node has started empty, and the cluster has not recorded it yet.
     pub(super) is_new: bool,
-    /// The address at which its scheduler has founded a cluster that nobody had asked for.
-    pub(super) founded_unasked_at: Option<String>,
     /// Whether it has ended for an earlier cluster before. If it runs, its operator wants it to.
     pub(super) has_yielded: bool,
-    /// The group that a command has told it to begin, for as long as it has that scheduler.
-    pub(super) founding: Option<Founding>,
-    /// Whether its cluster has served only a restore when the node has last heard of it.
+    /// Whether the cluster still awaited its restore at the last contact.
     pub(super) awaits_restore: bool,
     /// Whether it has yet to learn if another first member has data of etcd.
     pub(super) awaits_adoption: bool,
-    /// Whether its scheduler is of a lost group, and is deleted at the next start.
-    pub(super) has_lost_group: bool,
     /// The nodes that have survived the last recovery. Its command line may name none of them.
     pub(super) survivors: Vec<String>,
 }
 
+/// How the node has got its scheduler, or is to get one.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(from = "OriginFields", into = "OriginFields")]
+pub(super) enum Origin {
+    /// The node has no scheduler, or one that has joined a group.
+    #[default]
+    Joined,
+    /// Its scheduler has founded a cluster at this address, without a command.
+    FoundedUnasked(String),
+    /// A command has told it to found a group, and its scheduler has no identity yet.
+    ToldToFound(Founding),
+    /// It has founded that group, and does not do so again if the scheduler's directory is lost.
+    FoundedAsTold(Founding),
+    /// Its scheduler is of a lost group, and is deleted at the next start. One of the survivors
+    /// then founds the next group.
+    LostGroup(Option<Founding>),
+}
+
+impl Origin {
+    /// The order by which the node's scheduler founds its group, or has founded it.
+    pub(super) fn founding(&self) -> Option<Founding> {
+        match self {
+            Origin::ToldToFound(founding) | Origin::FoundedAsTold(founding) => Some(*founding),
+            Origin::Joined | Origin::FoundedUnasked(_) | Origin::LostGroup(_) => None,
+        }
+    }
+
+    /// The scheduler has got its identity.
+    pub(super) fn on_identity(&mut self) {
+        if let Origin::ToldToFound(founding) = *self {
+            *self = Origin::FoundedAsTold(founding);
+        }
+    }
+
+    /// The node goes on without a scheduler. The order of a recovery stays for the next start.
+    pub(super) fn on_no_scheduler(&mut self) {
+        if !matches!(self, Origin::LostGroup(_)) {
+            *self = Origin::Joined;
+        }
+    }
+}
+
+/// An [`Origin`] in the file. Release 0.1.5 reads and writes the same fields.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
+struct OriginFields {
+    founded_unasked_at: Option<String>,
+    founding: Option<FoundingFields>,
+    has_lost_group: bool,
+}
+
+#[derive(Deserialize, Serialize)]
+struct FoundingFields {
+    #[serde(flatten)]
+    order: Founding,
+    is_done: bool,
+}
+
+impl From<OriginFields> for Origin {
+    fn from(fields: OriginFields) -> Origin {
+        match fields.founding {
+            founding if fields.has_lost_group => Origin::LostGroup(founding.map(|it| it.order)),
+            Some(FoundingFields { order, is_done: false }) => Origin::ToldToFound(order),
+            Some(FoundingFields { order, is_done: true }) => Origin::FoundedAsTold(order),
+            None => fields.founded_unasked_at.map_or(Origin::Joined, Origin::FoundedUnasked),
+        }
+    }
+}
+
+impl From<Origin> for OriginFields {
+    fn from(origin: Origin) -> OriginFields {
+        let mut fields = OriginFields::default();
+        let is_done = matches!(origin, Origin::FoundedAsTold(_));
+        let mut order = origin.founding();
+        match origin {
+            Origin::FoundedUnasked(address) => fields.founded_unasked_at = Some(address),
+            Origin::LostGroup(next) => {
+                fields.has_lost_group = true;
+                order = next;
+            }
+            Origin::Joined | Origin::ToldToFound(_) | Origin::FoundedAsTold(_) => {}
+        }
+        OriginFields { founding: order.map(|order| FoundingFields { order, is_done }), ..fields }
+    }
+}
+
+/// The group that a command has asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 pub(super) struct Founding {
     pub(super) purpose: Purpose,
     /// The first regions wait for this many nodes.
     pub(super) nodes: u32,
-    /// Whether the scheduler has its identity. Without its directory, it is then not founded again.
-    pub(super) is_done: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -55,8 +137,7 @@ pub(super) enum Purpose {
 }
 
 impl Founding {
-    pub(super) const FOR_RECOVERY: Founding =
-        Founding { purpose: Purpose::Recovery, nodes: 1, is_done: false };
+    pub(super) const FOR_RECOVERY: Founding = Founding { purpose: Purpose::Recovery, nodes: 1 };
 
     pub(super) fn opening(self) -> Opening {
         match self.purpose {
@@ -134,4 +215,35 @@ pub(crate) fn write_line(dir: &Path, name: &str, text: &str) -> Result<(), Error
         File::open(dir)?.sync_all()
     };
     write().map_err(Error::file(&path))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_origin_is_read_and_written_as_release_0_1_5_does() {
+        let restore = Founding { purpose: Purpose::Restore, nodes: 3 };
+        let told = |is_done| json!({ "purpose": "restore", "nodes": 3, "is_done": is_done });
+        for (origin, unasked_at, founding, has_lost_group) in [
+            (Origin::Joined, None, None, false),
+            (Origin::FoundedUnasked("a:1".to_owned()), Some("a:1"), None, false),
+            (Origin::ToldToFound(restore), None, Some(told(false)), false),
+            (Origin::FoundedAsTold(restore), None, Some(told(true)), false),
+            (Origin::LostGroup(None), None, None, true),
+            (Origin::LostGroup(Some(restore)), None, Some(told(false)), true),
+        ] {
+            let file = json!({
+                "is_new": true, "founded_unasked_at": unasked_at, "has_yielded": false,
+                "founding": founding, "awaits_restore": false, "awaits_adoption": false,
+                "has_lost_group": has_lost_group, "survivors": [],
+            });
+            let state = State { origin, is_new: true, ..State::default() };
+            assert_eq!(serde_json::from_str::<State>(&file.to_string()).unwrap(), state);
+            assert_eq!(serde_json::to_value(state).unwrap(), file);
+        }
+        assert_eq!(serde_json::from_str::<State>("{}").unwrap(), State::default());
+    }
 }
