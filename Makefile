@@ -20,10 +20,11 @@ endif
 # Always the whole workspace: with `-p` of a library alone, cargo selects other features of shared crates and compiles them again.
 CARGO_BUILD := cargo build --release --workspace
 CARGO_TEST := cargo test --release --workspace
+BENCH_CASES := $(CARGO_TARGET_DIR)/release/bench-cases
 # With OPTIMIZED=1, the targets that depend on `build` use the binary of scripts/optimize. Cargo's tests never do.
 ifeq ($(OPTIMIZED),1)
 FLOTILLA := $(CACHE)/optimized/flotilla
-BUILD_FLOTILLA := scripts/optimize $(CACHE)/optimized
+BUILD_FLOTILLA := $(CARGO_BUILD) --bin bench-cases && scripts/optimize $(CACHE)/optimized $(BENCH_CASES)
 else
 FLOTILLA := $(CARGO_TARGET_DIR)/release/flotilla
 BUILD_FLOTILLA := $(CARGO_BUILD) --bin flotilla
@@ -378,7 +379,8 @@ cargo-install: ## as root, on a clean host: `cargo install --git` of the last co
 SIZE ?= 1GB
 .PHONY: bench bench-backup bench-growth bench-logins bench-nodes bench-programs bench-zones bench-raft idle
 bench: build ## beside etcd 3.7 and this machine's limits, interleaved in one run; prints ratios: OPTIONS="--cases put-stream"
-	CACHE=$(CACHE) tests/bench/with-etcd $(FLOTILLA) bench $(OPTIONS)
+	$(CARGO_BUILD) --bin bench-cases
+	$(TEST_ENV) tests/bench/with-etcd $(BENCH_CASES) $(OPTIONS)
 bench-backup: build ## puts beside a follower, a restore beside a load, and their memory: SIZE=1GB OPTIONS="--parts restore --stores 1"
 	@$(TEST_ENV) tests/bench/backup --size $(SIZE) $(OPTIONS)
 bench-growth: build ## as root: many regions, uncached data and more stores, beside etcd: OPTIONS="--parts regions --regions 3000"

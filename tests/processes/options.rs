@@ -28,14 +28,14 @@ fn a_missing_certificate_is_not_an_invalid_setting() {
 #[test]
 fn the_benchmark_prints_json_and_needs_time() {
     let cluster = Playground::new(&["--nodes=1"]);
-    let flags = "--no-etcd --cases=put-plain,get-plain --rounds=1 --warmup=0 --keys=1000";
+    let flags = "--warmup=0 --keys=1000";
     let bench = format!("bench --cluster={} {flags} --seconds=", cluster.endpoints[0]);
     cluster.run(&format!("{bench}0")).is(2, "");
     cluster.run(&format!("{bench}-5")).is(2, "");
     let report = cluster.json(&Vec::from_iter(format!("{bench}0.3").split(' ')));
-    for (index, name) in ["put-plain", "get-plain"].into_iter().enumerate() {
-        let goal = &report["goals"][index];
-        assert!(goal["name"] == name && goal["ours"].is_number(), "{report}");
+    for (index, name) in ["put", "get"].into_iter().enumerate() {
+        let row = &report[index];
+        assert!(row["operation"] == name && row["rate"].as_f64() > Some(0.0), "{report}");
     }
 }
 

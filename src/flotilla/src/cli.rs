@@ -68,9 +68,8 @@ pub(crate) enum Verb {
     /// Run a whole cluster on this machine; with a subcommand: list or delete playgrounds, or kill,
     /// pause or restart their processes
     Playground(playground::Playground),
-    /// Run the benchmark against etcd and against the limits of this machine
-    #[cfg(feature = "rocksdb")]
-    Bench(bench::Args),
+    /// Put a running cluster under full load, and print the rates and latencies of puts and gets
+    Bench(crate::benchmark::Args),
     #[command(flatten)]
     Manual(Manual),
     /// Start the interactive shell

@@ -7,7 +7,6 @@
 //! [`interrupt`] and [`output`]; [`endpoints`]; [`context`] with what verbs share;
 //! [`load`]; [`verbs`], [`servers`], [`playground`]; [`shell`]; [`cli`].
 
-#[cfg(feature = "rocksdb")]
 mod benchmark;
 mod cli;
 mod context;
@@ -146,8 +145,9 @@ fn run(matches: &ArgMatches) -> Result<(), Failure> {
         Some(Verb::Playground(playground::Playground { verb: None, options })) => {
             with_runtime(|runtime| runtime.block_on(playground::run(options)))
         }
-        #[cfg(feature = "rocksdb")]
-        Some(Verb::Bench(args)) => benchmark::run(&args, options, is_typed("output")),
+        Some(Verb::Bench(args)) => {
+            with_runtime(|runtime| runtime.block_on(benchmark::run(args, options)))
+        }
         Some(Verb::Shell { etcd }) => run_shell(options, etcd),
         None if std::io::stdin().is_terminal() => run_shell(options, false),
         None => {

@@ -53,7 +53,7 @@ const USED: &[(&[&str], &[Options])] = &[
     (&["etcd disable-auth"], &[CLUSTER]),
     (&["node", "scheduler"], &[TLS]),
     (&["store", "etcd"], &[TLS, &["endpoints"]]),
-    (&["bench"], &[TLS, &["output", "peer_secret_path"]]),
+    (&["bench"], &[TLS, RECORDS, &["timeout", "peer_secret_path"]]),
     (&["cert create"], &[KEYS, RECORDS]),
     (&["cert show", "playground ls"], &[RECORDS]),
     (&["playground kill", "playground stop", "playground pause", "playground resume",
@@ -137,8 +137,7 @@ mod tests {
 
     #[test]
     fn every_verb_and_every_common_option_is_declared_once() {
-        // A build without RocksDB lacks this verb.
-        let mut verbs = BTreeSet::from(["bench".to_owned()]);
+        let mut verbs = BTreeSet::new();
         let command = Cli::command();
         collect_verbs(&command, "", &mut verbs);
         collect_verbs(&Line::command(), "", &mut verbs);

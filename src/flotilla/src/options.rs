@@ -39,7 +39,7 @@ pub(crate) struct GlobalOptions {
     #[arg(long, global = true)]
     pub(crate) txn: bool,
     /// Use the keys of etcd's API instead of raw data, for get, put, del, scan, rscan and watch
-    // It is not global, because `playground` and `bench` have other options of this name.
+    // It is not global, because `playground` has another option of this name.
     #[arg(long)]
     pub(crate) etcd: bool,
     /// Decode escapes in keys and values, as tables and lists print them: \xNN \0 \t \n \r \\, or

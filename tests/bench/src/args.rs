@@ -1,4 +1,4 @@
-//! The flags of `flotilla bench`.
+//! The flags of the benchmark.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -7,22 +7,28 @@ use std::time::Duration;
 use clap::value_parser;
 
 /// The flags that have no meaning in a comparison of two builds.
-const UNPAIRED_FLAGS: [&str; 9] = [
+const UNPAIRED_FLAGS: [&str; 8] = [
     "rounds",
     "kills",
     "large_seconds",
     "aged_scale",
     "aged_timeout",
-    "cluster",
     "etcd",
     "reference_only",
     "check",
 ];
 
-#[derive(Clone, Debug, clap::Args)]
-pub struct Args {
-    /// Run only these cases, such as put-stream,failover; their numbers, such as g1,g14, work too
-    /// [default: all but large, load, aged, values, etcd-values and etcd-api-large]
+/// Measures Flotilla beside etcd, and beside the limits of this machine
+#[derive(Clone, Debug, clap::Parser)]
+pub(crate) struct Args {
+    /// The binary whose servers are measured
+    #[arg(long, env = "FLOTILLA_BIN", value_name = "BINARY")]
+    pub(crate) flotilla: PathBuf,
+    /// Run separate stores, gateways and a scheduler in place of nodes
+    #[arg(long)]
+    pub(crate) separate: bool,
+    /// Run only these cases, such as put-stream,failover [default: all but large, load, aged,
+    /// values, etcd-values and etcd-api-large]
     #[arg(long, value_delimiter = ',', value_name = "CASE")]
     pub(crate) cases: Vec<String>,
     /// Number of rounds; the results are medians over the rounds
@@ -60,7 +66,6 @@ pub struct Args {
     /// Limit of memory for all servers of each system together, with their page cache; it needs
     /// root [default: none]
     #[arg(long, value_name = "MIB", value_parser = value_parser!(u32).range(256..))]
-    #[arg(conflicts_with = "cluster")]
     pub(crate) total_memory_mib: Option<u32>,
     /// Size of a value (cases values and etcd-values)
     #[arg(long, default_value_t = 4096, value_name = "BYTES")]
@@ -80,10 +85,6 @@ pub struct Args {
     /// Seconds after which a workload is given up (case aged)
     #[arg(long, default_value = "600", value_parser = seconds, value_name = "SECONDS")]
     pub(crate) aged_timeout: Duration,
-    /// Measure a running cluster, given by the address of its scheduler (puts, gets, scans and log
-    /// syncs); its data stay as they are
-    #[arg(long, value_name = "HOST:PORT")]
-    pub cluster: Option<String>,
     /// Compare the servers of this build with those of another flotilla binary, in alternating
     /// runs (all cases but large and aged)
     #[arg(long, value_name = "BINARY", conflicts_with_all = UNPAIRED_FLAGS)]
@@ -102,11 +103,14 @@ pub struct Args {
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
     /// Measure only the references (etcd, gRPC and RocksDB alone), and print every measurement
-    #[arg(long, conflicts_with_all = ["cluster", "check"])]
+    #[arg(long, conflicts_with = "check")]
     pub(crate) reference_only: bool,
     /// Print every measurement, not only the goals
     #[arg(long)]
     pub(crate) verbose: bool,
+    /// Print the report as JSON
+    #[arg(long)]
+    pub(crate) json: bool,
     /// Fail if a goal misses its minimum by far
     #[arg(long)]
     pub(crate) check: bool,

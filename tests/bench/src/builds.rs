@@ -1,11 +1,10 @@
 //! The two binaries that `--against` compares.
 //!
-//! The servers run from copies. So neither side shares pages of code with the clients, and a
-//! compiler may replace the originals during a run.
+//! The servers run from copies, so that a compiler may replace the originals during a run.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::{env, fs};
 
 use tempfile::TempDir;
 use tokio::process::Command;
@@ -25,12 +24,12 @@ pub(crate) struct Build {
 }
 
 impl Build {
-    /// Copies the running binary and `other`, and returns them in this order.
+    /// Copies the binary of `--flotilla` and `other`, and returns them in this order.
     pub(crate) async fn both(other: &Path, args: &Args) -> Result<[Self; 2]> {
         let directory = temporary_directory(args)?;
         let unusable = |error| Error::Usage(format!("--against {}: {error}", other.display()));
         let other = Self::copy(other, directory).await.map_err(unusable)?;
-        Ok([Self::copy(&env::current_exe()?, temporary_directory(args)?).await?, other])
+        Ok([Self::copy(&args.flotilla, temporary_directory(args)?).await?, other])
     }
 
     async fn copy(original: &Path, directory: TempDir) -> Result<Self> {

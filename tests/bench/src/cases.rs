@@ -20,19 +20,6 @@ pub(crate) struct Goal {
     pub(crate) levels: [f64; 3],
 }
 
-impl Goal {
-    /// What the report calls the case: its name if `--cases` has that, otherwise its number.
-    pub(crate) fn label(&self, args: &Args) -> &'static str {
-        let is_named = args.cases.iter().any(|name| name == self.case);
-        if is_named { self.case } else { number(self.case) }
-    }
-}
-
-/// A case without a number has its name instead.
-fn number(case: &'static str) -> &'static str {
-    NUMBERS.iter().find(|(name, _)| *name == case).map_or(case, |(_, number)| number)
-}
-
 const fn goal(
     case: &'static str,
     title: &'static str,
@@ -69,17 +56,6 @@ const READ: Scenario = Etcd.under(Get, 64).with(Values(ValueTask::Get));
 const PAGES: Scenario = Etcd.under(Scan, 64).with(Values(ValueTask::List(Listing::Pages)));
 const KEYS_ONLY: Scenario = PAGES.with(Values(ValueTask::List(Listing::KeysOnly)));
 const COUNT_ONLY: Scenario = PAGES.with(Values(ValueTask::List(Listing::CountOnly)));
-
-/// The alias of a case, which scripts pass to `--cases` and find in the report.
-#[rustfmt::skip]
-const NUMBERS: [(&str, &str); 22] = [
-    ("put-stream", "g1"), ("put-unary", "g2"), ("put-latency", "g3"), ("put-p99", "g4"),
-    ("put-rocksdb", "g5"), ("put-storage", "g6"), ("get-stream", "g7"), ("get-unary", "g8"),
-    ("get-echo", "g9"), ("get-latency", "g10"), ("scan", "g11"), ("put-slow-disk", "g12"),
-    ("txn-put", "g13"), ("failover", "g14"), ("failover-many", "g14-many"), ("idle-cpu", "g15"),
-    ("idle-store-down", "g16"), ("many-regions", "g17"), ("many-regions-slow-disk", "g17-disk"),
-    ("idle-memory", "g18"), ("log-syncs", "g19"), ("cpu", "g20"),
-];
 
 /// Cases that run only if they are named.
 const LONG_CASES: [&str; 6] = ["large", "load", "aged", "values", "etcd-values", "etcd-api-large"];
@@ -302,8 +278,7 @@ pub(crate) fn select(args: &Args) -> Result<Vec<Vec<Goal>>> {
     let mut known: Vec<&str> = groups.concat().iter().map(|goal| goal.case).collect();
     known.push("aged");
     known.dedup();
-    let is_known = |name: &str| known.iter().any(|case| name == *case || name == number(case));
-    if let Some(name) = args.cases.iter().find(|name| !is_known(name)) {
+    if let Some(name) = args.cases.iter().find(|name| !known.contains(&name.as_str())) {
         return Err(Error::UnknownCase { name: name.clone(), known: known.join(" ") });
     }
     if args.against.is_some() {
@@ -311,12 +286,11 @@ pub(crate) fn select(args: &Args) -> Result<Vec<Vec<Goal>>> {
     }
     let is_selected = |goal: &Goal| {
         let whole = if goal.flotilla.ages() { "aged" } else { goal.case };
-        let label = goal.label(args);
-        let is_named = args.cases.iter().any(|name| name == label || name == whole);
+        let is_named = args.cases.iter().any(|name| name == goal.case || name == whole);
         let is_default = args.cases.is_empty() && !LONG_CASES.contains(&whole);
         let excluded_by = excluding_flag(goal, args);
         if let Some(flag) = excluded_by.filter(|_| is_named) {
-            note(&format!("left out because of {flag}: {label} ({})", goal.title));
+            note(&format!("left out because of {flag}: {} ({})", goal.case, goal.title));
         }
         (is_named || is_default) && excluded_by.is_none()
     };
@@ -338,15 +312,11 @@ fn check_pairable(case: &str) -> Result {
 
 fn excluding_flag(goal: &Goal, args: &Args) -> Option<&'static str> {
     let scenario = goal.flotilla;
-    let needs_own_cluster =
-        !matches!(scenario.system, Stream | Unary | Plain) || goal.metric == Cpu;
     let is_basic = matches!(scenario.system, Stream | Unary | Plain | SlowDisk | Tls);
     // The references of the gateways are those of the basic cases.
     let has_own_reference = !matches!(scenario.system, Gateways(_))
         && matches!(scenario.procedure, LeaderKill | LongRun | Aging(_));
-    if args.cluster.is_some() && needs_own_cluster {
-        Some("--cluster")
-    } else if args.reference_only && !is_basic && !has_own_reference {
+    if args.reference_only && !is_basic && !has_own_reference {
         Some("--reference-only")
     } else {
         (scenario.system.regions() > Some(args.max_regions)).then_some("--max-regions")

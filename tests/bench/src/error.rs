@@ -6,12 +6,14 @@ pub(crate) type Result<T = ()> = std::result::Result<T, Error>;
 
 /// Why a request or the whole benchmark failed.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub(crate) enum Error {
     #[error("unknown case {name:?}; the cases are {known}")]
     UnknownCase { name: String, known: String },
     /// The flags ask for something that cannot be measured.
     #[error("{0}")]
     Usage(String),
+    #[error("missed goals: {}", .0.join(", "))]
+    Missed(Vec<String>),
     #[error("interrupted")]
     Interrupted,
     #[error("{0}")]

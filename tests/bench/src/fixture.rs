@@ -1,16 +1,15 @@
 //! Gives each scenario its servers, its data and its drivers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::env;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{ScanOptions, Security, Settings, WriteMode};
+use client::{Settings, WriteMode};
 use tempfile::TempDir;
 
 use crate::args::Args;
-use crate::cluster::{CALL_TIMEOUT, Cluster, READY_TIMEOUT, retry};
+use crate::cluster::{CALL_TIMEOUT, READY_TIMEOUT, retry};
 use crate::driver::etcd::{self, Etcd};
 use crate::driver::flotilla::Transactions;
 use crate::driver::unary::Unary;
@@ -32,15 +31,10 @@ const LARGE_VALUE_LOADERS: usize = 256;
 
 pub(crate) struct Fixture<'a> {
     args: &'a Args,
-    /// The cluster of `--cluster`.
-    given: Option<Cluster>,
-    /// The prefix of keys that stay in one region. With `--cluster` it is unique, so that no other
-    /// data have it.
-    prefix: String,
     /// Whether an etcd binary was found; `None` until a scenario needs one.
     has_etcd: Option<bool>,
-    /// The binary that runs new clusters, if it is not the running one.
-    build: Option<PathBuf>,
+    /// The binary that runs new clusters.
+    build: PathBuf,
     /// The running servers, by [`System::host`].
     servers: BTreeMap<System, Server>,
     /// Holds the directories of the servers, and is deleted last. If the start of a playground is
@@ -49,25 +43,10 @@ pub(crate) struct Fixture<'a> {
 }
 
 impl<'a> Fixture<'a> {
-    pub(crate) async fn connect(args: &'a Args, security: Security) -> Result<Self> {
-        let mut given = None;
-        let mut prefix = "bench-".to_owned();
-        if let Some(scheduler) = &args.cluster {
-            let cluster = Cluster::connect(scheduler, security).await?;
-            prefix = format!("bench-{:x}-", cluster.client.timestamp().await?);
-            note(&format!("writing keys with the prefix {prefix}; they are deleted at the end"));
-            given = Some(cluster);
-        }
+    pub(crate) fn new(args: &'a Args) -> Self {
         let has_etcd = args.no_etcd.then_some(false);
-        Ok(Self {
-            args,
-            given,
-            prefix,
-            has_etcd,
-            build: None,
-            servers: BTreeMap::new(),
-            directory: None,
-        })
+        let build = args.flotilla.clone();
+        Self { args, has_etcd, build, servers: BTreeMap::new(), directory: None }
     }
 
     /// Starts and loads the shared servers. Returns the scenarios that can be measured.
@@ -102,13 +81,8 @@ impl<'a> Fixture<'a> {
         let keys = self.keys(scenario);
         let is_new = !self.servers.contains_key(&host);
         if is_new {
-            let server = match self.given.clone().filter(|_| host == System::Stream) {
-                Some(cluster) => Server::new(Access::Cluster(cluster), Vec::new()),
-                None => {
-                    let flotilla = self.build.clone().map_or_else(env::current_exe, Ok)?;
-                    Server::start(host, &flotilla, &self.directory()?, self.args).await?
-                }
-            };
+            let directory = self.directory()?;
+            let server = Server::start(host, &self.build, &directory, self.args).await?;
             self.servers.insert(host, server);
         }
         let versions = versions_to_load(scenario);
@@ -142,7 +116,7 @@ impl<'a> Fixture<'a> {
 
     fn keys(&self, scenario: Scenario) -> Keys {
         let named = |name: &str, count| Keys {
-            prefix: Some(self.prefix.clone() + name),
+            prefix: Some(format!("bench-{name}")),
             ..Keys::spread(count)
         };
         let large = |bytes: f64| Keys {
@@ -174,8 +148,9 @@ impl<'a> Fixture<'a> {
     async fn drivers(&self, scenario: Scenario) -> Result<Drivers> {
         let server = &self.servers[&scenario.system.host()];
         let cluster = match &server.access {
-            _ if scenario.system.gateways().is_some() => {
-                let addresses = server.gateways();
+            _ if let Some(count) = scenario.system.gateways() => {
+                let mut addresses = server.gateways();
+                addresses.truncate(count);
                 if scenario.kills() {
                     return Ok(vec![Arc::new(Etcd::new(&addresses, 0, FAILOVER_TIMEOUT)?)]);
                 }
@@ -248,7 +223,7 @@ impl<'a> Fixture<'a> {
         scenario: Scenario,
         round: u32,
     ) -> Result<Measurement> {
-        self.build = Some(binary.to_owned());
+        self.build = binary.to_owned();
         if !scenario.needs_own_servers() {
             self.prepare(scenario).await?;
         }
@@ -260,16 +235,6 @@ impl<'a> Fixture<'a> {
     pub(crate) async fn stop_servers(&mut self) {
         while let Some((_, server)) = self.servers.pop_first() {
             server.stop().await;
-        }
-    }
-
-    /// Deletes what was written to the cluster of `--cluster`.
-    pub(crate) async fn delete_keys(&self) {
-        let Some(cluster) = &self.given else { return };
-        let ScanOptions { start, end, .. } = ScanOptions::prefix(self.prefix.clone());
-        let client = cluster.client.with_write_mode(WriteMode::ExactlyOnce);
-        if let Err(error) = client.delete_range(start, end).await {
-            note(&format!("warning: keys with the prefix {} may be left: {error}", self.prefix));
         }
     }
 }

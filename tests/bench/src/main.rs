@@ -1,4 +1,4 @@
-//! `flotilla bench`: measures Flotilla beside etcd, gRPC alone and RocksDB alone.
+//! `make bench`: measures Flotilla beside etcd, gRPC alone and RocksDB alone.
 //!
 //! A [`scenario`] is one system under one load. A *goal* compares a figure of two scenarios;
 //! [`cases`] is the table of all goals. A *round* measures each scenario of a group of goals once:
@@ -40,57 +40,59 @@ mod watches;
 mod workload;
 mod written;
 
-use std::time::Duration;
+use std::io::Write as _;
+use std::process::ExitCode;
 
-use client::Security;
-use futures::future::LocalBoxFuture;
+use clap::Parser as _;
+use tokio::signal::unix::{SignalKind, signal};
 
-pub use args::Args;
+use args::Args;
 use cases::Goal;
-pub use error::Error;
-use error::{Result, note};
+use error::{Error, Result, note};
 use fixture::Fixture;
-pub use report::Report;
-use report::Round;
+use report::{Report, Round};
 use scenario::Scenario;
 
-/// Time for the requests of an interrupted run to end, before their keys are deleted.
-const DRAIN_TIME: Duration = Duration::from_secs(1);
+/// RocksDB alone and the echo are compared with servers that have this allocator.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Runs the selected cases, unless `interrupt` resolves first. `security` is for `--cluster`.
-///
-/// The current executable must be `flotilla`. The runtime should have one thread, because the
-/// clients compete with the servers for processor time.
-///
-/// The boxes keep the clients' code in this crate: that of the caller is optimized less.
-pub fn run<'a>(
-    args: &'a Args,
-    security: Security,
-    interrupt: LocalBoxFuture<'a, ()>,
-) -> LocalBoxFuture<'a, Result<Report>> {
-    Box::pin(async move {
-        let groups = cases::select(args)?;
-        let mut fixture = Fixture::connect(args, security).await?;
-        let report = tokio::select! {
-            // The first poll installs the signal handlers, before any file is created.
-            biased;
-            () = interrupt => {
-                tokio::time::sleep(DRAIN_TIME).await;
-                Err(Error::Interrupted)
-            }
-            report = Box::pin(measure(args, &groups, &mut fixture)) => report,
-        };
-        fixture.stop_servers().await;
-        fixture.delete_keys().await;
-        report
+/// The runtime has one thread, because the clients compete with the servers for processor time.
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
+    let Err(error) = Box::pin(run(&Args::parse())).await else { return ExitCode::SUCCESS };
+    note(&format!("error: {error}"));
+    ExitCode::from(match error {
+        Error::UnknownCase { .. } | Error::Usage(_) => 2,
+        Error::Missed(_) => 7,
+        Error::Interrupted => 130,
+        _ => 1,
     })
+}
+
+/// Runs the selected cases, and prints the report. After a signal it only stops its servers.
+async fn run(args: &Args) -> Result {
+    if let Some(address) = args.serve_echo {
+        return echo::serve(address).await;
+    }
+    let groups = cases::select(args)?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut fixture = Fixture::new(args);
+    let report = tokio::select! {
+        _ = interrupt.recv() => Err(Error::Interrupted),
+        _ = terminate.recv() => Err(Error::Interrupted),
+        report = Box::pin(measure(args, &groups, &mut fixture)) => report,
+    };
+    fixture.stop_servers().await;
+    let report = report?;
+    let text = if args.json { format!("{}\n", report.json()) } else { report.to_string() };
+    write!(std::io::stdout(), "{text}")?;
+    if report.missed.is_empty() { Ok(()) } else { Err(Error::Missed(report.missed)) }
 }
 
 async fn measure(args: &Args, groups: &[Vec<Goal>], fixture: &mut Fixture<'_>) -> Result<Report> {
     let mut report = Report::new(args);
-    if let Some(address) = args.serve_echo {
-        return echo::serve(address).await.map(|()| report);
-    }
     if let Some(other) = &args.against {
         report.paired = Some(paired::measure(other, args, &groups.concat(), fixture).await?);
         return Ok(report);

@@ -26,7 +26,7 @@ type Pair = [Measurement; 2];
 
 /// A scenario and the figures that are compared. Each figure is a row of the report.
 struct Comparison {
-    /// The labels of the cases that share the scenario.
+    /// The cases that share the scenario.
     cases: Vec<&'static str>,
     scenario: Scenario,
     metrics: Vec<Metric>,
@@ -82,7 +82,7 @@ fn comparisons(goals: &[Goal], args: &Args) -> Vec<Comparison> {
             continue;
         }
         let sharing = || goals.iter().filter(|goal| goal.flotilla == scenario);
-        let mut cases: Vec<_> = sharing().map(|goal| goal.label(args)).collect();
+        let mut cases: Vec<_> = sharing().map(|goal| goal.case).collect();
         cases.dedup();
         let mut metrics: Vec<_> = sharing().map(|goal| goal.metric).collect();
         if matches!(scenario.procedure, Procedure::Steady | Procedure::VersionLife(_)) {
@@ -224,7 +224,7 @@ mod tests {
 
     /// The cells from the medians to the notes.
     fn cells(metric: Metric, pairs: &[Pair]) -> Result<String> {
-        Ok(selected("--cases=g1")?[0].row(metric, pairs)[3..].join("|"))
+        Ok(selected("--cases=put-stream")?[0].row(metric, pairs)[3..].join("|"))
     }
 
     #[test]
@@ -235,22 +235,26 @@ mod tests {
     #[test]
     fn cases_with_the_same_load_share_their_runs() {
         use Metric::{Gap, P50, P99, Rate, ServerCpu, Switches, Syncs};
-        let found = selected("--cases=g1,g3,g5,log-syncs,failover").unwrap();
+        let found =
+            selected("--cases=put-stream,put-latency,put-rocksdb,log-syncs,failover").unwrap();
         let found: Vec<_> = found.into_iter().map(|one| (one.cases, one.metrics)).collect();
         let expected = [
-            (vec!["g1", "g5", "log-syncs"], vec![Rate, ServerCpu, Switches, Syncs]),
-            (vec!["g3"], vec![Rate, P50, ServerCpu, Switches]),
+            (
+                vec!["put-stream", "put-rocksdb", "log-syncs"],
+                vec![Rate, ServerCpu, Switches, Syncs],
+            ),
+            (vec!["put-latency"], vec![Rate, P50, ServerCpu, Switches]),
             (vec!["failover"], vec![Gap]),
         ];
         assert_eq!(found, expected);
-        let verbose = &selected("--cases=g7 --verbose").unwrap()[0];
+        let verbose = &selected("--cases=get-stream --verbose").unwrap()[0];
         assert_eq!(verbose.metrics, [Rate, P50, P99, ServerCpu, Switches]);
     }
 
     #[test]
     fn cases_without_a_meaningful_ratio_are_refused() {
         for case in ["large", "aged", "aged-hot-txn"] {
-            let error = selected(&format!("--cases=g1,{case}")).err().unwrap();
+            let error = selected(&format!("--cases=put-stream,{case}")).err().unwrap();
             assert!(matches!(error, Error::Usage(text) if text.contains(case)), "{case}");
         }
         assert!(selected("").is_ok() && selected("--cases=load").is_ok());
@@ -258,14 +262,17 @@ mod tests {
 
     #[test]
     fn flags_that_do_not_apply_are_refused() {
-        let flags = "--cluster=a:1 --etcd=e --reference-only --check --rounds=2 --kills=2 \
+        use clap::error::ErrorKind::{ArgumentConflict, MissingRequiredArgument, ValueValidation};
+        let refusal = |flags: &str| parse(flags).unwrap_err().kind();
+        let flags = "--etcd=e --reference-only --check --rounds=2 --kills=2 \
             --large-seconds=1 --aged-scale=1 --aged-timeout=1";
         for flag in flags.split(' ') {
             assert!(parse(flag).is_ok(), "{flag}");
-            assert!(parse(&format!("--against=old {flag}")).is_err(), "{flag}");
-            assert!(parse(&format!("--pairs=2 {flag}")).is_err(), "{flag}");
+            assert_eq!(refusal(&format!("--against=old {flag}")), ArgumentConflict, "{flag}");
+            assert_eq!(refusal(&format!("--pairs=2 {flag}")), ArgumentConflict, "{flag}");
         }
-        assert!(parse("--pairs=2").is_err() && parse("--against=old --pairs=1").is_err());
+        assert_eq!(refusal("--pairs=2"), MissingRequiredArgument);
+        assert_eq!(refusal("--against=old --pairs=1"), ValueValidation);
         assert!(parse("--against=old --pairs=2 --no-etcd").is_ok());
     }
 

@@ -127,10 +127,7 @@ impl Run<'_> {
         let successes = totals.successes;
         let switches = TaskSwitches::read(&self.server.pids()).since(&switches_before);
         figures.insert(Metric::Switches, switches / successes as f64);
-        // The processes of a given cluster would count as other programs.
-        if self.args.cluster.is_none() {
-            figures.insert(Metric::OtherCores, others);
-        }
+        figures.insert(Metric::OtherCores, others);
         if servers > 0.0 && rate > 0.0 {
             figures.insert(Metric::Cpu, (servers + clients) * 1e6 / rate);
             figures.insert(Metric::ServerCpu, servers * 1e6 / rate);

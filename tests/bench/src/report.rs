@@ -27,10 +27,10 @@ const AGED_COLUMNS: &str = "case,system,written MiB / s,rows/s: first / last / s
 pub(crate) type Round = BTreeMap<Scenario, Measurement>;
 
 /// The results of a run. `Display` prints them.
-pub struct Report {
+pub(crate) struct Report {
     /// With `--check`: the goals without a figure for Flotilla, and those that miss their minimum
     /// by more than the tolerance.
-    pub missed: Vec<String>,
+    pub(crate) missed: Vec<String>,
     /// With `--against`: what is printed instead of the other tables.
     pub(crate) paired: Option<Paired>,
     args: Args,
@@ -51,8 +51,7 @@ pub(crate) struct Paired {
 impl Report {
     pub(crate) fn new(args: &Args) -> Self {
         let scenarios = table("system,load,clients,rate/s,p50 µs,p99 µs,CPU µs,other,failures");
-        let mut goals =
-            table("case,goal,ours,reference,ratio,range,must,target,stretch,reached,,name");
+        let mut goals = table("case,goal,ours,reference,ratio,range,must,target,stretch,reached,");
         for column in goals.column_iter_mut().skip(2).take(4) {
             column.set_cell_alignment(CellAlignment::Right);
         }
@@ -93,11 +92,10 @@ impl Report {
             if self.args.reference_only && goal.flotilla.procedure == Procedure::Steady {
                 continue;
             }
-            let label = goal.label(&self.args);
-            let row = goal_row(label, goal, rounds);
+            let row = goal_row(goal, rounds);
             let has_no_figure = figures(rounds, Some(goal.flotilla), goal.metric).is_empty();
             if self.args.check && (has_no_figure || row.iter().any(|cell| cell == FAILS)) {
-                self.missed.push(format!("{label} ({})", goal.title));
+                self.missed.push(format!("{} ({})", goal.case, goal.title));
             }
             self.goals_json.push(goal_json(&self.goals, &Row::from(&row), goal, rounds));
             self.goals.add_row(row);
@@ -105,7 +103,7 @@ impl Report {
     }
 
     /// The tables as lists of objects.
-    pub fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         if let Some(Paired { this, other, results }) = &self.paired {
             return json!({ "this": this, "other": other, "comparisons": table_json(results) });
         }
@@ -186,7 +184,7 @@ fn quiet_rounds(goal: &Goal, rounds: &[Round]) -> Vec<Round> {
     rounds.iter().filter(both_quiet).cloned().collect()
 }
 
-pub(crate) fn goal_row(label: &str, goal: &Goal, rounds: &[Round]) -> Vec<String> {
+pub(crate) fn goal_row(goal: &Goal, rounds: &[Round]) -> Vec<String> {
     let sides = [Some(goal.flotilla), goal.reference];
     let quiet = quiet_rounds(goal, rounds);
     let counted = if quiet.is_empty() { rounds } else { &quiet };
@@ -209,12 +207,11 @@ pub(crate) fn goal_row(label: &str, goal: &Goal, rounds: &[Round]) -> Vec<String
     let notes = [detail(goal, counted), caveat, stall].into_iter().flatten().chain(failed);
     let notes: Vec<String> = notes.collect();
 
-    let mut row = vec![label.to_owned(), goal.title.to_owned()];
+    let mut row = vec![goal.case.to_owned(), goal.title.to_owned()];
     row.extend(sides.map(|side| median_text(counted, side, goal.metric)));
     row.extend([middle.map(short), range].map(Option::unwrap_or_default));
     row.extend(goal.levels.map(|level| format!("{sign} {level}")));
     row.extend([middle.map_or("–", |middle| verdict(goal, middle)).to_owned(), notes.join("; ")]);
-    row.push(goal.case.to_owned());
     row
 }
 

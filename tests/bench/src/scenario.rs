@@ -13,7 +13,7 @@ use crate::workload::Op;
 /// How long both systems keep overwritten versions under [`Procedure::Aging`].
 pub(crate) const VERSION_LIFE: Duration = Duration::from_secs(2);
 
-/// Servers, and how clients talk to them. Unless noted: three stores and the client library.
+/// Servers, and how clients talk to them. Unless noted: three nodes and the client library.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum System {
     Stream,
@@ -36,7 +36,7 @@ pub(crate) enum System {
     SlowDiskRegions(u64),
     /// This number of regions, with the heartbeat interval and election timeout of etcd.
     Failover(u64),
-    /// 100 regions on four stores.
+    /// 100 regions on four nodes.
     FourStores,
     /// Optimistic transactions on 16 regions; a commit within one region has a single phase.
     OnePhase,

@@ -69,7 +69,7 @@ pub(crate) struct Server {
 
 #[derive(Deserialize)]
 struct ReadyFile {
-    endpoints: [String; 1],
+    endpoints: Vec<String>,
     certificates: Option<PathBuf>,
     processes: Vec<Member>,
 }
@@ -82,6 +82,11 @@ struct Member {
 }
 
 impl Member {
+    /// Whether the process has this role, by itself or as a node.
+    fn runs(&self, role: &str) -> bool {
+        self.name.starts_with(role) || self.name.starts_with("node")
+    }
+
     fn pid(&self) -> Option<Pid> {
         self.pid.parse().ok().map(Pid::from_raw)
     }
@@ -112,7 +117,7 @@ impl Server {
                 let etcd = find_etcd(args)?;
                 start_etcd(system, || command(&etcd), path).await?
             }
-            System::EchoStream => start_echo().await?,
+            System::EchoStream => start_echo(flotilla).await?,
             _ if system.is_rocksdb() => open_storage(system, args, path)?,
             _ => start_playground(command(flotilla), &playground_flags(system, args), path).await?,
         };
@@ -132,12 +137,12 @@ impl Server {
         children.map(|id| Pid::from_raw(id.cast_signed())).chain(members).collect()
     }
 
-    /// The processes that store the data: the stores, or the members of etcd.
+    /// The processes that store the data: the nodes, the stores, or the members of etcd.
     pub(crate) fn replica_pids(&self) -> Vec<Pid> {
         if matches!(self.access, Access::Etcd(_)) {
             return self.pids();
         }
-        let stores = self.members.iter().filter(|member| member.name.starts_with("store"));
+        let stores = self.members.iter().filter(|member| member.runs("store"));
         stores.filter_map(Member::pid).collect()
     }
 
@@ -169,7 +174,7 @@ impl Server {
 
     /// The addresses of the processes that serve etcd's API from a playground.
     pub(crate) fn gateways(&self) -> Vec<String> {
-        let gateways = self.members.iter().filter(|member| member.name.starts_with("etcd"));
+        let gateways = self.members.iter().filter(|member| member.runs("etcd"));
         gateways.map(|member| member.address.clone()).collect()
     }
 
@@ -235,24 +240,30 @@ fn free_addresses(count: usize) -> Result<Vec<String>> {
 
 fn playground_flags(system: System, args: &Args) -> Vec<String> {
     let set = |name: &str, value: usize| format!("--store-setting={name}={value}");
-    match system {
+    let mut flags = match system {
         System::Tls => vec!["--tls".to_owned()],
         System::Gateways(count) => vec![format!("--etcd={count}")],
         System::GatewayLarge => vec!["--etcd=1".to_owned()],
-        System::FourStores => vec!["--stores=4".to_owned()],
         System::SlowDisk | System::SlowDiskRegions(_) => vec![set("log_sync_delay_ms", 2)],
         System::Failover(_) => {
             vec![set("tick_ms", 50), set("heartbeat_ticks", 2), set("election_ticks", 20)]
         }
         System::Flotilla => vec![set("memory_budget_bytes", args.memory_bytes())],
         // The file that reserves disk space holds no data.
-        System::OneStore => vec![
-            "--stores=1".to_owned(),
-            set("memory_budget_bytes", args.memory_bytes()),
-            set("reserve_disk_bytes", 0),
-        ],
+        System::OneStore => {
+            vec![set("memory_budget_bytes", args.memory_bytes()), set("reserve_disk_bytes", 0)]
+        }
         _ => Vec::new(),
-    }
+    };
+    let count = match system {
+        System::OneStore => 1,
+        System::FourStores => 4,
+        _ => 3,
+    };
+    // These systems compare the memory of a process with the budget of a store.
+    let is_separate = args.separate || matches!(system, System::Flotilla | System::OneStore);
+    flags.push(format!("--{}={count}", if is_separate { "stores" } else { "nodes" }));
+    flags
 }
 
 async fn start_playground(
@@ -271,7 +282,7 @@ async fn start_playground(
         ready = retry(READY_TIMEOUT, read) => ready.ok(),
         _ = child.wait() => None,
     };
-    let Some(ReadyFile { endpoints: [scheduler], certificates, processes }) = ready else {
+    let Some(ReadyFile { endpoints, certificates, processes }) = ready else {
         return Err(failed(format!("a playground did not start:\n{}", fs::read_to_string(log)?)));
     };
     let admin = certificates.map(|dir| {
@@ -279,15 +290,16 @@ async fn start_playground(
     });
     let security = Security::load(admin.unwrap_or_default()).map_err(failed)?;
     let cluster =
-        retry(READY_TIMEOUT, async || Cluster::connect(&scheduler, security.clone()).await);
+        retry(READY_TIMEOUT, async || Cluster::connect(&endpoints[0], security.clone()).await);
     Ok(Server { members: processes, ..Server::new(Access::Cluster(cluster.await?), vec![child]) })
 }
 
 /// The echo is a process with its own runtime, like a store.
-async fn start_echo() -> Result<Server> {
+async fn start_echo(flotilla: &Path) -> Result<Server> {
     let address = free_addresses(1)?.remove(0);
     let mut command = Command::new(env::current_exe()?);
-    let child = spawn(command.args(["bench", "--serve-echo", &address]).stderr(Stdio::null()))?;
+    command.arg("--flotilla").arg(flotilla).args(["--serve-echo", &address]);
+    let child = spawn(command.stderr(Stdio::null()))?;
     let connect = async || Cluster::connect(&address, Security::default()).await;
     Ok(Server::new(Access::Cluster(retry(READY_TIMEOUT, connect).await?), vec![child]))
 }

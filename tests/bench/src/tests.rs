@@ -1,11 +1,11 @@
-//! Tests of the table, the arithmetic and the workload. Whole runs are among the process tests.
+//! Tests of the table, the arithmetic and the workload. Whole runs are in `tests/runs.rs`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use clap::{Args as _, FromArgMatches as _};
+use clap::Parser as _;
 use client::Pair;
 use client::core::backoff::Jitter;
 use nix::unistd::Pid;
@@ -20,8 +20,7 @@ use crate::workload::{Keys, Op, count};
 use crate::{Args, Report, server};
 
 pub(crate) fn parse(flags: &str) -> std::result::Result<Args, clap::Error> {
-    let command = Args::augment_args(clap::Command::new("bench").no_binary_name(true));
-    Args::from_arg_matches(&command.try_get_matches_from(flags.split_whitespace())?)
+    Args::try_parse_from(format!("bench-cases --flotilla=flotilla {flags}").split_whitespace())
 }
 
 pub(crate) fn args(flags: &str) -> Args {
@@ -43,48 +42,31 @@ fn rounds(goal: &Goal, rounds: &[[f64; 3]]) -> Vec<Round> {
 
 /// Returns the cells with the result, range, verdict and note of a case.
 fn result(case: &str, figures: &[[f64; 3]]) -> [String; 4] {
-    let row = goal_row("", &goal(case), &rounds(&goal(case), figures));
+    let row = goal_row(&goal(case), &rounds(&goal(case), figures));
     [4, 5, 9, 10].map(|column| row[column].clone())
 }
 
 #[test]
 fn flags_select_cases() {
     let selected = |flags| {
-        let args = args(flags);
-        let goals = cases::select(&args).unwrap().concat();
-        let mut names: Vec<_> = goals.iter().map(|goal| goal.label(&args)).collect();
+        let goals = cases::select(&args(flags)).unwrap().concat();
+        let mut names: Vec<_> = goals.iter().map(|goal| goal.case).collect();
         names.dedup();
         names.join(" ")
     };
-    let basic = "g1 g2 g3 g4 g5 g6 g7 g8 g9 g10 g11 put-plain get-plain g12 tls g19 g20";
-    let regions = "g14-many g17 g18 g15 g16 g17-disk moving transfer";
-    let transactions = "g13 txn-get txn-regions txn-counters txn-bank txn-scan txn-gc";
-    assert_eq!(selected(""), format!("{basic} g14 {regions} {transactions} watch etcd-api"));
-    assert_eq!(selected("--reference-only"), format!("{basic} g14"));
-    assert_eq!(
-        selected("--cluster=a:1"),
-        "g1 g2 g3 g4 g5 g6 g7 g8 g9 g10 g11 put-plain get-plain g19"
-    );
-    assert_eq!(selected("--cluster=a:1 --cases=g1,g14,txn-gc,load"), "g1");
-    assert_eq!(selected("--cases=load,large,g15 --max-regions=1000"), "large load");
+    let basic = "put-stream put-unary put-latency put-p99 put-rocksdb put-storage get-stream \
+        get-unary get-echo get-latency scan put-plain get-plain put-slow-disk tls log-syncs cpu";
+    let regions = "failover-many many-regions idle-memory idle-cpu idle-store-down \
+        many-regions-slow-disk moving transfer";
+    let transactions = "txn-put txn-get txn-regions txn-counters txn-bank txn-scan txn-gc";
+    assert_eq!(selected(""), format!("{basic} failover {regions} {transactions} watch etcd-api"));
+    assert_eq!(selected("--reference-only"), format!("{basic} failover"));
+    assert_eq!(selected("--cases=load,large,idle-cpu --max-regions=1000"), "large load");
     assert_eq!(selected("--cases=aged-hot,aged-queue-txn"), "aged-queue-txn aged-hot");
     assert_eq!(selected("--cases=aged").matches("aged-").count(), 10);
-    assert_eq!(selected("--cases=failover,g7,put-stream,g1"), "put-stream g7 failover");
-    assert!(cases::select(&args("--cases=g99")).is_err());
-}
-
-#[test]
-fn a_row_begins_with_the_case_as_it_was_selected_and_ends_with_its_name() {
-    for (flags, label) in [("", "g19"), ("--cases=g19", "g19"), ("--cases=log-syncs", "log-syncs")]
-    {
-        let mut report = Report::new(&args(flags));
-        report.add(&[goal("log-syncs")], &[Round::new()]);
-        let text = report.to_string().replace(' ', "");
-        assert!(
-            text.contains(&format!("\n|{label}|")) && text.ends_with("|log-syncs|\n"),
-            "{text}"
-        );
-    }
+    assert_eq!(selected("--cases=failover,scan,cpu,scan"), "scan cpu failover");
+    let unknown = cases::select(&args("--cases=scan,put"));
+    assert!(matches!(unknown, Err(Error::UnknownCase { name, .. }) if name == "put"));
 }
 
 #[test]
@@ -199,7 +181,7 @@ async fn a_stall_at_the_end_of_the_window_is_reported() {
     let (figures, _) = load.stop_with_figures().await.unwrap();
     assert!(figures[&Metric::P99] >= 500_000.0, "{figures:?}");
     let round = Round::from([(goal("put-p99").flotilla, Measurement::of(figures))]);
-    assert!(goal_row("", &goal("put-p99"), &[round])[10].contains("no response for"));
+    assert!(goal_row(&goal("put-p99"), &[round])[10].contains("no response for"));
 }
 
 #[tokio::test]
@@ -231,9 +213,11 @@ async fn reads_fail_until_every_key_is_loaded() {
         let directory = tempfile::tempdir().unwrap();
         let storage = Storage::open(directory.path(), 16 << 20).unwrap();
         let mut rng = Jitter::new(1);
-        assert!(Op::Get.run(&storage, &keys, &mut rng).await.is_err());
+        let read = Op::Get.run(&storage, &keys, &mut rng).await;
+        assert!(matches!(read, Err(Error::WrongData(what)) if what == "a key is missing"));
         keys.fill(&storage, 0..99, 2).await.unwrap();
-        assert!(Op::Scan.run(&storage, &keys, &mut rng).await.is_err());
+        let read = Op::Scan.run(&storage, &keys, &mut rng).await;
+        assert!(matches!(read, Err(Error::WrongData(what)) if what.ends_with("rows, not 100")));
         keys.fill(&storage, 99..keys.count, 2).await.unwrap();
         assert_eq!(storage.scan("0".into(), "z".into()).await.unwrap(), 1_234);
         for op in [Op::Get, Op::Scan].repeat(100) {
