@@ -12,6 +12,8 @@ use std::path::Path;
 use nix::sys::stat::{Mode, umask};
 use slog::{Logger, warn};
 
+use crate::error::Error;
+
 const GROUP_AND_OTHERS: u32 = 0o077;
 const STICKY: u32 = 0o1000;
 /// The directories with users' data in a data directory, up to the first `-` or `.` of their names.
@@ -21,8 +23,18 @@ const EXPECTED: [&str; 3] = ["certs", "certificates", "lost+found"];
 
 /// Closes the directory of a server, and makes every file private that this process creates later.
 pub fn close_for_server(dir: &Path, log: &Logger) {
-    umask(Mode::S_IRWXG | Mode::S_IRWXO);
+    close_new_files();
     close(dir, |problem| warn!(log, "{problem}"));
+}
+
+/// Creates the directory of a server that writes files before it has a log. Those are private too.
+pub(crate) fn create(dir: &Path) -> Result<(), Error> {
+    close_new_files();
+    fs::create_dir_all(dir).map_err(Error::file(dir))
+}
+
+fn close_new_files() {
+    umask(Mode::S_IRWXG | Mode::S_IRWXO);
 }
 
 /// Closes a directory, if it exists. What cannot be closed is reported and still used, because

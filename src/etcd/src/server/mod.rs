@@ -115,7 +115,7 @@ async fn run(
     let Budget { pool_bytes, limits } = Budget::divide(config.memory_budget_bytes);
     let limits = config.with_request_limits(limits);
     let memory = MemoryLimits::new(pool_bytes, config.message_bytes_max());
-    let mut ports = Ports::open(port, &config, memory, &log).await?;
+    let mut ports = Ports::open(port, &config, memory, &log)?;
 
     // Until the cluster is reached, the ports answer only probes and scrapes of a node's metrics.
     let as_client = security_as_client(&config, ports.main_kind);

@@ -57,7 +57,7 @@ pub(super) struct Ports {
 }
 
 impl Ports {
-    pub(super) async fn open(
+    pub(super) fn open(
         main: Port,
         config: &Config,
         memory: MemoryLimits,

@@ -1,7 +1,6 @@
 //! Finds what etcd has left in the data directory.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use etcd::snapshot::{EtcdDirectory, LOG_PATH, RecordedMember, describe_v2_keys};
@@ -127,11 +126,6 @@ fn check_no_log(flags: &Flags, dir: &Path, log_dir: &Path) -> Result<(), String>
 /// Returns the data directory of the member `name`.
 pub(super) fn find(flags: &Flags, name: &str) -> Result<PathBuf, String> {
     Ok(flags.text("data-dir")?.map_or_else(|| format!("{name}.etcd").into(), PathBuf::from))
-}
-
-/// Creates the directory, which only its owner may read, as in etcd.
-pub(super) fn create(dir: &Path) -> Result<(), Error> {
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::file(dir))
 }
 
 #[cfg(test)]

@@ -41,6 +41,7 @@ use self::tls::AutomaticCertificate;
 use self::translation::Translation;
 use crate::error::Error;
 use crate::node::{self, member_dir};
+use crate::private_dir;
 
 /// What a node that stands in for etcd needs beside its settings.
 pub struct StandIn {
@@ -118,7 +119,7 @@ impl StandIn {
 
     /// Creates the files that the settings name, so it comes before their validation.
     pub fn prepare(&mut self) -> Result<(), Error> {
-        data_dir::create(&self.data_dir)?;
+        private_dir::create(&self.data_dir)?;
         self.warnings.extend(self.certificate.issue()?);
         Ok(())
     }
