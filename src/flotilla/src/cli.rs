@@ -169,6 +169,7 @@ fn write_pages(command: &Command, dir: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use clap::error::ErrorKind;
 
     use super::*;
     use crate::options::OutputFormat;
@@ -195,7 +196,11 @@ mod tests {
             &["playground", "--data-dir", ""],
         ] {
             let parsed = Cli::try_parse_from([&["flotilla"][..], line].concat());
-            assert!(parsed.is_err(), "{line:?}");
+            let kind = parsed.unwrap_err().kind();
+            assert!(
+                matches!(kind, ErrorKind::InvalidValue | ErrorKind::ValueValidation),
+                "{line:?}"
+            );
         }
     }
 
@@ -217,13 +222,14 @@ mod tests {
         let has_verb = |words: &[&str]| match Cli::try_parse_from(words).map(|cli| cli.verb) {
             Ok(Some(Verb::Store(store))) => Ok(store.verb.is_some()),
             Ok(_) => panic!("{words:?}"),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error.kind()),
         };
         assert_eq!(has_verb(&["flotilla", "store", "--addr", "127.0.0.1:1"]), Ok(false));
         assert_eq!(has_verb(&["flotilla", "store"]), Ok(false));
         assert_eq!(has_verb(&["flotilla", "store", "ls", "-o", "json"]), Ok(true));
         assert_eq!(has_verb(&["flotilla", "store", "drain", "4", "--yes", "--wait=2m"]), Ok(true));
-        assert!(has_verb(&["flotilla", "store", "--addr", "127.0.0.1:1", "ls"]).is_err());
+        let both = has_verb(&["flotilla", "store", "--addr", "127.0.0.1:1", "ls"]);
+        assert_eq!(both, Err(ErrorKind::ArgumentConflict));
         let config = Cli::try_parse_from(["flotilla", "config", "get", "x"]).map(|cli| cli.verb);
         assert!(matches!(config, Ok(Some(Verb::Config(Config::Cluster(_))))));
     }

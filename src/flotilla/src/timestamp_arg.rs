@@ -96,8 +96,11 @@ mod tests {
         for typed in ["1797537798", "0", "1999-01-01T00:00:00Z"] {
             assert!(at(typed).is_err_and(|error| error.contains("2000")), "{typed}");
         }
-        for typed in ["", "yesterday", "ago", "5 ago ago", "2026-12-17", "-5m ago"] {
-            assert!(at(typed).is_err(), "{typed}");
+        for typed in ["", "yesterday", "2026-12-17"] {
+            assert!(at(typed).unwrap_err().starts_with("not a time"), "{typed}");
+        }
+        for age in ["", "5 ago", "-5m"] {
+            assert_eq!(at(&format!("{age} ago")), Err(crate::parse::duration(age).unwrap_err()));
         }
     }
 }

@@ -254,8 +254,8 @@ mod tests {
 
     #[test]
     fn unclosed_quotes_and_escapes_are_errors() {
-        assert!(split("get 'a").is_err());
-        assert!(split("get \"a").is_err());
-        assert!(split("get a\\").is_err());
+        assert_eq!(split("get 'a").unwrap_err(), "missing closing '");
+        assert_eq!(split("get \"a").unwrap_err(), "missing closing \"");
+        assert_eq!(split("get a\\").unwrap_err(), "'\\' at the end of the line");
     }
 }

@@ -90,6 +90,6 @@ mod tests {
         for rights in [reader(""), Rights::of(Role::Client), Rights::of(Role::Admin)] {
             assert!(grant(&text, "page", &rights).unwrap_err().contains("other rights"));
         }
-        assert!(grant(&text, "admin", &reader("")).is_err());
+        assert!(grant(&text, "admin", &reader("")).unwrap_err().contains("other rights"));
     }
 }

@@ -147,7 +147,8 @@ mod tests {
     #[test]
     fn what_cannot_be_divided_is_refused() {
         for typed in ["2", "0-of-4", "5-of-4", "1-of-0", "1-of-256", "a-of-b"] {
-            assert!(typed.parse::<Instance>().is_err(), "{typed}");
+            let refused = typed.parse::<Instance>().unwrap_err();
+            assert!(refused.starts_with("expected K-of-N"), "{typed}");
         }
         let used = tempfile::tempdir().unwrap();
         std::fs::create_dir(used.path().join("db")).unwrap();

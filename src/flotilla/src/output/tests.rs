@@ -98,7 +98,8 @@ fn json_fields_are_parsed() {
     }
     let bad = serde_json::json!({"key": 1, "value_b64": "?"});
     let Value::Object(bad) = bad else { panic!("an object") };
-    assert!(json_bytes(&bad, "key").is_err() && json_bytes(&bad, "value").is_err());
+    assert_eq!(json_bytes(&bad, "key").unwrap_err(), r#""key" is not a string"#);
+    assert!(json_bytes(&bad, "value").unwrap_err().starts_with(r#""value_b64": Invalid"#));
 }
 
 #[test]

@@ -146,7 +146,8 @@ mod tests {
         assert_eq!(detect("listen = \"a:1\"\nschedulers = []"), [ServerKind::Etcd]);
         assert_eq!(check(None, "tick_ms = 20"), Ok(()));
         assert_eq!(check(None, "initial_stores = 1"), Ok(()));
-        assert!(check(Some(ServerKind::Scheduler), "tick_ms = 20").is_err());
+        let foreign = check(Some(ServerKind::Scheduler), "tick_ms = 20").unwrap_err();
+        assert!(foreign.contains("unknown setting `tick_ms`"), "{foreign}");
         let misspelled = check(None, "tick_ms = 20\nheartbeat_tick = 2").unwrap_err();
         assert!(misspelled.contains("`heartbeat_ticks`"), "{misspelled}");
     }

@@ -488,7 +488,9 @@ mod tests {
     fn a_line_is_a_verb_with_options() {
         let line = Line::try_parse_from(["scan", "--prefix", "a", "-o", "json"]).unwrap();
         assert!(matches!(line.verb, ShellVerb::Data(DataVerb::Scan(_))));
-        assert!(Line::try_parse_from(["store"]).is_err(), "the shell does not run servers");
+        // The shell does not run servers.
+        let server = Line::try_parse_from(["store"]).unwrap_err().kind();
+        assert_eq!(server, clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand);
         let drain = Line::try_parse_from(["store", "drain", "4", "--yes"]).unwrap();
         assert!(matches!(drain.verb, ShellVerb::Store(_)));
         let quit = Line::try_parse_from(["quit"]).unwrap();

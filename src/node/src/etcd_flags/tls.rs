@@ -160,7 +160,11 @@ mod tests {
 
         // A directory in the place of the draft makes the write fail.
         fs::create_dir(&draft).unwrap();
-        assert!(automatic.issue().is_err());
+        let failed = automatic.issue().unwrap_err();
+        assert!(
+            matches!(&failed, Error::Io { context, .. } if context.contains(HOLDER)),
+            "{failed}"
+        );
         fs::remove_dir(&draft).unwrap();
         assert_eq!(automatic.issue().unwrap(), None);
         let first = fs::read(&path).unwrap();

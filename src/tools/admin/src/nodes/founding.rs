@@ -209,7 +209,8 @@ mod tests {
     fn peers_found_a_cluster_only_if_none_of_them_can_have_data() {
         use Listed::{Empty, Founding, Itself, Member, Older, Silent};
         assert_eq!(check_peers(&list(&[Itself, Empty, Founding, Older]), false), Ok(()));
-        assert!(check_peers(&list(&[Itself, Empty, Empty]), true).is_err());
+        let called = check_peers(&list(&[Itself, Empty, Empty]), true).unwrap_err();
+        assert!(called.starts_with("a cluster knows this address"), "{called}");
         let silent = check_peers(&list(&[Itself, Empty, Silent]), false).unwrap_err();
         assert!(silent.ends_with("start c too"), "{silent}");
         let member = check_peers(&list(&[Itself, Member, Silent]), false).unwrap_err();
