@@ -53,17 +53,20 @@ DATA ?= $(CURDIR)/target/playground$(if $(NODES),-nodes)
 
 ##@ Build and run
 
+# Lists the targets whose comment begins with two signs, and the names of the longer runs.
 .PHONY: help
-help: ## this list
-	@awk -F ':.*## ' '/^##@ / {printf "%s%s\n", gap, substr($$0, 5); gap = "\n"} /^[a-z0-9-]+:.*## / {printf "  %-22s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+help:
+	@awk -F ':.*## ' '/^##@ / {printf "%s%s\n", gap, substr($$0, 5); gap = "\n"} /^## / {printf "%18s%s\n", "", substr($$0, 4)} \
+		/^[a-z0-9-]+:.*## / {printf "  %-15s %s\n", $$1, $$2} /^release-check:/ {printf "%18s%s\n", "", "$(RELEASE_CHECKS)"}' \
+		$(MAKEFILE_LIST) | fmt -s -w 100
 
 .PHONY: deps
-deps: ## install or name what the build needs (compiler, libclang), and compile RocksDB
+deps: ## installs or names what the build needs, and compiles RocksDB
 	@scripts/deps
 	@$(BUILD_ROCKSDB)
 
 .PHONY: build
-build: deps ## the one binary, flotilla; OPTIMIZED=1 builds a faster one, which takes much longer
+build: deps ## the one binary, flotilla; OPTIMIZED=1 takes long, and builds a faster one
 	$(BUILD_FLOTILLA)
 	@echo "built $(FLOTILLA)"
 
@@ -73,11 +76,12 @@ install: build ## copies the binary to PREFIX=/usr/local
 	install -D -m 755 $(FLOTILLA) $(DESTDIR)$(PREFIX)/bin/flotilla
 
 .PHONY: package
-package: build ## a Debian package and an archive, in target/package; for a release, add OPTIMIZED=1
+package: build ## a Debian package and an archive, in target/package
 	FLOTILLA_BIN=$(FLOTILLA) scripts/package target/package
 
+# It also takes REGIONS=n and REGION_MAX_SIZE=1MiB.
 .PHONY: playground
-playground: build ## a real cluster of child processes: NODES=3, or STORES=3 SCHEDULERS=1; REGIONS=n REGION_MAX_SIZE=1MiB PORT=n DATA=dir
+playground: build ## a cluster of child processes: NODES=3, or STORES=3 SCHEDULERS=1; PORT=n DATA=dir
 	$(FLOTILLA) playground $(if $(NODES),--nodes $(NODES),--stores $(STORES) --schedulers $(SCHEDULERS)) --data-dir $(DATA) \
 		$(addprefix --port ,$(PORT)) $(addprefix --regions ,$(REGIONS)) $(addprefix --region-max-size ,$(REGION_MAX_SIZE))
 
@@ -93,7 +97,7 @@ test: planted-apply deps ## units, stages, real processes, simulator seeds and t
 	@TIMEFORMAT='make test took %0lR'; time $(MAKE) --no-print-directory main-tests
 
 .PHONY: verify
-verify: ## what must pass before a change lands: `lint`, `test`, and the other tests by folder without their long parts
+verify: ## all that must pass: `lint`, `test`, and the folders below without long parts
 	cargo fmt --all --check
 	$(MAKE) --no-print-directory test
 	$(MAKE) --no-print-directory remaining-tests
@@ -166,7 +170,7 @@ planted-compile: deps
 	tests/planted/run --compile-in $(CACHE)/planted
 
 .PHONY: lint
-lint: deps ## format, clippy for code and tests, rendered headers; Python, shell, Go, Java, JavaScript and C++
+lint: deps ## format, clippy and rustdoc; Python, shell, Go, Java, JavaScript and C++
 	cargo fmt --all --check
 	scripts/check-manifests
 	CACHE=$(CACHE) scripts/lint
@@ -195,70 +199,82 @@ CRATE_DIR = $(dir $(wildcard $(foreach parent,. proto src src/support src/tools 
 CRATE_TESTS = $(basename $(notdir $(subst /main.rs,,$(wildcard $(CRATE_DIR)tests/*.rs $(CRATE_DIR)tests/*/main.rs))))
 
 .PHONY: fix
-fix: deps ## format and apply the lints' suggestions
+fix: deps ## formats, and applies the lints' suggestions
 	cargo fmt --all
 	cargo clippy --release --workspace --all-targets --fix --allow-dirty
 	CACHE=$(CACHE) scripts/lint --fix
 
 .PHONY: golden
-golden: deps ## rewrite the golden scripts' expected output; review the diff
+golden: deps ## rewrites the golden scripts' expected output; review the diff
 	UPDATE_GOLDENFILES=1 $(CARGO_TEST) --test core --test engines
 
-.PHONY: release-data
-release-data: deps ## after a release: let its binary write the data directories that `test` opens from then on
-	CACHE=$(CACHE) tests/upgrade/run --write-data
-
-##@ Tests by folder: test-NAME runs tests/NAME
-
-.PHONY: test-stages test-sim test-processes test-fuzz
-test-stages: $(DEPS_IF_BUILT) ## all stages of the course, kept seeds, and the rules of style
-	$(STAGE_TEST) --test stages
+.PHONY: sim
 SEEDS ?= 50
-test-sim: $(DEPS_IF_BUILT) ## the deterministic simulator: SEED=n replays one seed (TRACE=1 shows it), SEEDS=n runs that many; SCENARIO=name|all
+sim: $(DEPS_IF_BUILT) ## the simulator: SEEDS=n runs that many, SEED=n TRACE=1 shows one; SCENARIO=name
 	cargo build --release $(STAGE_PACKAGES) --bin sim
 ifdef SEED
 	$(SIM) --seed $(SEED) $(if $(TRACE),--trace) $(if $(SCENARIO),--scenario $(SCENARIO))
 else
 	$(SIM) --seeds $(SEEDS) $(if $(SCENARIO),--scenario $(SCENARIO))
 endif
+
+.PHONY: planted
+planted: deps ## the tests must find every bug in tests/planted; BUG=Name tries one
+	tests/planted/run --build-in $(CACHE)/planted $(BUG)
+
+##@ Tests by folder: test-NAME runs tests/NAME
+
+.PHONY: test-stages test-processes test-fuzz
+test-stages: $(DEPS_IF_BUILT) ## all stages of the course, kept seeds, and the rules of style
+	$(STAGE_TEST) --test stages
 test-processes: deps ## the binary as real processes, killed, paused and restarted under load
 	$(CARGO_TEST) --test processes
 test-fuzz: deps ## parsers and services, with the kept inputs and some generated ones
 	$(CARGO_TEST) --test generated
 
 .PHONY: test-clients test-clients-rust test-clients-go test-clients-java test-clients-examples test-clients-juicefs test-clients-etcd
-test-clients: test-clients-rust go-and-java test-clients-examples test-clients-juicefs test-clients-etcd ## the next six
-test-clients-rust: build ## the published tikv-client crate against a playground
+test-clients: test-clients-rust go-and-java test-clients-examples test-clients-juicefs test-clients-etcd ## real clients; one of them: test-clients-rust|go|java|examples|juicefs|etcd
+# The published tikv-client crate against a playground.
+test-clients-rust: build
 	cd tests/clients/rust && $(TEST_ENV) $(PEER_CARGO) test
-test-clients-go: build ## programs on client-go: their calls, and a bank under splits and kills, with TLS
+# Programs on client-go: their calls, and a bank under splits and kills, with TLS.
+test-clients-go: build
 	$(TEST_ENV) tests/clients/run go
-test-clients-java: build ## the same on client-java
+# The same on client-java.
+test-clients-java: build
 	$(TEST_ENV) tests/clients/run java
-test-clients-examples: rust-examples ## the programs of docs/use/connect.md in Python, Go, Java and Rust, against a playground
+# The programs of docs/use/connect.md in Python, Go, Java and Rust, against a playground.
+test-clients-examples: rust-examples
 	$(RUST_EXAMPLES_ENV) $(TEST_ENV) tests/clients/examples/run
-test-clients-juicefs: build ## JuiceFS, which embeds client-go, mounted on a playground for three minutes
+# JuiceFS, which embeds client-go, mounted on a playground for three minutes.
+test-clients-juicefs: build
 	$(TEST_ENV) tests/clients/juicefs/run
-test-clients-etcd: build ## etcd's API: etcdctl, etcd's Go client, Kubernetes' storage tests, and its API server under kills
+# etcd's API: etcdctl, etcd's Go client, Kubernetes' storage tests, and its API server under kills.
+test-clients-etcd: build
 	$(TEST_ENV) tests/clients/etcd/run $(SCOPE)
 
 .PHONY: test-interop test-interop-raft-rs test-interop-protobuf
-test-interop: test-interop-raft-rs test-interop-protobuf ## the next two
-test-interop-raft-rs: ## one Raft group of our nodes and raft-rs 0.7 nodes
+test-interop: test-interop-raft-rs test-interop-protobuf ## other implementations; one of them: test-interop-raft-rs|protobuf
+# One Raft group of our nodes and raft-rs 0.7 nodes.
+test-interop-raft-rs:
 	cd tests/interop/raft-rs && $(PEER_CARGO) test
-test-interop-protobuf: ## every message beside the types of another generator
+# Every message beside the types of another generator.
+test-interop-protobuf:
 	cd tests/interop/protobuf && $(PEER_CARGO) test
 
 .PHONY: test-packaging test-monitoring test-backups test-s3-vendors test-bench
-test-packaging: build ## as root, on clean hosts in namespaces: the packages, their units, the README's commands, compose.yaml and the pods under faults
+test-packaging: build ## as root: packages, units, containers and the README's commands on clean hosts
 	$(TEST_ENV) tests/packaging/run test_packages test_large_machine test_readme test_image test_compose test_pods test_three_machines test_version
 test-monitoring: build ## the status page in Chromium; metrics and dashboard in Prometheus
 	$(TEST_ENV) python3 -B -m unittest discover -v -s tests/monitoring
-test-backups: build ## backups in a real S3 server under faults, and the drill of losing everything: CASES=drill_of_nodes
+# CASES=drill_of_nodes runs one case.
+test-backups: build ## backups in a real S3 server under faults, and the drill of losing everything
 	$(TEST_ENV) tests/backups/run $(CASES)
-test-s3-vendors: build ## the same in MinIO and Ceph, with versioning and Object Lock; it installs both, Ceph only as root
+# The same in MinIO and Ceph, with versioning and Object Lock; it installs both, Ceph only as root.
+test-s3-vendors: build
 	$(TEST_ENV) tests/backups/run --server=minio $(CASES)
 	$(TEST_ENV) tests/backups/run --server=ceph $(CASES)
-test-bench: ## how `bench-growth`, `bench-programs` and `bench-zones` compute and report their figures
+test-bench: ## how the benchmarks in Python compute and report their figures
 	python3 -B -m unittest discover -s tests/bench
 
 ##@ Stages of the TinyKV course
@@ -267,43 +283,55 @@ STAGES := project1 project2 project2a project2aa project2ab project2ac project2b
 	project3 project3a project3b project3c project4 project4a project4b project4c
 .PHONY: $(STAGES)
 $(STAGES): $(DEPS_IF_BUILT)
-project1: ## stage 1: a standalone key-value service
+project1: ## a standalone key-value service
 	$(STAGE_TEST) --test stages project1
-project2: project2a project2b project2c ## all of stage 2
-project2a: ## stage 2a: the consensus core and RawNode
+project2: project2a project2b project2c ## Raft: project2a (project2aa, project2ab, project2ac), project2b, project2c
+# Stage 2a: the consensus core and RawNode.
+project2a:
 	$(STAGE_TEST) --test stages project2a
-project2aa: ## its first part: leader election
+# Its first part: leader election.
+project2aa:
 	$(STAGE_TEST) --test stages project2a::aa::
-project2ab: ## its second part: log replication
+# Its second part: log replication.
+project2ab:
 	$(STAGE_TEST) --test stages project2a::ab::
-project2ac: ## its third part: the interface between a node and its driver
+# Its third part: the interface between a node and its driver.
+project2ac:
 	$(STAGE_TEST) --test stages project2a::ac::
-project2b: ## stage 2b: the replicated store
+# Stage 2b: the replicated store.
+project2b:
 	$(STAGE_TEST) --test stages project2b
-project2c: ## stage 2c: log compaction and snapshots
+# Stage 2c: log compaction and snapshots.
+project2c:
 	$(STAGE_TEST) --test stages project2c
-project3: project3a project3b project3c ## all of stage 3
-project3a: ## stage 3a: membership changes and leader transfer in the consensus core
+project3: project3a project3b project3c ## membership, splits and the scheduler: project3a, project3b, project3c
+# Stage 3a: membership changes and leader transfer in the consensus core.
+project3a:
 	$(STAGE_TEST) --test stages project3a
-project3b: ## stage 3b: membership changes, transfers and splits in the store
+# Stage 3b: membership changes, transfers and splits in the store.
+project3b:
 	$(STAGE_TEST) --test stages project3b
-project3c: ## stage 3c: the scheduler
+# Stage 3c: the scheduler.
+project3c:
 	$(STAGE_TEST) --test stages project3c
-project4: project4a project4b project4c ## all of stage 4
-project4a: ## stage 4a: the records of a transaction
+project4: project4a project4b project4c ## transactions: project4a, project4b, project4c
+# Stage 4a: the records of a transaction.
+project4a:
 	$(STAGE_TEST) --test stages project4a
-project4b: ## stage 4b: get, prewrite, commit
+# Stage 4b: get, prewrite, commit.
+project4b:
 	$(STAGE_TEST) --test stages project4b
-project4c: ## stage 4c: rollback, status checks, resolving, scans
+# Stage 4c: rollback, status checks, resolving, scans.
+project4c:
 	$(STAGE_TEST) --test stages project4c
 
-##@ Longer runs, which are not part of `verify`
+##@ Releases
 
-RELEASE_CHECKS := test-upgrade test-interop-protobuf planted-compile test-planted many-seeds \
+RELEASE_CHECKS := test-upgrade test-interop-protobuf planted-compile planted many-seeds \
 	crash power-cuts backups-long test-s3-vendors test-large etcd-long etcd-suite forwarded-port real-input juicefs-aged kubernetes-api cargo-install \
 	test-kubernetes fuzz-services fuzz
 .PHONY: release-check
-release-check: ## as root, for hours: all that `verify` leaves out; it goes on after a failure, and names each one
+release-check: ## as root, for hours: all that `verify` leaves out, which is these targets:
 	@failed=; \
 	for check in $(RELEASE_CHECKS); do \
 		echo "release-check: $$check"; \
@@ -312,103 +340,116 @@ release-check: ## as root, for hours: all that `verify` leaves out; it goes on a
 	if [ -n "$$failed" ]; then echo "release-check: FAILED:$$failed" >&2; exit 1; fi; \
 	echo "release-check: no check has failed"
 
+.PHONY: release-data
+release-data: deps ## after a release: writes the data directories that `test` opens from then on
+	CACHE=$(CACHE) tests/upgrade/run --write-data
+
 .PHONY: many-seeds
-many-seeds: ## so many seeds of the simulator that each fault must meet each operation
-	$(MAKE) --no-print-directory test-sim SEEDS=1000
+# So many seeds of the simulator that each fault must meet each operation.
+many-seeds:
+	$(MAKE) --no-print-directory sim SEEDS=1000
 
 .PHONY: test-upgrade
-test-upgrade: build ## from the binary of the previous release to this one and back, under a checked load: CASES="-k nodes" REGIONS=3000
+# From the binary of the previous release to this one and back, under a checked load: CASES="-k nodes" REGIONS=3000
+test-upgrade: build
 	$(TEST_ENV) REGIONS=$(REGIONS) tests/upgrade/run $(CASES)
 
 .PHONY: test-large
-test-large: build ## as root: backups, a watch, growth and repair with 5 GB in small regions, beside a tenth of that: OPTIONS="--gigabytes 2"
+# As root: backups, a watch, growth and repair with 5 GB in small regions, beside a tenth of that: OPTIONS="--gigabytes
+# 2"
+test-large: build
 	$(TEST_ENV) tests/large/run $(OPTIONS)
 
 .PHONY: test-kubernetes
-test-kubernetes: build ## as root: the manual's commands in a real Kubernetes, under a checked load: CASES=nodes or CASES=separate
+# As root: the manual's commands in a real Kubernetes, under a checked load: CASES=nodes or CASES=separate
+test-kubernetes: build
 	$(TEST_ENV) tests/kubernetes/run $(CASES)
-
-.PHONY: test-planted
-test-planted: deps ## the simulator and the tests must find every bug in tests/planted; BUG=Name tries one
-	tests/planted/run --build-in $(CACHE)/planted $(BUG)
 
 FUZZ_SECONDS ?= 3600
 .PHONY: fuzz
-fuzz: ## the parsers under libFuzzer, side by side: FUZZ_SECONDS=n TARGETS="keys load"
+# The parsers under libFuzzer, side by side: FUZZ_SECONDS=n TARGETS="keys load"
+fuzz:
 	@# Cargo does not see the coverage counters that the wrapper adds, so other builds must not share this directory.
 	cd tests/fuzz/libfuzzer && CARGO_TARGET_DIR=$(CACHE)/libfuzzer cargo build
 	tests/fuzz/libfuzzer/run $(CACHE)/libfuzzer/debug/flotilla-libfuzzer $(CACHE)/fuzz $(FUZZ_SECONDS) $(TARGETS)
 
 .PHONY: fuzz-services
-fuzz-services: deps ## generated messages: 10 million to a store in process, 100 000 each to a store and a scheduler over TCP
+# Generated messages: 10 million to a store in process, 100 000 each to a store and a scheduler over TCP.
+fuzz-services: deps
 	FLOTILLA_FUZZ_MESSAGES=10000000 $(CARGO_TEST) --test generated -- --nocapture in_process
 	FLOTILLA_FUZZ_MESSAGES=100000 $(CARGO_TEST) --test generated -- --nocapture on_the_wire
 
 CYCLES ?= 50
 .PHONY: crash
-crash: deps ## kill -9 among real processes and their clients, CYCLES=n times, while regions split, merge and move
+# kill -9 among real processes and their clients, CYCLES=n times, while regions split, merge and move
+crash: deps
 	FLOTILLA_CRASH_CYCLES=$(CYCLES) FLOTILLA_STORM_CYCLES=$(CYCLES) FLOTILLA_BANK_CYCLES=$(CYCLES) \
 		$(CARGO_TEST) --test processes -- crash:: storm:: bank::
 
 CUTS ?= 200
 .PHONY: power-cuts
-power-cuts: deps ## as root: the file systems of a cluster under load lose power, CUTS=n times
+# As root: the file systems of a cluster under load lose power, CUTS=n times
+power-cuts: deps
 	FLOTILLA_POWER_CUTS=$(CUTS) $(CARGO_TEST) --test processes -- --nocapture power_cuts
 
 .PHONY: backups-long etcd-long etcd-suite forwarded-port real-input juicefs-aged kubernetes-api cargo-install
-backups-long: build ## the tests of backups in S3 with outages of three minutes
+# The tests of backups in S3 with outages of three minutes.
+backups-long: build
 	$(TEST_ENV) tests/backups/run --long $(CASES)
-etcd-long: build ## the tests of etcd's API with longer histories, 1 GB to etcd and back, directories of etcd 3.4 to 3.7, Patroni, and 10 000 objects in Kubernetes
+# The tests of etcd's API with longer histories, 1 GB to etcd and back, directories of etcd 3.4 to 3.7, Patroni, and 10
+# 000 objects in Kubernetes.
+etcd-long: build
 	$(TEST_ENV) tests/clients/etcd/run --long Etcdctl Storage ApiServer GoClient Releases Kubeadm Patroni
-etcd-suite: build ## as root: etcd's own tests, with the binary in the place of etcd
+# As root: etcd's own tests, with the binary in the place of etcd.
+etcd-suite: build
 	$(TEST_ENV) tests/clients/etcd/run --long Suite
-forwarded-port: examples-behind-port access-behind-port ## as root: the tests of TiKV's clients and of access rules, through one forwarded port
+# As root: the tests of TiKV's clients and of access rules, through one forwarded port.
+forwarded-port: examples-behind-port access-behind-port
 	$(BEHIND_PORT_ENV) tests/clients/run
 	cd tests/clients/rust && $(BEHIND_PORT_ENV) $(PEER_CARGO) test
-real-input: build ## Debian's package index splits and spreads over five stores, beside published clients and a kill
+# Debian's package index splits and spreads over five stores, beside published clients and a kill.
+real-input: build
 	cd tests/clients/rust && FLOTILLA_BIN=$(FLOTILLA) $(PEER_CARGO) test --test real_input -- --nocapture
-juicefs-aged: build ## JuiceFS creates files as fast after they were removed and collected: FILES=50000
+# JuiceFS creates files as fast after they were removed and collected: FILES=50000
+juicefs-aged: build
 	$(TEST_ENV) tests/clients/juicefs/run --aged $(FILES)
-kubernetes-api: build ## as root: Kubernetes' API server and controllers accept the manifests
+# As root: Kubernetes' API server and controllers accept the manifests.
+kubernetes-api: build
 	$(TEST_ENV) tests/packaging/run test_kubernetes_api
-cargo-install: ## as root, on a clean host: `cargo install --git` of the last commit, without RocksDB
+# As root, on a clean host: `cargo install --git` of the last commit, without RocksDB.
+cargo-install:
 	CACHE=$(CACHE) tests/packaging/run test_cargo_install
 
 ##@ Benchmarks
 
 SIZE ?= 1GB
 .PHONY: bench bench-backup bench-growth bench-logins bench-nodes bench-programs bench-zones bench-raft idle
-bench: build ## beside etcd 3.7 and this machine's limits, interleaved in one run; prints ratios: OPTIONS="--cases put-stream"
+bench: build ## beside etcd and the limits of this machine: OPTIONS="--cases put-stream"
 	$(CARGO_BUILD) --bin bench-cases
 	$(TEST_ENV) tests/bench/with-etcd $(BENCH_CASES) $(OPTIONS)
-bench-backup: build ## puts beside a follower, a restore beside a load, and their memory: SIZE=1GB OPTIONS="--parts restore --stores 1"
+## others: bench-backup|growth|logins|nodes|programs|zones|raft, and idle
+# Puts beside a follower, a restore beside a load, and their memory: SIZE=1GB OPTIONS="--parts restore --stores 1"
+bench-backup: build
 	@$(TEST_ENV) tests/bench/backup --size $(SIZE) $(OPTIONS)
-bench-growth: build ## as root: many regions, uncached data and more stores, beside etcd: OPTIONS="--parts regions --regions 3000"
+# As root: many regions, uncached data and more stores, beside etcd: OPTIONS="--parts regions --regions 3000"
+bench-growth: build
 	@$(TEST_ENV) tests/bench/growth $(OPTIONS)
-bench-logins: build ## etcd's API with a login beside without, and in JSON beside etcd
+# etcd's API with a login beside without, and in JSON beside etcd.
+bench-logins: build
 	@$(TEST_ENV) tests/clients/etcd/run --rates
-bench-nodes: build ## a lone node beside etcd, and three nodes beside nine processes: OPTIONS="--pairs 3"
+# A lone node beside etcd, and three nodes beside nine processes: OPTIONS="--pairs 3"
+bench-nodes: build
 	@$(TEST_ENV) tests/bench/nodes $(OPTIONS)
-bench-programs: build ## go-ycsb and JuiceFS beside etcd, about ten minutes: OPTIONS="--rows a,c --rounds 1"
+# go-ycsb and JuiceFS beside etcd, about ten minutes: OPTIONS="--rows a,c --rounds 1"
+bench-programs: build
 	@$(TEST_ENV) tests/bench/run $(OPTIONS)
-bench-zones: build ## as root: three machines with a round-trip time and power-offs, beside etcd: OPTIONS="--rows put,get" or "--parts clients"
+# As root: three machines with a round-trip time and power-offs, beside etcd: OPTIONS="--rows put,get" or "--parts
+# clients"
+bench-zones: build
 	@$(TEST_ENV) tests/bench/zones $(OPTIONS)
-bench-raft: ## CPU per entry of the raft core, beside raft-rs in the same run
+# CPU per entry of the raft core, beside raft-rs in the same run.
+bench-raft:
 	cd tests/interop/raft-rs && $(PEER_CARGO) bench --features criterion
-idle: build ## processor time and memory of an idle cluster with the status page open: REGIONS=n
+# Processor time and memory of an idle cluster with the status page open: REGIONS=n
+idle: build
 	FLOTILLA_BIN=$(FLOTILLA) python3 -B tests/monitoring/idle.py $(addprefix --regions ,$(REGIONS))
-
-# Other names of the targets above.
-.PHONY: bench-programs-test client-go-peer clients containers etcd examples juicefs mixed planted published-client second-types sim watching
-bench-programs-test: test-bench
-client-go-peer clients: go-and-java
-containers: test-packaging
-etcd: test-clients-etcd
-examples: test-clients-examples
-juicefs: test-clients-juicefs
-mixed: test-interop-raft-rs
-planted: test-planted
-published-client: test-clients-rust
-second-types: test-interop-protobuf
-sim: test-sim
-watching: test-monitoring
