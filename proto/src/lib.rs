@@ -8,9 +8,8 @@
 //!   [`bytes::Bytes`]. Service stubs exist only with the feature `grpc`.
 //! - **Written by hand**: [`ids`] (typed ids), [`codec`] (memcomparable keys), [`boundary`] (region
 //!   boundaries as callers see them), [`escape`] (keys as text), [`limits`] (limits of requests and
-//!   messages), [`cause`] (codes of refusals), [`barriers`] (names of barriers of garbage
-//!   collection), [`history`] (which positions a break in history makes invalid) and [`version`]
-//!   (the version of a release).
+//!   messages), [`barriers`] (names of barriers of garbage collection), [`history`] (which
+//!   positions a break in history makes invalid) and [`version`] (the version of a release).
 //! - **Shared by servers and tools**: [`cluster_version`] (the gate for new formats), [`upgrade`]
 //!   (the stages of an upgrade), [`previous_release`] (the forms that it sends and stores),
 //!   [`coverage`] (the stores' answers about changed ranges),
@@ -30,7 +29,6 @@ pub mod addressee;
 pub mod barriers;
 pub mod boundary;
 pub mod catch_ups;
-pub mod cause;
 #[doc(hidden)]
 pub mod chain;
 pub mod cluster_id;

@@ -75,16 +75,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_has_a_code_and_the_words_that_earlier_clients_look_for() {
+    fn a_refusal_has_the_code_of_its_cause() {
         let cases = [
             (Error::BelowSafePoint { barrier: "b".into(), safe_point: 9 }, Cause::BelowSafePoint),
             (Error::OtherCluster { asked: 1, ours: 2 }, Cause::OtherCluster),
             (Error::Refused("no".into()), Cause::Other),
         ];
         for (error, cause) in cases {
-            let sent = pdpb::Error::from(error);
-            assert_eq!(sent.cause(), cause);
-            assert_eq!(Cause::of(&pdpb::Error { cause: 0, ..sent }), cause);
+            assert_eq!(pdpb::Error::from(error).cause(), cause);
         }
     }
 }

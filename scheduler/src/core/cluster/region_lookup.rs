@@ -13,7 +13,6 @@ use proto::boundary::{View, first_key_from, is_encoded, least_for, round_up};
 use proto::ids::RegionId;
 use proto::{codec, pdpb};
 
-use super::bootstrap::sentinel;
 use super::region_info::{RegionInfo, before_end};
 use super::regions::RegionTree;
 use crate::core::Error;
@@ -23,8 +22,7 @@ use crate::core::Error;
 pub enum Library {
     /// This project's library, which rounds boundaries itself.
     Flotilla,
-    /// TiKV's client for Rust, or an earlier release of this project's. Neither decodes the
-    /// response to a request without a key.
+    /// TiKV's client for Rust, which does not decode the response to a request without a key.
     Tonic,
     /// TiKV's client for Go or Java.
     GoOrJava,
@@ -44,9 +42,6 @@ impl AskedKeys {
     pub fn key(key: &[u8]) -> AskedKeys {
         match codec::encoded_prefix(key) {
             Some(encoding) if encoding.len() == key.len() => AskedKeys::ENCODED,
-            // Earlier releases of our library find the last region with such a key, also for
-            // transactions.
-            _ if *key > sentinel()[..] => AskedKeys::default(),
             _ => AskedKeys::RAW,
         }
     }
@@ -348,14 +343,12 @@ mod tests {
         let raw = AskedKeys::key(b"k");
         let encoded = AskedKeys::key(&codec::encode(b"k"));
         let none = AskedKeys::start(b"");
-        let last = AskedKeys::key(&[0xff; 64]);
         let cases = [
             (Flotilla, none, encoded, View::Exact),
             (Tonic, none, encoded, View::Rounded),
             (Tonic, none, AskedKeys::key(b""), View::Exact),
             (Tonic, none, none, View::Exact),
             (Tonic, raw, encoded, View::Exact),
-            (Tonic, last, encoded, View::Rounded),
             (GoOrJava, none, none, View::Rounded),
             (GoOrJava, raw, none, View::Exact),
             (GoOrJava, encoded, raw, View::Exact),

@@ -61,7 +61,6 @@ pub(crate) struct CallerView {
 
 impl CallerView {
     pub(crate) fn of(metadata: &MetadataMap) -> CallerView {
-        // A member of version 0.1.4 that forwards adds its own name at the end.
         let agent = metadata.get("user-agent").and_then(|agent| agent.to_str().ok());
         let library = match agent.unwrap_or_default() {
             agent if agent.starts_with(USER_AGENT) => Library::Flotilla,

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use proto::errorpb::{self, Cause};
+use proto::errorpb;
 use proto::metapb::{Peer, Region};
 
 /// What the client does next.
@@ -53,7 +53,6 @@ pub struct Classification {
 /// the proposal, or during apply with the same result on every peer, so the write was not applied.
 #[expect(clippy::too_many_lines, reason = "one exhaustive table")]
 pub fn classify(error: errorpb::Error) -> Classification {
-    let cause = Cause::of(&error);
     // No `..` here, so that a new field breaks the build.
     let errorpb::Error {
         message,
@@ -138,9 +137,6 @@ pub fn classify(error: errorpb::Error) -> Classification {
     {
         return classified(Action::Refresh, "the region has moved");
     }
-    if cause == Cause::ReplyTooLarge {
-        return classified(Action::Fail, "the response is too large");
-    }
     let unknown = classified(Action::Refresh, "unknown region error");
     Classification { effect: Effect::Ambiguous, ..unknown }
 }
@@ -192,8 +188,12 @@ mod tests {
     #[test]
     fn a_response_that_would_be_too_large_is_not_retried() {
         let message = "RawScan: the result exceeds 4 bytes (REPLY_BYTES_MAX)".to_owned();
-        let classified =
-            classify(errorpb::Error { message: message.clone(), ..Default::default() });
+        let too_large = Some(errorpb::RaftEntryTooLarge::default());
+        let classified = classify(errorpb::Error {
+            message: message.clone(),
+            raft_entry_too_large: too_large,
+            ..Default::default()
+        });
         assert_eq!(
             classified,
             Classification { action: Action::Fail, effect: Effect::NotApplied, reason: message }

@@ -6,10 +6,6 @@
 //! The library reads large results in pages, so that neither side holds more than a page. TiKV's
 //! clients do not: one takes a short page for the end of the region, another an error for an empty
 //! range. They get the whole result in one response, however large it is.
-//!
-//! The first release of the library does not identify itself, and it decodes no more than 64 MiB.
-//! It sends everything on `BatchCommands` streams and is built on tonic, as other clients may be.
-//! So such a stream gets whole results up to nearly that size, and pages beyond it.
 
 use admission::Caller;
 use engine::{Cf, Op};
@@ -38,8 +34,8 @@ pub(crate) struct Origin {
 }
 
 impl Origin {
-    pub(crate) fn of<Q>(call: &tonic::Request<Q>, client: ClientKind) -> Origin {
-        Origin { client, caller: call.extensions().get().cloned() }
+    pub(crate) fn of<Q>(call: &tonic::Request<Q>) -> Origin {
+        Origin { client: ClientKind::of(call.metadata()), caller: call.extensions().get().cloned() }
     }
 
     /// The caller, if it is read-only or bound to a prefix.
@@ -118,15 +114,10 @@ impl ReplyMemory for Allowance {
     }
 }
 
-/// Leaves room for the encoding within the 64 MiB of the library's first release.
-const TONIC_REPLY_BYTES_MAX: usize = 60 << 20;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClientKind {
     /// The client library of this project.
     Flotilla,
-    /// A stream from tonic: the first release of the library, or another client.
-    Tonic,
     /// TiKV's client for Go.
     TikvGo,
     /// Another client of TiKV.
@@ -134,20 +125,13 @@ pub(crate) enum ClientKind {
 }
 
 impl ClientKind {
-    pub(crate) fn of_call(metadata: &MetadataMap) -> ClientKind {
+    fn of(metadata: &MetadataMap) -> ClientKind {
         if metadata.contains_key(CLIENT_METADATA_KEY) {
             ClientKind::Flotilla
         } else if user_agent(metadata).contains("grpc-go/") {
             ClientKind::TikvGo
         } else {
             ClientKind::Tikv
-        }
-    }
-
-    pub(crate) fn of_stream(metadata: &MetadataMap) -> ClientKind {
-        match ClientKind::of_call(metadata) {
-            ClientKind::Tikv if user_agent(metadata).starts_with("tonic/") => ClientKind::Tonic,
-            kind => kind,
         }
     }
 
@@ -168,7 +152,6 @@ impl ClientKind {
     pub(crate) fn reply_bytes_max(self) -> usize {
         match self {
             ClientKind::Flotilla => REPLY_BYTES_MAX,
-            ClientKind::Tonic => TONIC_REPLY_BYTES_MAX,
             ClientKind::TikvGo | ClientKind::Tikv => usize::MAX,
         }
     }
@@ -189,21 +172,14 @@ mod tests {
     }
 
     #[test]
-    fn both_releases_of_the_client_library_are_recognised() {
-        let current = metadata(CLIENT_METADATA_KEY, "1");
-        assert_eq!(ClientKind::of_call(&current), ClientKind::Flotilla);
-        assert_eq!(ClientKind::of_stream(&current), ClientKind::Flotilla);
-        let first = metadata("user-agent", "tonic/0.14.2");
-        assert_eq!(ClientKind::of_stream(&first), ClientKind::Tonic);
-    }
-
-    #[test]
-    fn clients_of_tikv_are_not_mistaken_for_it() {
-        let rust = metadata("user-agent", "tonic/0.10.2");
-        assert_eq!(ClientKind::of_call(&rust), ClientKind::Tikv);
-        let go = metadata("user-agent", "grpc-go/1.63.2");
-        assert_eq!(ClientKind::of_call(&go), ClientKind::TikvGo);
-        assert_eq!(ClientKind::of_stream(&go), ClientKind::TikvGo);
-        assert_eq!(ClientKind::of_stream(&MetadataMap::new()), ClientKind::Tikv);
+    fn clients_are_told_apart_by_their_metadata() {
+        for (key, value, kind) in [
+            (CLIENT_METADATA_KEY, "1", ClientKind::Flotilla),
+            ("user-agent", "grpc-go/1.63.2", ClientKind::TikvGo),
+            ("user-agent", "tonic/0.10.2", ClientKind::Tikv),
+        ] {
+            assert_eq!(ClientKind::of(&metadata(key, value)), kind);
+        }
+        assert_eq!(ClientKind::of(&MetadataMap::new()), ClientKind::Tikv);
     }
 }

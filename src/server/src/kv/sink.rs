@@ -126,7 +126,7 @@ pub(crate) fn unary<Q: DataAccess, R: KvResponse, F: FnOnce(Q, UnaryReply<R>)>(
     mut call: Request<Q>,
     start: F,
 ) -> impl Future<Output = Result<Response<R>, Status>> + use<Q, R, F> {
-    let (sink, response) = unary_reply(Origin::of(&call, ClientKind::of_call(call.metadata())));
+    let (sink, response) = unary_reply(Origin::of(&call));
     match check_unary_access(&sink.origin, call.get_mut()) {
         Ok(()) => start(call.into_inner(), sink),
         Err(refusal) => sink.send(R::from_invalid_request(refusal)),

@@ -20,19 +20,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use client::scheduler::Connection;
-use futures::{StreamExt, future, stream};
+use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use proto::internalpb::placement_client::PlacementClient;
 use proto::internalpb::{Machine, RegionReport};
 use proto::metapb;
-use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{ErrorType, RegionHeartbeatRequest, RegionHeartbeatResponse, RequestHeader};
 use raftstore::msg::{Flow, RegionHeartbeat, RegionQuery, SplitRequest};
 use raftstore::worker::{Router, SchedulerSender};
 use raftstore::{Instruction, RegionError, RegionFilter, Reply, StoreMsg};
 use tokio::sync::Notify;
 use tonic::transport::Channel;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 use transport::{Mailbox, MailboxLimits};
 
 use super::scheduler_requests::{SchedulerRequest, SchedulerRequests};
@@ -157,28 +156,17 @@ impl RegionHeartbeats {
         self.read_responses(responses, scheduler.members.cluster_id(), router, log).await
     }
 
-    /// Opens a stream that takes its reports from the queue. A scheduler of the previous release
-    /// gets only the heartbeats of the regions.
+    /// Opens a stream that takes its reports from the queue.
     async fn open_stream(
         &self,
         channel: Channel,
         header: Option<RequestHeader>,
     ) -> Result<Streaming<RegionHeartbeatResponse>, Status> {
-        let reports = || {
-            self.queue.batches().flat_map(stream::iter).map(move |mut report| {
-                report.heartbeat.get_or_insert_default().header = header;
-                report
-            })
-        };
-        let opened = match PlacementClient::new(channel.clone()).report_regions(reports()).await {
-            Err(status) if status.code() == Code::Unimplemented => {
-                let of_regions = reports().filter(|report| future::ready(report.machine.is_none()));
-                let heartbeats = of_regions.map(|report| report.heartbeat.unwrap_or_default());
-                PdClient::new(channel).region_heartbeat(heartbeats).await
-            }
-            opened => opened,
-        };
-        Ok(opened?.into_inner())
+        let reports = self.queue.batches().flat_map(stream::iter).map(move |mut report| {
+            report.heartbeat.get_or_insert_default().header = header;
+            report
+        });
+        Ok(PlacementClient::new(channel).report_regions(reports).await?.into_inner())
     }
 
     /// Queues the latest heartbeats again, and forgets those of ended leaderships. A new leader of

@@ -53,6 +53,7 @@ pub use self::connection::tunnel::TunnelTargets;
 pub use self::open_files::OpenFiles;
 pub use self::peer_guard::{PeerAccess, PeerGuard};
 pub use self::reflection::with_reflection;
+pub use self::refusals::is_denial;
 pub use self::role_port::{OpenPort, Port};
 pub use self::shared_port::{
     Callers, ForeignCalls, Gate, Mount, NodeRole, SharedPort, claim_for_cluster, is_scheduler_path,

@@ -16,6 +16,15 @@ use tonic::codegen::http::{HeaderValue, Response, StatusCode};
 const LOGGED_MAX: u64 = 50;
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The first words of a refusal for lack of rights.
+pub(crate) const DENIAL: &str = "permission denied";
+
+/// Whether a store has refused a raw call for lack of rights. TiKV's responses to raw calls have
+/// only a text for their error.
+pub fn is_denial(error: &str) -> bool {
+    error.starts_with(DENIAL)
+}
+
 pub(crate) struct Refusals {
     count: AtomicU64,
     /// The start of the current interval, and the count at that time.

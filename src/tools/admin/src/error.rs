@@ -51,7 +51,7 @@ impl Error {
         if matches!(refusal.r#type(), ErrorType::RegionNotFound | ErrorType::EntryNotFound) {
             return Error::NotFound(refusal.message);
         }
-        match Cause::of(&refusal) {
+        match refusal.cause() {
             Cause::BelowSafePoint => Error::BelowSafePoint(refusal.message),
             Cause::OtherCluster => Error::OtherCluster(refusal.message),
             _ => Error::refused(refusal.message),

@@ -303,7 +303,7 @@ fn a_request_may_have_many_short_keys() {
 
 #[test]
 fn the_code_of_an_abort_does_not_depend_on_its_message() {
-    let cause = |error| Cause::of(&key_error(error));
+    let cause = |error| key_error(error).abort_cause();
     assert_eq!(cause(Error::BelowSafePoint("no".to_owned())), Cause::BelowSafePoint);
     assert_eq!(cause(Error::Abort("cannot change key safe point".to_owned())), Cause::Other);
     assert_eq!(cause(Error::Corrupt("key REPLY_BYTES_MAX".to_owned())), Cause::Other);

@@ -30,7 +30,7 @@ pub enum KeyErrorKind {
 
 /// Classifies a key error. `Locked` always contains a lock that can be resolved.
 pub fn classify_key_error(error: KeyError) -> KeyErrorKind {
-    let cause = Cause::of(&error);
+    let cause = error.abort_cause();
     // No `..` here, so that a new variant breaks the build.
     let KeyError {
         locked,
@@ -162,7 +162,8 @@ mod tests {
     #[test]
     fn a_read_below_the_safe_point_is_not_retried() {
         let abort = "version: 5 is below the safe point 9 of garbage collection".to_owned();
-        let error = KeyError { abort, ..KeyError::default() };
+        let error =
+            KeyError { abort, abort_cause: Cause::BelowSafePoint.into(), ..KeyError::default() };
         let KeyErrorKind::Fatal(error) = classify_key_error(error) else { panic!("a final error") };
         assert!(matches!(error, Error::TooOld(_)) && !error.is_conflict(), "{error}");
         let abort = "transaction 5 has been rolled back".to_owned();

@@ -41,7 +41,7 @@ use crate::counters::{Class, METHODS_MAX, Timed};
 use crate::kv::KvHandlers;
 use crate::kv::access::{self, DataAccess};
 use crate::kv::context::{KvRequest, require_region};
-use crate::kv::origin::{ClientKind, Origin};
+use crate::kv::origin::Origin;
 use crate::kv::raw::batch::{BatchDelete, BatchGet, BatchPut, DeleteRange};
 use crate::kv::raw::checksum::Checksum;
 use crate::kv::raw::compare_and_swap::{CompareAndSwap, RawSwap};
@@ -336,7 +336,7 @@ requests! {
             &self,
             request: Request<Streaming<BatchCommandsRequest>>,
         ) -> RpcResult<Self::BatchCommandsStream> {
-            let origin = Origin::of(&request, ClientKind::of_stream(request.metadata()));
+            let origin = Origin::of(&request);
             let body = BatchMessages::take_from(request.extensions());
             let body = body.ok_or_else(|| Status::internal("the call has not been admitted"))?;
             let requests = BatchRequests::new(body, &self.handlers.shutdown);

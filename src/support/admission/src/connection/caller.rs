@@ -19,7 +19,7 @@ use crate::account::memory::Reservation;
 use crate::account::traffic::Traffic;
 use crate::account::{Account, Attachment, CallerId};
 use crate::peer_guard::PeerProof;
-use crate::refusals::Refusals;
+use crate::refusals::{DENIAL, Refusals};
 
 /// The other end of a connection. Every request carries it as an extension.
 #[derive(Clone)]
@@ -169,7 +169,7 @@ impl Caller {
     /// Logs and counts a refusal. Returns the text for the caller.
     pub fn refuse(&self, what: &str, reason: &str) -> String {
         self.0.refusals.add(self, what, reason);
-        format!("permission denied to {self} for {what}: {reason}")
+        format!("{DENIAL} to {self} for {what}: {reason}")
     }
 }
 

@@ -9,12 +9,11 @@ mod writes;
 
 use std::sync::Arc;
 
-use admission::{Caller, ResultMemory, UnaryCall};
+use admission::{Caller, ResultMemory, UnaryCall, is_denial};
 use client::{Class, Client, RawCf};
 use futures::future::BoxFuture;
 use prost::Message;
-use proto::errorpb::Cause;
-use proto::kvrpcpb::{ApiVersion, Context, KeyError, RawScanRequest};
+use proto::kvrpcpb::{ApiVersion, Context, RawScanRequest};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::Response;
@@ -179,10 +178,4 @@ fn status(error: &client::Error) -> Status {
         (_, Class::Unreachable | Class::Unavailable) => Status::unavailable(text),
         (_, Class::Conflict) => Status::aborted(text),
     }
-}
-
-/// The response to a raw call has no field for a code, so its text is read like an old server's.
-fn is_denial(reason: &str) -> bool {
-    let refusal = KeyError { abort: reason.to_owned(), ..KeyError::default() };
-    Cause::of(&refusal) == Cause::PermissionDenied
 }

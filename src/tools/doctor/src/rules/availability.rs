@@ -326,7 +326,7 @@ pub(super) fn replicas(facts: &Facts, cluster: &Cluster) -> Option<Finding> {
     }
     // A region that waits for the operators of others is under way.
     let is_blocked = |blocker: &&DrainBlocker| {
-        Cause::of(*blocker) != Cause::WaitingForLimits || summary.scheduler.operators.is_empty()
+        blocker.cause() != Cause::WaitingForLimits || summary.scheduler.operators.is_empty()
     };
     problems.extend(summary.scheduler.stores.iter().filter_map(|(id, view)| {
         let blocker = view.blockers.iter().find(is_blocked)?;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use client::{ClusterStatus, RegionRow, StoreRow};
+use proto::errorpb::Cause;
 use proto::flotillapb::stuck_work::Kind;
 use proto::flotillapb::{
     BackupRegistration, Damage, DrainBlocker, GatewayRegistration, GcProgress, GcResponse,
@@ -232,17 +233,16 @@ fn locks_that_cannot_be_resolved_are_stuck_work_while_they_exist() {
 
 #[test]
 fn a_drain_is_blocked_unless_it_waits_for_running_operators() {
-    let with = |(reason, operators): (&str, usize)| {
+    let with = |(cause, operators): (Cause, usize)| {
         let draining = facts(|cluster| {
             let scheduler = &mut cluster.summary.scheduler;
-            let blocker =
-                DrainBlocker { region_id: 7, reason: reason.to_owned(), ..Default::default() };
+            let blocker = DrainBlocker { region_id: 7, reason: "why".into(), cause: cause.into() };
             scheduler.stores.entry(3).or_default().blockers.push(blocker);
             scheduler.operators = vec![Operator::default(); operators];
         });
         found(&draining).len()
     };
-    let cases = [("waiting for limits", 1), ("waiting for limits", 0), ("no other store is up", 1)];
+    let cases = [(Cause::WaitingForLimits, 1), (Cause::WaitingForLimits, 0), (Cause::Other, 1)];
     assert_eq!(cases.map(with), [0, 1, 1]);
 }
 

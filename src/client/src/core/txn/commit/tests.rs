@@ -227,6 +227,7 @@ fn a_prewrite_without_a_response_is_undetermined_only_if_it_can_commit() {
 fn a_transaction_below_the_safe_point_is_undetermined_only_after_a_lost_commit() {
     let too_old = || KeyError {
         abort: "transaction 5 began at or below the safe point 9".to_owned(),
+        abort_cause: proto::errorpb::Cause::BelowSafePoint.into(),
         ..KeyError::default()
     };
     for lost in [false, true] {

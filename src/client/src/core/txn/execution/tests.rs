@@ -461,7 +461,8 @@ fn values_too_large_for_one_response_are_read_one_by_one() {
         answered(match command {
             Command::BatchGet(_) => {
                 let abort = "KvBatchGet: the result exceeds 4 bytes (REPLY_BYTES_MAX)".to_owned();
-                let error = Some(KeyError { abort, ..KeyError::default() });
+                let abort_cause = proto::errorpb::Cause::ReplyTooLarge.into();
+                let error = Some(KeyError { abort, abort_cause, ..KeyError::default() });
                 let pair = KvPair { error: error.clone().map(Box::new), ..KvPair::default() };
                 Answer::BatchGet(BatchGetResponse {
                     pairs: vec![pair],
