@@ -237,8 +237,7 @@ fn routes(
         .layer(from_fn(caller_view::middleware))
         .layer(from_fn(access::middleware))
         .layer(from_fn_with_state(guess, forwarded_port::middleware))
-        .layer(from_fn(used_address::middleware))
-        .layer(from_fn(middleware::name_unknown_call));
+        .layer(from_fn(used_address::middleware));
     Routes::from(router)
 }
 

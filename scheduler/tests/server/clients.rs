@@ -235,7 +235,7 @@ async fn calls_that_nothing_serves_are_named() {
         let request = Request::new(pdpb::GetMembersRequest::default());
         let refused = grpc.unary(request, path.parse().unwrap(), codec).await.unwrap_err();
         assert_eq!(refused.code(), Code::Unimplemented);
-        assert_eq!(refused.message(), format!("the scheduler does not implement {path}"));
+        assert_eq!(refused.message(), format!("this server does not implement {path}"));
     }
     fixture.stop().await;
 }

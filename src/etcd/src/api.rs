@@ -55,3 +55,20 @@ impl Event {
         self.kv.as_ref().map_or(0, |kv| kv.mod_revision)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use admission::{METHOD_PATHS, Schema, is_etcd_path};
+
+    #[test]
+    fn the_table_of_calls_has_exactly_the_methods_of_the_gateway() {
+        let schema = Schema::decode(super::DESCRIPTORS);
+        let mounted: BTreeSet<&str> = schema.paths().collect();
+        let is_own = |path: &&str| is_etcd_path(path) || path.starts_with("/gatewaypb.");
+        let declared: BTreeSet<&str> = METHOD_PATHS.iter().copied().filter(is_own).collect();
+        let differing: Vec<_> = mounted.symmetric_difference(&declared).collect();
+        assert!(differing.is_empty(), "only mounted, or only declared: {differing:?}");
+    }
+}

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use admission::{Caller, is_grpc};
+use admission::{Caller, Forwarding, declaration, is_grpc};
 use axum::body::{Body, HttpBody};
 use axum::extract::{Request, State};
 use axum::http::header::{self, HeaderMap, HeaderName, HeaderValue};
@@ -52,42 +52,6 @@ const HOP_BY_HOP: [HeaderName; 6] = [
     header::TRANSFER_ENCODING,
     header::UPGRADE,
 ];
-
-/// Which member answers a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum RequestKind {
-    Local,
-    /// The leader if there is one, else any member.
-    LeaderPreferred,
-    /// The leader, as a unary call.
-    Unary,
-    /// The leader, as a long-lived stream.
-    Stream,
-}
-
-fn request_kind(path: &str) -> RequestKind {
-    const SERVICES: [&str; 8] = [
-        "/pdpb.PD/",
-        "/etcdserverpb.KV/",
-        "/keyspacepb.Keyspace/",
-        "/flotilla.Bootstrap/",
-        "/flotilla.Operations/",
-        "/internalpb.Nodes/",
-        "/internalpb.Upgrade/",
-        "/pd/api/v1/",
-    ];
-    const LOCAL: [&str; 3] =
-        ["/pdpb.PD/GetMembers", "/pdpb.PD/GetClusterInfo", "/pd/api/v1/members"];
-    match path {
-        "/pdpb.PD/Tso" | "/pdpb.PD/QueryRegion" | "/pdpb.PD/RegionHeartbeat" => RequestKind::Stream,
-        "/internalpb.Placement/ReportRegions" => RequestKind::Stream,
-        "/flotilla.Members/Join" => RequestKind::Unary,
-        "/pd/api/v1/health" | crate::overview::PATH => RequestKind::LeaderPreferred,
-        path if LOCAL.contains(&path) => RequestKind::Local,
-        path if SERVICES.iter().any(|service| path.starts_with(service)) => RequestKind::Unary,
-        _ => RequestKind::Local,
-    }
-}
 
 /// Forwards requests to the leader.
 pub(crate) struct Forwarder {
@@ -214,17 +178,17 @@ impl Forwarder {
     }
 }
 
-/// Serves a request here or forwards it, depending on its path and this member's role.
+/// Serves a request here or forwards it, depending on its declaration and this member's role.
 pub(crate) async fn middleware(
     State(forwarder): State<Arc<Forwarder>>,
     request: Request,
     next: Next,
 ) -> Response {
-    match request_kind(request.uri().path()) {
-        RequestKind::Local => next.run(request).await,
-        RequestKind::LeaderPreferred => forwarder.leader_preferred(request, next).await,
-        RequestKind::Unary => forwarder.unary(request, next).await,
-        RequestKind::Stream => forwarder.stream(request, next).await,
+    match declaration(request.uri().path()).map(|declared| declared.forwarding) {
+        Some(Forwarding::LeaderPreferred) => forwarder.leader_preferred(request, next).await,
+        Some(Forwarding::Leader) => forwarder.unary(request, next).await,
+        Some(Forwarding::LeaderStream) => forwarder.stream(request, next).await,
+        _ => next.run(request).await,
     }
 }
 
@@ -311,17 +275,6 @@ impl HttpBody for StreamBody {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn requests_for_the_leader_are_forwarded() {
-        for path in ["/pdpb.PD/GetMembers", "/metrics", "/flotilla.Transport/raft", "/livez"] {
-            assert_eq!(request_kind(path), RequestKind::Local, "{path}");
-        }
-        for path in ["/pdpb.PD/GetRegion", "/flotilla.Operations/Balance", "/pd/api/v1/regions"] {
-            assert_eq!(request_kind(path), RequestKind::Unary, "{path}");
-        }
-        assert_eq!(request_kind("/pdpb.PD/Tso"), RequestKind::Stream);
-    }
 
     #[test]
     fn hop_by_hop_headers_are_not_forwarded() {

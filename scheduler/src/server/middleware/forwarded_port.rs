@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use admission::Caller;
+use admission::{Caller, Mark, has_mark};
 use axum::extract::{Request, State};
 use axum::http::Uri;
 use axum::middleware::Next;
@@ -26,9 +26,6 @@ use crate::server::members::Members;
 
 /// The member that holds the connection makes the guess, and this header takes it to the leader.
 const FORWARDED_PORT: &str = "flotilla-forwarded-port";
-/// The calls whose responses have addresses.
-const PATHS: [&str; 4] =
-    ["/pdpb.PD/GetMembers", "/pdpb.PD/GetStore", "/pdpb.PD/GetAllStores", MEMBER_LIST];
 const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 
 pub(in crate::server) struct Guess {
@@ -99,7 +96,7 @@ pub(in crate::server) async fn middleware(
         let reason = "the members are not listed behind a forwarded port of unknown number";
         return Status::failed_precondition(reason).into_http();
     }
-    if PATHS.contains(&request.uri().path())
+    if has_mark(request.uri().path(), Mark::Addresses)
         && !is_forwarded(request.headers())
         && let Some(caller) = request.extensions().get()
         && let Some(used) = guess.forwarded_port(request.uri(), caller)

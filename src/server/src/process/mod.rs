@@ -70,7 +70,7 @@ use tonic_health::server::{HealthReporter, HealthService};
 use crate::config::ConfigError;
 use crate::diagnostics::DiagnosticsService;
 use crate::kv::KvHandlers;
-use crate::kv::service::{Service, with_unsupported_methods};
+use crate::kv::service::Service;
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::scheduler_client::SchedulerError;
 
@@ -187,9 +187,9 @@ impl Health {
     }
 }
 
-/// Adds the HTTP pages, and the answers to unsupported methods.
+/// Adds the HTTP pages.
 fn with_http_routes(routes: Routes, diagnostics: &DiagnosticsService) -> (Routes, Readiness) {
-    let router = with_unsupported_methods(routes.into_axum_router());
+    let router = routes.into_axum_router();
     let readiness = crate::readiness::readiness(diagnostics);
     (diagnostics.http_routes(router, readiness.clone()).into(), readiness)
 }

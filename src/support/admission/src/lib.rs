@@ -1,6 +1,7 @@
 //! Decides who may call a store or scheduler, and what each caller may use of it. The numbers are
 //! in `docs/reference/limits.md`.
 //!
+//! - `call_table`: declares each call, with its role, its right and its forwarding.
 //! - `connection`: the [`Acceptor`] finds out who calls ([`Caller`]), and limits the number of
 //!   connections.
 //! - `call`: [`Authorize`] checks each call against the role of its caller, and [`Limit`] against
@@ -24,8 +25,10 @@
 
 mod account;
 mod call;
+mod call_table;
 mod clock_watch;
 mod connection;
+mod declaration;
 mod open_files;
 mod peer_guard;
 mod reflection;
@@ -44,20 +47,21 @@ pub use self::call::message_body::{BatchMessages, Extent, Message};
 pub use self::call::response::{keep_until_sent, map_sent_body, replace_body, with_memory};
 pub use self::call::schema::{CLUSTER_SCHEMA, Schema, etcd_json_route, is_etcd_path};
 pub use self::call::unary::UnaryCall;
+pub use self::call_table::{METHOD_PATHS, declaration, has_mark};
 pub use self::connection::Connection;
 pub use self::connection::accept::Acceptor;
 pub use self::connection::caller::{Caller, ConnectionKind, LINK_WINDOW_BYTES};
 pub use self::connection::probes::{Listener, Readiness, Scrape, until_first_success};
 pub use self::connection::socket::{Wildcard, listen};
 pub use self::connection::tunnel::TunnelTargets;
+pub use self::declaration::{Declaration, Forwarding, Mark, NodeRole};
 pub use self::open_files::OpenFiles;
 pub use self::peer_guard::{PeerAccess, PeerGuard};
 pub use self::reflection::with_reflection;
 pub use self::refusals::is_denial;
 pub use self::role_port::{OpenPort, Port};
 pub use self::shared_port::{
-    Callers, ForeignCalls, Gate, Mount, NodeRole, SharedPort, claim_for_cluster, is_scheduler_path,
-    reads_safe_point,
+    Callers, ForeignCalls, Gate, Mount, SharedPort, claim_for_cluster, reads_safe_point,
 };
 
 /// Calls that a client may cancel before the server has seen them, without losing its connection.

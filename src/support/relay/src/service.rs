@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use admission::{
-    Acceptor, Caller, FORWARD_KEY, UnaryCall, is_etcd_path, is_grpc, is_scheduler_path,
+    Acceptor, Caller, FORWARD_KEY, Forwarding, UnaryCall, declaration, is_etcd_path, is_grpc,
 };
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either};
@@ -91,30 +91,32 @@ impl Relay {
     }
 
     fn kind(&self, request: &Request<Body>) -> Kind {
-        let path = request.uri().path();
+        let Some(declared) = declaration(request.uri().path()) else { return Kind::Own };
         let local = self.local.as_deref();
-        let Some(method) = data_method(path) else {
+        if !matches!(declared.forwarding, Forwarding::ByContext | Forwarding::ByCommand) {
             let is_in_node = local.is_some_and(|store| store.is_in_node);
-            return if is_in_node && is_scheduler_path(path) {
+            return if is_in_node && declared.is_for_any_scheduler() {
                 Kind::ForScheduler
             } else if self.is_for_gateway(request) {
                 Kind::ForGateway
             } else {
                 Kind::Own
             };
-        };
+        }
         if request.headers().get(FORWARD_KEY).is_some_and(|target| !target.is_empty()) {
             return Kind::ForNamedStore;
         }
         if request.extensions().get().and_then(Caller::relayed).is_some() {
             return Kind::Own;
         }
-        match method {
+        match declared.forwarding {
             // A command for another store then means that its client has an old address.
-            "BatchCommands" if local.is_some_and(|own| own.is_called_directly(request.uri())) => {
+            Forwarding::ByCommand
+                if local.is_some_and(|own| own.is_called_directly(request.uri())) =>
+            {
                 Kind::Own
             }
-            "BatchCommands" => Kind::Batches,
+            Forwarding::ByCommand => Kind::Batches,
             _ => Kind::Unary,
         }
     }
@@ -124,7 +126,7 @@ impl Relay {
         // A request without a context is for any store, which also reports a malformed one.
         let named: AnyRequest = call.decode().unwrap_or_default();
         if named.region().is_none()
-            && let Some(execute) = plain_method(&call.parts.uri)
+            && let Some(execute) = plain::method(method_name(&call.parts.uri))
         {
             return execute(&self.cluster, &caller(&call.parts.extensions)?, &call).await;
         }
@@ -186,8 +188,7 @@ impl Relay {
             return Ok(self.serve_here(call).await);
         }
         // Older clients for Rust take a region error of a raw scan for an empty range.
-        let is_raw_scan =
-            matches!(data_method(call.parts.uri.path()), Some("RawScan" | "RawBatchScan"));
+        let is_raw_scan = matches!(method_name(&call.parts.uri), "RawScan" | "RawBatchScan");
         let sent = self.cluster.send_to_store(store, &caller, call.into_request()).await;
         if let Err(Failure::NotSent(reason)) = &sent
             && !is_raw_scan
@@ -214,7 +215,7 @@ impl Relay {
             let reason = format!("{FORWARD_KEY}: {target:?} is no store of this cluster");
             return Err(Status::invalid_argument(reason));
         }
-        if let Some(execute) = plain_method(request.uri()) {
+        if let Some(execute) = plain::method(method_name(request.uri())) {
             let call = UnaryCall::read(request).await?;
             let named: AnyRequest = call.decode().unwrap_or_default();
             if named.region().is_none() {
@@ -262,12 +263,8 @@ impl Relay {
     }
 }
 
-fn data_method(path: &str) -> Option<&str> {
-    path.strip_prefix("/tikvpb.Tikv/").or_else(|| path.strip_prefix("/flotilla.Kv/"))
-}
-
-fn plain_method(uri: &Uri) -> Option<plain::Method> {
-    data_method(uri.path()).and_then(plain::method)
+fn method_name(uri: &Uri) -> &str {
+    uri.path().rsplit('/').next().unwrap_or_default()
 }
 
 fn caller(extensions: &Extensions) -> Result<Caller, Status> {

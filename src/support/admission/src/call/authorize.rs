@@ -1,8 +1,5 @@
-//! Checks each call against the role of its caller, that it is a call of gRPC, and that no web
-//! page has caused it.
-//!
-//! Two checks need the content of a request, and are elsewhere: the store checks the keys of
-//! restricted clients, and the scheduler the calls that both show and change something.
+//! Checks that each call is [declared](crate::call_table), that the role of its caller suffices,
+//! that it is a call of gRPC, and that no web page has caused it.
 
 use std::future::{Ready, ready};
 use std::task::{Context, Poll};
@@ -13,16 +10,17 @@ use tonic::body::Body;
 use tonic::codegen::{Service, http};
 
 use super::members_only;
-use super::rights::required_role;
+use crate::call_table::declaration;
 use crate::connection::caller::Caller;
 use crate::connection::web_pages;
+use crate::declaration::Declaration;
 
-fn check<B>(request: &http::Request<B>) -> Result<(), Status> {
+fn check<B>(request: &http::Request<B>, declared: Declaration) -> Result<(), Status> {
     let caller = request.extensions().get::<Caller>();
     let caller = caller.ok_or_else(|| Status::unauthenticated("the caller is unknown"))?;
     let path = request.uri().path();
-    members_only::check(caller, path)?;
-    required_role(path).map_or(Ok(()), |role| caller.require(role, path))
+    members_only::check(caller, path, declared)?;
+    caller.require(declared.right, path)
 }
 
 /// A refusal of gRPC has the HTTP status 200, which the reader of a page would take for success.
@@ -47,7 +45,7 @@ fn calls_method_without_grpc<B>(request: &http::Request<B>) -> bool {
     }
     let path = request.uri().path();
     let service = path.trim_start_matches('/').split_once('/').map(|(service, _)| service);
-    service.is_some_and(|service| service.contains('.')) && required_role(path).is_some()
+    service.is_some_and(|service| service.contains('.'))
 }
 
 pub(crate) fn plain_response(status: http::StatusCode, text: &str) -> http::Response<Body> {
@@ -78,12 +76,16 @@ where
         {
             return Either::Right(ready(Ok(plain_response(http::StatusCode::FORBIDDEN, &text))));
         }
+        let Some(declared) = declaration(request.uri().path()) else {
+            // `Limit` adds the text, or makes it a missing page.
+            return Either::Right(ready(Ok(Status::unimplemented("").into_http())));
+        };
         if calls_method_without_grpc(&request) {
             let text = "this is a method of gRPC, and needs the content type application/grpc";
             let status = http::StatusCode::UNSUPPORTED_MEDIA_TYPE;
             return Either::Right(ready(Ok(plain_response(status, text))));
         }
-        match check(&request) {
+        match check(&request, declared) {
             Ok(()) => Either::Left(self.0.call(request)),
             Err(refusal) => Either::Right(ready(Ok(refuse(&request, refusal)))),
         }
@@ -92,9 +94,10 @@ where
 
 #[cfg(test)]
 mod tests {
-    use security::Role;
+    use std::convert::Infallible;
 
     use super::*;
+    use crate::call::limit::is_unimplemented;
 
     #[test]
     fn only_methods_need_the_content_type_of_grpc() {
@@ -108,38 +111,33 @@ mod tests {
             assert!(!is_refused(path, "application/grpc"));
             assert!(!is_refused(path, "application/grpc+proto"));
         }
-        for path in ["/", "/page.css", "/api/overview", "/metrics", "/v1.0/unknown"] {
+        for path in ["/", "/page.css", "/api/v1/status", "/metrics"] {
             assert!(!is_refused(path, "text/plain"), "{path}");
         }
     }
 
-    #[test]
-    fn only_an_admin_finishes_an_upgrade() {
-        assert_eq!(required_role("/internalpb.Upgrade/Finish"), Some(Role::Admin));
-        assert_eq!(required_role("/internalpb.Upgrade/Status"), Some(Role::Restricted));
+    struct Unreached;
+
+    impl Service<http::Request<()>> for Unreached {
+        type Response = http::Response<Body>;
+        type Error = Infallible;
+        type Future = Ready<Result<Self::Response, Infallible>>;
+
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+            Poll::Ready(Ok(()))
+        }
+
+        fn call(&mut self, request: http::Request<()>) -> Self::Future {
+            panic!("{} has reached the routes", request.uri());
+        }
     }
 
-    #[test]
-    fn every_method_has_a_role() {
-        let mut methods = 0;
-        let files = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../proto/proto");
-        for file in std::fs::read_dir(files).unwrap() {
-            let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
-            let mut package = "";
-            let mut service = "";
-            for line in text.lines() {
-                match line.trim().split([' ', ';', '(']).collect::<Vec<_>>()[..] {
-                    ["package", name, ..] => package = name,
-                    ["service", name, ..] => service = name,
-                    ["rpc", name, ..] => {
-                        let path = format!("/{package}.{service}/{name}");
-                        assert!(required_role(&path).is_some(), "{path}");
-                        methods += 1;
-                    }
-                    _ => {}
-                }
-            }
+    #[tokio::test]
+    async fn an_undeclared_call_reaches_no_route() {
+        for path in ["/tikvpb.Tikv/Coprocessor", "/pdpb.PD/GetSecret", "/api/v1/other", "/livezz"] {
+            let request = http::Request::post(path).header("content-type", "application/grpc");
+            let Ok(response) = Authorize(Unreached).call(request.body(()).unwrap()).await;
+            assert!(is_unimplemented(&response), "{path}");
         }
-        assert!(methods > 80, "{methods}");
     }
 }

@@ -14,9 +14,9 @@ use super::authorize::is_grpc;
 use super::link_body::LinkBody;
 use super::messages::limit_body;
 use super::response::ResponseBody;
-use super::rights::is_for_servers;
 use super::schema::{Framing, Method, Schema};
 use crate::account::Account;
+use crate::call_table::is_for_servers;
 use crate::connection::caller::{Caller, ConnectionKind};
 use crate::refusals::Exceeded;
 
@@ -31,10 +31,23 @@ impl Caller {
     }
 }
 
-/// gRPC answers an unknown path with the HTTP status 200, which other callers take for success.
 pub fn is_unimplemented(response: &Response<Body>) -> bool {
     let code = response.headers().get("grpc-status");
     code.is_some_and(|code| Code::from_bytes(code.as_bytes()) == Code::Unimplemented)
+}
+
+/// Explains the response to a path that nothing serves. gRPC's own has no text, and the HTTP status
+/// 200, which other callers take for success.
+fn explain_unimplemented(response: Response<Body>, call: &Call, is_grpc: bool) -> Response<Body> {
+    if !is_grpc {
+        return not_found();
+    }
+    if response.headers().contains_key("grpc-message") {
+        return response;
+    }
+    // PD's client for Go takes the words "is not served" for a change of the leader.
+    Status::unimplemented(format!("this server does not implement {}", call.shown_path()))
+        .into_http()
 }
 
 fn not_found() -> Response<Body> {
@@ -106,8 +119,8 @@ where
                 return Ok(exceeded.response(is_grpc));
             }
             let mut response = response.await?;
-            if !is_grpc && is_unimplemented(&response) {
-                response = not_found();
+            if is_unimplemented(&response) {
+                response = explain_unimplemented(response, &call, is_grpc);
             }
             let Some(exceeded) = call.refusal() else {
                 return Ok(ResponseBody::wrap(response, call, method));

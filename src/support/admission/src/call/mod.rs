@@ -13,7 +13,6 @@ pub(crate) mod message_body;
 mod messages;
 mod read_ahead;
 pub(crate) mod response;
-pub(crate) mod rights;
 pub(crate) mod schema;
 pub(crate) mod unary;
 
@@ -29,6 +28,8 @@ use crate::account::Account;
 use crate::account::memory::{Reservation, is_large};
 use crate::account::retries::{Fingerprint, Place};
 use crate::account::traffic::Traffic;
+use crate::call_table::has_mark;
+use crate::declaration::Mark;
 use crate::refusals::Exceeded;
 
 /// The task of a call, and tonic's buffers.
@@ -42,7 +43,7 @@ const DELAY_MAX: Duration = Duration::from_secs(1);
 const REFUSAL_PAUSE: Duration = Duration::from_millis(250);
 /// Seconds for which a unary call waits for memory.
 pub(crate) const UNARY_CHECKS_MAX: u32 = 5;
-/// Characters of a path that the log repeats.
+/// Characters of a path that the log or an error repeats.
 const PATH_CHARS_MAX: usize = 100;
 
 pub(crate) struct Call {
@@ -100,13 +101,7 @@ impl Call {
 
     /// Whether the call is a probe, or renews leases. Its failure can end a process or a lock.
     fn is_vital(&self) -> bool {
-        self.is_health_check()
-            || matches!(
-                self.uri.path(),
-                "/etcdserverpb.Lease/LeaseKeepAlive"
-                    | "/v3/lease/keepalive"
-                    | "/gatewaypb.Writer/Forward"
-            )
+        self.is_probe() || has_mark(self.uri.path(), Mark::Renewal)
     }
 
     /// Waits until the rate of the caller allows the call.
@@ -115,21 +110,21 @@ impl Call {
     }
 
     fn is_counted(&self) -> bool {
-        !self.is_relayed_part && !self.is_health_check()
+        !self.is_relayed_part && !self.is_probe()
     }
 
-    /// client-go and client-java take a store for dead if the check is refused or slow, and
-    /// client-go makes it after every refusal. A supervisor restarts a process that refuses
-    /// `/livez`, and a load balancer drops one that refuses `/readyz` or `/health`. The answers
-    /// cost little more than a refusal.
-    fn is_health_check(&self) -> bool {
-        matches!(self.uri.path(), "/grpc.health.v1.Health/Check" | "/livez" | "/readyz" | "/health")
+    fn is_probe(&self) -> bool {
+        has_mark(self.uri.path(), Mark::Probe)
+    }
+
+    /// The start of the path, for a log or an error.
+    fn shown_path(&self) -> String {
+        self.uri.path().chars().take(PATH_CHARS_MAX).flat_map(char::escape_default).collect()
     }
 
     /// Logs and counts the refusal, and remembers it for the response.
     pub(crate) fn refuse(&self, exceeded: Exceeded) -> Status {
-        let path = self.uri.path().chars().take(PATH_CHARS_MAX).flat_map(char::escape_default);
-        self.account.refuse(&path.collect::<String>(), exceeded);
+        self.account.refuse(&self.shown_path(), exceeded);
         self.refusal.get_or_init(|| exceeded).status()
     }
 

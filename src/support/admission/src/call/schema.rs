@@ -11,6 +11,8 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 use tonic::Status;
 
+use crate::call_table::declaration;
+use crate::declaration::{Forwarding, Mark};
 use crate::refusals::Exceeded;
 
 const DEPTH_MAX: usize = 32;
@@ -54,9 +56,9 @@ pub(crate) struct Method {
     pub(crate) is_for_data: bool,
     /// Whether each message has many requests.
     pub(crate) has_batches: bool,
-    /// Whether its caller may leave the responses unread, as etcd allows for its streams.
+    /// See [`Mark::MayPause`].
     pub(crate) may_pause: bool,
-    /// Whether its caller may send a burst of small requests, each in a frame of its own.
+    /// See [`Mark::Bursts`].
     pub(crate) has_bursts: bool,
     /// Whether it is a call of etcd's API in JSON.
     pub(crate) is_json: bool,
@@ -77,17 +79,20 @@ pub fn etcd_json_route(path: &str) -> Option<&str> {
 }
 
 impl Method {
-    /// A method whose service and type of request are unknown.
-    fn named(name: &str, framing: Framing) -> Method {
+    /// A method whose type of request is unknown.
+    fn declared(path: &str, framing: Framing) -> Method {
+        let declared = declaration(path);
+        let has = |mark| declared.is_some_and(|declared| declared.has(mark));
+        let forwarding = declared.map(|declared| declared.forwarding);
+        let has_batches = forwarding == Some(Forwarding::ByCommand);
         Method {
-            framing,
-            is_raft: false,
-            is_for_data: false,
-            has_batches: framing == Framing::Batches,
-            may_pause: matches!(name, "Watch" | "Observe" | "RangeStream" | "Forward"),
-            has_bursts: framing == Framing::Stream
-                && matches!(name, "LeaseKeepAlive" | "Watch" | "Forward"),
-            is_json: false,
+            framing: if has_batches { Framing::Batches } else { framing },
+            is_raft: has(Mark::Link),
+            is_for_data: has_batches || forwarding == Some(Forwarding::ByContext),
+            has_batches,
+            may_pause: has(Mark::MayPause),
+            has_bursts: has(Mark::Bursts),
+            is_json: etcd_json_route(path).is_some(),
             input: None,
             types: &[],
         }
@@ -95,19 +100,10 @@ impl Method {
 
     pub(crate) fn of(schema: &'static Schema, path: &str) -> Method {
         let method = schema.methods.get(path).copied().unwrap_or_else(|| {
-            if is_etcd_path(path) {
-                // A server that lacks the method passes its requests on without decoding them.
-                Method::named(path.rsplit('/').next().unwrap_or_default(), Framing::Stream)
-            } else if path.starts_with("/grpc.") {
-                // The requests for health and reflection have no lists.
-                Method::named("", Framing::Stream)
-            } else if let Some(route) = etcd_json_route(path) {
-                let may_pause =
-                    matches!(route, "watch" | "election/observe" | "maintenance/snapshot");
-                Method { is_json: true, may_pause, ..Method::named("", Framing::Opaque) }
-            } else {
-                Method::named("", Framing::Opaque)
-            }
+            // A server that lacks a method of etcd passes its requests on without decoding them.
+            // The requests for health and reflection have no lists.
+            let is_stream = is_etcd_path(path) || path.starts_with("/grpc.");
+            Method::declared(path, if is_stream { Framing::Stream } else { Framing::Opaque })
         });
         Method { types: &schema.types, ..method }
     }
@@ -220,26 +216,22 @@ impl Schema {
         for file in &files.file {
             for service in &file.service {
                 for method in &service.method {
-                    let framing = match method.name() {
-                        "BatchCommands" => Framing::Batches,
-                        _ if method.client_streaming() => Framing::Stream,
-                        _ => Framing::Unary,
-                    };
+                    let framing =
+                        if method.client_streaming() { Framing::Stream } else { Framing::Unary };
                     let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
-                    let named = Method::named(method.name(), framing);
-                    let described = Method {
-                        may_pause: named.may_pause || path == "/etcdserverpb.Maintenance/Snapshot",
-                        is_raft: service.name() == "Transport",
-                        is_for_data: matches!(service.name(), "Tikv" | "Kv"),
-                        input: descriptors.index(method.input_type()),
-                        ..named
-                    };
+                    let input = descriptors.index(method.input_type());
+                    let described = Method { input, ..Method::declared(&path, framing) };
                     methods.insert(path, described);
                 }
             }
         }
         let types = descriptors.0.values().map(|message| descriptors.fields(message)).collect();
         Schema { methods, types }
+    }
+
+    /// The paths of all methods.
+    pub fn paths(&self) -> impl Iterator<Item = &str> {
+        self.methods.keys().map(String::as_str)
     }
 }
 

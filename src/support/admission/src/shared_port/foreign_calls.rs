@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tonic::codegen::http::Request;
 use tonic::metadata::MetadataMap;
 
-use crate::call::rights::is_for_servers;
+use crate::call_table::is_for_servers;
 
 const CLAIM_KEY: &str = "flotilla-member-of";
 
@@ -94,7 +94,7 @@ mod tests {
             calls.callers().claimant
         };
         assert_eq!(claim("http://b:1/flotilla.Transport/Raft", 5), None);
-        assert_eq!(claim("http://a:1/flotilla.Kv/Get", 5), None);
+        assert_eq!(claim("http://a:1/flotilla.Kv/Write", 5), None);
         assert_eq!(claim("http://a:1/flotilla.Transport/Raft", 5), Some(founded_at(5, 0)));
         assert_eq!(claim("http://a:1/flotilla.Members/Exchange", 3), Some(founded_at(3, 0)));
         assert_eq!(claim("http://a:1/flotilla.Transport/Raft", 5), Some(founded_at(3, 0)));

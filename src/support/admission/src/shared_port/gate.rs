@@ -4,8 +4,8 @@ use security::RESTORE_AGENT;
 use tonic::codegen::http::Request;
 
 use super::SharedPort;
-use super::paths::{NodeRole, Target, has_agent};
-use crate::call::rights::{is_data_path, is_link_path};
+use super::paths::has_agent;
+use crate::declaration::{Declaration, Mark, NodeRole, Target};
 
 const AWAITS_RESTORE: &str = "the cluster serves no data until `flotilla init --from` has ended";
 
@@ -40,21 +40,25 @@ impl SharedPort {
     }
 
     /// Fails with the reason why a call may not reach its target.
-    pub(super) fn admit<B>(&self, target: Target, request: &Request<B>) -> Result<(), String> {
-        let path = request.uri().path();
+    pub(super) fn admit<B>(
+        &self,
+        target: Target,
+        declared: Declaration,
+        request: &Request<B>,
+    ) -> Result<(), String> {
         match (&*self.gate.borrow(), target) {
             (Gate::Open, _) => Ok(()),
             (_, Target::Liveness | Target::Readiness | Target::Metrics) => Ok(()),
             (_, Target::Control | Target::EtcdHealth) => Ok(()),
             (Gate::Closed(reason), _) => {
                 // A store calls only registered stores, and this node has had none.
-                if target == Target::Role(NodeRole::Store) && is_link_path(path) {
+                if target == Target::Role(NodeRole::Store) && declared.has(Mark::Link) {
                     self.foreign_calls.note_stray_call();
                 }
                 Err(reason.clone())
             }
             (Gate::RestoreOnly, Target::Role(NodeRole::Scheduler | NodeRole::Store))
-                if !is_data_path(path) || has_agent(request, RESTORE_AGENT) =>
+                if !declared.has(Mark::Data) || has_agent(request, RESTORE_AGENT) =>
             {
                 Ok(())
             }

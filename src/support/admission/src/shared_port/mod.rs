@@ -1,9 +1,9 @@
 //! The one port of a node, on which its scheduler, store and gateway serve.
 //!
-//! The port outlives the roles. Each role *mounts* its routes when it has started, and [`paths`]
-//! says which calls are its own. The roles call each other through this port too, so a call for a
-//! role that is starting waits briefly, and then fails with `UNAVAILABLE`, while the others serve.
-//! Before that, a call must pass the [`gate`].
+//! The port outlives the roles. Each role *mounts* its routes when it has started, and the
+//! [table of calls](crate::call_table) says which calls are its own. The roles call each other
+//! through this port too, so a call for a role that is starting waits briefly, and then fails with
+//! `UNAVAILABLE`, while the others serve. Before that, a call must pass the [`gate`].
 //!
 //! Tests: `tests/processes/nodes.rs`.
 
@@ -33,15 +33,15 @@ use tonic::service::Routes;
 
 pub use self::foreign_calls::{Callers, ForeignCalls, claim_for_cluster};
 pub use self::gate::Gate;
-pub use self::paths::{NodeRole, is_scheduler_path};
-use self::paths::{Target, target};
+use self::paths::target;
 use crate::call::authorize::{is_grpc, plain_response};
 use crate::call::deadline::Deadline;
-use crate::call::rights::is_link_path;
 use crate::call::unary::UnaryCall;
+use crate::call_table::declaration;
 use crate::connection::accept::Acceptor;
 use crate::connection::caller::Caller;
 use crate::connection::probes::Readiness;
+use crate::declaration::{Declaration, Mark, NodeRole, Target};
 
 /// How long a call waits for a scheduler or store that starts. Its caller can ask another node.
 const START_TIMEOUT: Duration = Duration::from_millis(500);
@@ -162,12 +162,15 @@ impl SharedPort {
 
     async fn dispatch(&self, request: Request<Body>) -> Response<Body> {
         self.foreign_calls.note_claim(&request);
-        let target = target(&request);
-        if let Err(reason) = self.admit(target, &request) {
+        let Some(declared) = declaration(request.uri().path()) else {
+            return Status::unimplemented("").into_http();
+        };
+        let target = target(&request, declared);
+        if let Err(reason) = self.admit(target, declared, &request) {
             return unavailable(&request, &reason);
         }
         let (role, request) = match target {
-            Target::Role(role) if is_link_path(request.uri().path()) => {
+            Target::Role(role) if declared.has(Mark::Link) => {
                 return Box::pin(self.dispatch_link(role, request)).await;
             }
             Target::Role(role) => (role, request),
@@ -233,7 +236,7 @@ impl SharedPort {
     async fn dispatch_unmounted(&self, role: NodeRole, request: Request<Body>) -> Response<Body> {
         let mut handler = self.await_start(role).await;
         if matches!(handler, Err(Unserved::Absent(NodeRole::Scheduler)))
-            && is_scheduler_path(request.uri().path())
+            && declaration(request.uri().path()).is_some_and(Declaration::is_for_any_scheduler)
         {
             // The store's relay passes the call on to another node.
             handler = self.await_start(NodeRole::Store).await;
