@@ -33,6 +33,7 @@ mod raw;
 mod reads;
 mod region_rollback;
 mod response_errors;
+mod response_queue;
 mod restricted_resolve;
 pub(crate) mod service;
 mod shutdown;
@@ -40,6 +41,7 @@ mod sink;
 mod split_region;
 #[cfg(test)]
 mod tests;
+mod time_slice;
 pub(crate) mod txn;
 mod txn_reads;
 mod txn_requests;

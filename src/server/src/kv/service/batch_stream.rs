@@ -42,11 +42,11 @@ use tonic::codegen::http::HeaderMap;
 
 use super::batch_requests::{BatchRequests, Received};
 use super::requests::{dispatch, is_short, write_bytes};
-use super::response_queue::{Batch, Message, ResponseQueue, Started};
-use super::time_slice::{NextTurn, TimeSlice};
 use crate::counters::now_us;
 use crate::kv::KvHandlers;
 use crate::kv::origin::Origin;
+use crate::kv::response_queue::{Batch, Message, ResponseQueue, Started};
+use crate::kv::time_slice::{NextTurn, TimeSlice};
 
 /// Maximum number of unanswered requests of one stream.
 pub(crate) const IN_FLIGHT_MAX: usize = 16 * 1024;

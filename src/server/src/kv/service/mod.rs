@@ -6,7 +6,5 @@
 mod batch_requests;
 pub(super) mod batch_stream;
 mod requests;
-pub(super) mod response_queue;
-mod time_slice;
 
 pub(crate) use self::requests::{METHODS, Service};

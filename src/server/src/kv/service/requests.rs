@@ -36,7 +36,6 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::batch_requests::BatchRequests;
 use super::batch_stream::{BatchBody, BatchStream};
-use super::response_queue::{BatchReply, ResponseCmd, Started};
 use crate::counters::{Class, METHODS_MAX, Timed};
 use crate::kv::KvHandlers;
 use crate::kv::access::{self, DataAccess};
@@ -50,6 +49,7 @@ use crate::kv::raw::point::{Delete, Get, GetKeyTtl, Put};
 use crate::kv::raw::scan::BatchScan;
 use crate::kv::raw::session::{Append, OpenSession, Write};
 use crate::kv::response_errors::invalid_response;
+use crate::kv::response_queue::{BatchReply, ResponseCmd, Started};
 use crate::kv::sink::{self, KvResponse, ResponseSink, UnaryReply};
 use crate::limits::InvalidRequest;
 

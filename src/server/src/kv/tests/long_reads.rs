@@ -9,7 +9,7 @@ use proto::tikvpb::{BatchCommandsRequest, batch_commands_request as request};
 
 use super::*;
 use crate::config::MemoryShares;
-use crate::kv::service::response_queue::ResponseCmd;
+use crate::kv::response_queue::ResponseCmd;
 
 fn long_reads() -> Arc<LongReads> {
     let slice = Duration::ZERO;

@@ -10,7 +10,7 @@ use proto::tikvpb::batch_commands_request as request;
 use proto::tikvpb::{BatchCommandsEmptyRequest, BatchCommandsRequest, BatchCommandsResponse};
 use tonic::Status;
 
-use super::super::service::response_queue::ResponseCmd;
+use super::super::response_queue::ResponseCmd;
 use super::*;
 use proto::tikvpb::batch_commands_request::request::Cmd;
 

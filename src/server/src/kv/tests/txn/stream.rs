@@ -6,7 +6,7 @@ use proto::tikvpb::batch_commands_request as request;
 use proto::tikvpb::batch_commands_request::request::Cmd;
 
 use super::*;
-use crate::kv::service::response_queue::ResponseCmd;
+use crate::kv::response_queue::ResponseCmd;
 
 /// Sends one command and returns its response.
 async fn ask(store: &Store, cmd: Cmd) -> ResponseCmd {
