@@ -21,7 +21,7 @@ mod time_limit;
 
 pub(crate) use self::command_snapshot::CommandSnapshot;
 pub(crate) use self::long_read::{COUNTED_RESULT_BYTES_MIN, LongRead, ReadThread, ResultMemory};
-pub(crate) use self::run_queue::RunQueue;
+pub(crate) use self::run_queue::{IsAbandoned, RunQueue};
 #[cfg(test)]
 pub(crate) use self::time_limit::DELETED_MAX;
 pub(crate) use self::time_limit::{InterruptibleIter, TimeLimit};

@@ -24,7 +24,7 @@ impl KvHandlers {
     pub(crate) fn changed_ranges(
         &self,
         request: ChangedRangesRequest,
-        sink: impl ResponseSink<ChangedRangesResponse>,
+        sink: ResponseSink<ChangedRangesResponse>,
     ) {
         if let Err(invalid) = self.check_changed_ranges(&request) {
             return sink.send(self.reject(invalid));
@@ -56,7 +56,7 @@ impl KvHandlers {
     fn name_commits(
         &self,
         request: &ChangedRangesRequest,
-        sink: impl ResponseSink<ChangedRangesResponse>,
+        sink: ResponseSink<ChangedRangesResponse>,
     ) {
         let keys = encoded_range(&request.start_key, &request.end_key);
         // Without the memory, the regions of the range are scanned when they are first written.
@@ -72,11 +72,7 @@ impl KvHandlers {
     }
 
     /// Answers a search for old locks, which would otherwise visit every region that has had one.
-    fn name_locks(
-        &self,
-        request: ChangedRangesRequest,
-        sink: impl ResponseSink<ChangedRangesResponse>,
-    ) {
+    fn name_locks(&self, request: ChangedRangesRequest, sink: ResponseSink<ChangedRangesResponse>) {
         let handlers = self.clone();
         tokio::spawn(async move {
             handlers.check_locks(handlers.lock_check_turn.clone().lock_owned().await).await;

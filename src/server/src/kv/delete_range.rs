@@ -41,7 +41,7 @@ impl KvHandlers {
     pub(crate) fn delete_range(
         &self,
         request: DeleteRangeRequest,
-        sink: impl ResponseSink<DeleteRangeResponse>,
+        sink: ResponseSink<DeleteRangeResponse>,
     ) {
         let history_break = break_of(&request);
         let parsed = self.check_cluster(request.context.as_ref()).and_then(|()| parse(request));

@@ -72,7 +72,7 @@ pub(crate) trait RegionRead: Sized + Send + 'static {
         handlers: &KvHandlers,
         header: &RequestHeader,
         error: RegionError,
-        sink: impl ResponseSink<Self::Response>,
+        sink: ResponseSink<Self::Response>,
     ) {
         sink.send(handlers.region_error(error.in_view(header.view)));
     }
@@ -276,7 +276,7 @@ impl KvHandlers {
     pub(crate) fn write<H: WriteHandler>(
         &self,
         request: H::Request,
-        sink: impl ResponseSink<H::Response>,
+        sink: ResponseSink<H::Response>,
     ) {
         let now = (self.clock)();
         let option = request.disk_full_opt();
@@ -317,7 +317,7 @@ impl KvHandlers {
         &self,
         write: PendingWrite,
         outcome: Result<WriteResult, RegionError>,
-        sink: impl ResponseSink<H::Response>,
+        sink: ResponseSink<H::Response>,
     ) {
         match outcome {
             Ok(WriteResult::SessionExpired { client }) => {
@@ -333,7 +333,7 @@ impl KvHandlers {
         &self,
         write: PendingWrite,
         error: RegionError,
-        sink: impl ResponseSink<H::Response>,
+        sink: ResponseSink<H::Response>,
     ) {
         if let Some(RangeDeletion { cf, header }) = write.range_deletion
             && matches!(error, RegionError::EpochNotMatch { .. })
@@ -355,7 +355,7 @@ impl KvHandlers {
     fn send_write_result<H: WriteHandler>(
         &self,
         result: WriteResult,
-        sink: impl ResponseSink<H::Response>,
+        sink: ResponseSink<H::Response>,
     ) {
         let bytes = result.returned_bytes();
         if bytes < COUNTED_RESULT_BYTES_MIN {
@@ -419,7 +419,7 @@ impl KvHandlers {
     pub(super) fn send_undetermined<R: KvResponse>(
         &self,
         error: RegionError,
-        sink: impl ResponseSink<R>,
+        sink: ResponseSink<R>,
     ) {
         if sink.client().knows_undetermined() {
             return sink.send(self.region_error(error));

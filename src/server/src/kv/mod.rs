@@ -12,7 +12,7 @@
 //! - [`watched_ranges`], [`wait_for_write`]: tell watches when their keys were written.
 //!   [`changed_ranges`]: tells them which regions to read.
 //! - [`origin`]: who has sent a request. [`sink`]: sends its response to a unary call or into a
-//!   stream. [`response_errors`]: the errors in a response.
+//!   stream's [`response_queue`]. [`response_errors`]: the errors in a response.
 //!
 //! # Errors
 //! Region errors and invalid requests are reported inside the response message. `tonic::Status` is

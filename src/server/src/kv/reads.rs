@@ -3,6 +3,9 @@
 //! A read starts on a network thread. If it needs the disk, or is not done within a slice, the
 //! thread takes a snapshot for it and goes on with other work, while another thread reads from the
 //! beginning ([`super::long_reads`]).
+//!
+//! The steps see a read as an [`AnyRead`], so that they are compiled once for all handlers. It
+//! stays on the stack unless it goes to another thread.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -18,8 +21,11 @@ use tokio::time::Instant;
 use super::context::KvRequest;
 use super::handlers::{KvHandlers, ReadHandler, RegionRead};
 use super::origin::{ClientKind, Origin};
+use super::prefetch::WantedKey;
 use super::sink::{Encoded, KvResponse, ResponseSink};
-use crate::backend::{LongRead, ReadError, ReadThread, RegionReader, ResultMemory, RunQueue};
+use crate::backend::{
+    IsAbandoned, LongRead, ReadError, ReadThread, RegionReader, ResultMemory, RunQueue,
+};
 
 /// A long read starts once it has the memory for a result of this size.
 const FIRST_RESULT_BYTES: usize = 2 << 20;
@@ -30,7 +36,7 @@ impl KvHandlers {
     pub(crate) fn read<H: ReadHandler>(
         &self,
         request: H::Request,
-        sink: impl ResponseSink<H::Response>,
+        sink: ResponseSink<H::Response>,
     ) {
         let parsed = self.check_cluster(request.context()).and_then(|()| H::parse(request));
         let (header, handler) = match parsed {
@@ -44,24 +50,18 @@ impl KvHandlers {
         &self,
         header: RequestHeader,
         mut handler: H,
-        sink: impl ResponseSink<H::Response>,
+        sink: ResponseSink<H::Response>,
     ) {
         if let Some(response) = handler.check_memory_locks(self.txn_runner.concurrency()) {
             return sink.send(response);
         }
-        let mut started = None;
-        let mut read = |reader: &RegionReader<'_>| {
-            started = Some(self.start_read(&handler, reader, sink.origin()));
-        };
-        match self.backend.read_now(&header, &mut read) {
-            Ok(()) => {
-                self.counters.reads_by_lease.increment();
-                self.end_read(started, handler, sink);
-            }
+        let mut read = Reading { handler, response: None };
+        match self.start_under_lease(&header, &mut read, sink.origin()) {
+            Ok(started) => self.end_read(started, read, sink),
             Err(ReadMiss::Refused(error)) => {
                 sink.send(self.region_error(error.in_view(header.view)))
             }
-            Err(ReadMiss::NoLease) => self.read_by_permit(header, handler, sink),
+            Err(ReadMiss::NoLease) => self.read_by_permit(header, read.handler, sink),
         }
     }
 
@@ -69,7 +69,7 @@ impl KvHandlers {
         &self,
         header: RequestHeader,
         handler: H,
-        sink: impl ResponseSink<H::Response>,
+        sink: ResponseSink<H::Response>,
     ) {
         self.counters.reads_by_quorum.increment();
         let handlers = self.clone();
@@ -89,206 +89,201 @@ impl KvHandlers {
         header: &RequestHeader,
         permit: &ReadPermit,
         handler: H,
-        sink: impl ResponseSink<H::Response>,
+        sink: ResponseSink<H::Response>,
     ) {
-        let mut started = None;
-        let mut read = |reader: &RegionReader<'_>| {
-            started = Some(self.start_read(&handler, reader, sink.origin()));
-        };
-        let outcome = self.backend.read_with_permit(permit, &mut read);
-        self.counters.permitted_reads_run.increment();
-        match outcome {
-            Ok(()) => self.end_read(started, handler, sink),
-            Err(error) => handler.on_refusal(self, header, error, sink),
-        }
-    }
-
-    /// Reads for a slice of the network thread.
-    fn start_read<H: RegionRead>(
-        &self,
-        handler: &H,
-        reader: &RegionReader<'_>,
-        origin: &Origin,
-    ) -> StartedRead<H::Response> {
-        let reader = reader
-            .at_time((self.clock)())
-            .with_reply_bytes_max(origin.client.reply_bytes_max())
-            .with_slice(self.long_reads.limits().slice);
-        let long = || StartedRead::Long(Box::new(reader.start_long_read()));
-        let read = || match handler.is_bulk() {
-            true => reads::in_bulk(|| handler.run(&reader)),
-            false => handler.run(&reader),
-        };
-        match reads::without_waiting(read) {
-            Err(NeedsDisk) if handler.is_bulk() => long(),
-            Err(NeedsDisk) => StartedRead::Uncached(Box::new(reader.start_long_read())),
-            Ok(Err(ReadError::Interrupted)) => long(),
-            Ok(Err(error)) => StartedRead::Done(Err(error)),
-            Ok(Ok(response)) => match response.encoded_len() {
-                ..LARGE_BYTES => StartedRead::Done(Ok(response)),
-                bytes => match self.try_reserve(origin, bytes) {
-                    Some(memory) => StartedRead::Large(response, memory),
-                    None => long(),
-                },
-            },
+        let mut read = Reading { handler, response: None };
+        match self.start_with_permit(permit, &mut read, sink.origin()) {
+            Ok(started) => self.end_read(started, read, sink),
+            Err(error) => read.handler.on_refusal(self, header, error, sink),
         }
     }
 
     /// Sends the response to a read that its lease or permit has covered, or goes on with it.
     fn end_read<H: RegionRead>(
         &self,
-        started: Option<StartedRead<H::Response>>,
-        handler: H,
-        sink: impl ResponseSink<H::Response>,
+        started: Started,
+        mut read: Reading<H>,
+        sink: ResponseSink<H::Response>,
     ) {
         match started {
-            Some(StartedRead::Done(outcome)) => {
-                let response = self.read_response(outcome, sink.client());
-                sink.send(response);
+            Started::Done(outcome) => read.respond(self, outcome, sink),
+            Started::Unfinished(pool, snapshot) => {
+                read.discard_response();
+                let origin = sink.origin().clone();
+                let sink = Arc::new(Mutex::new(Some(sink)));
+                let pending =
+                    PendingRead { read: Box::new(Queued { read, sink }), snapshot, origin };
+                match pool {
+                    Pool::Disk => self.queue_disk_read(pending),
+                    Pool::Read => self.queue_long_read(pending),
+                }
             }
-            Some(StartedRead::Large(response, memory)) => sink.send_counted(response, Some(memory)),
-            Some(StartedRead::Long(long_read)) => self.queue_long_read(long_read, handler, sink),
-            Some(StartedRead::Uncached(read)) => self.queue_disk_read(read, handler, sink),
-            // The backend reported success without running the closure.
-            None => sink.send(self.region_error(RegionError::StaleCommand)),
+        }
+    }
+
+    fn start_under_lease(
+        &self,
+        header: &RequestHeader,
+        read: &mut dyn AnyRead,
+        origin: &Origin,
+    ) -> Result<Started, ReadMiss> {
+        let mut started = None;
+        self.backend.read_now(header, &mut |reader| {
+            started = Some(self.start_read(read, reader, origin))
+        })?;
+        self.counters.reads_by_lease.increment();
+        Ok(started.unwrap_or_else(Started::skipped))
+    }
+
+    fn start_with_permit(
+        &self,
+        permit: &ReadPermit,
+        read: &mut dyn AnyRead,
+        origin: &Origin,
+    ) -> Result<Started, RegionError> {
+        let mut started = None;
+        let outcome = self.backend.read_with_permit(permit, &mut |reader| {
+            started = Some(self.start_read(read, reader, origin));
+        });
+        self.counters.permitted_reads_run.increment();
+        outcome.map(|()| started.unwrap_or_else(Started::skipped))
+    }
+
+    /// Reads for a slice of the network thread.
+    fn start_read(
+        &self,
+        read: &mut dyn AnyRead,
+        reader: &RegionReader<'_>,
+        origin: &Origin,
+    ) -> Started {
+        let reader = reader
+            .at_time((self.clock)())
+            .with_reply_bytes_max(origin.client.reply_bytes_max())
+            .with_slice(self.long_reads.limits().slice);
+        let go_on = |pool| Started::Unfinished(pool, Box::new(reader.start_long_read()));
+        let is_bulk = read.is_bulk();
+        let attempt = || match is_bulk {
+            true => reads::in_bulk(|| read.run(&reader)),
+            false => read.run(&reader),
+        };
+        match reads::without_waiting(attempt) {
+            Err(NeedsDisk) if is_bulk => go_on(Pool::Read),
+            Err(NeedsDisk) => go_on(Pool::Disk),
+            Ok(Err(ReadError::Interrupted)) => go_on(Pool::Read),
+            Ok(Err(error)) => Started::Done(Err(error)),
+            Ok(Ok(..LARGE_BYTES)) => Started::Done(Ok(None)),
+            Ok(Ok(bytes)) => match self.try_reserve(origin, bytes) {
+                Some(memory) => Started::Done(Ok(Some(memory))),
+                None => go_on(Pool::Read),
+            },
         }
     }
 
     /// Passes a read to a disk thread, or refuses it if too many wait for one.
-    fn queue_disk_read<H: RegionRead>(
-        &self,
-        read: Box<LongRead>,
-        handler: H,
-        sink: impl ResponseSink<H::Response>,
-    ) {
-        if self.long_reads.is_disk_busy() && sink.client().retries_reads() {
-            let response = self.unavailable(Unavailable::Overloaded, sink.client());
-            return sink.send(response);
+    fn queue_disk_read(&self, mut pending: PendingRead) {
+        if self.long_reads.is_disk_busy() && pending.origin.client.retries_reads() {
+            return pending.read.respond(self, Err(ReadError::Overloaded));
         }
         self.counters.disk_reads.increment();
         let handlers = self.clone();
-        self.long_reads.run_on_disk_thread(move || handlers.read_from_disk(read, handler, sink));
+        self.long_reads.run_on_disk_thread(move || handlers.read_from_disk(pending));
     }
 
     /// Reads on a disk thread. A read with much work, or without memory, goes on as a long one.
-    fn read_from_disk<H: RegionRead>(
-        &self,
-        read: Box<LongRead>,
-        handler: H,
-        sink: impl ResponseSink<H::Response>,
-    ) {
-        if sink.is_abandoned() {
+    fn read_from_disk(&self, mut pending: PendingRead) {
+        let PendingRead { read: queued, snapshot, origin } = &mut pending;
+        if queued.is_abandoned() {
             return;
         }
-        self.long_reads.prefetch(&read.snapshot, &handler.wanted_keys());
-        let memory = Arc::new(ResultMemory::new(self.memory_for(sink.origin()), usize::MAX));
+        let read = queued.reading();
+        self.long_reads.prefetch(&snapshot.snapshot, &read.wanted_keys());
+        let memory = Arc::new(ResultMemory::new(self.memory_for(origin), usize::MAX));
         let thread = ReadThread::without_turns(memory.clone(), self.batch_bytes_max);
-        let attempt = || read.run(&thread, |reader| handler.run(reader));
+        let attempt = || snapshot.run(&thread, |reader| read.run(reader));
         let outcome = reads::without_large_blocks(attempt).unwrap_or(Err(ReadError::Interrupted));
         let is_done = match &outcome {
-            Ok(response) => memory.grow_to(response.encoded_len()),
+            Ok(bytes) => memory.grow_to(*bytes),
             Err(error) => !matches!(error, ReadError::Interrupted | ReadError::Overloaded),
         };
         if !is_done {
+            read.discard_response();
             drop(memory.take());
-            return self.queue_long_read(read, handler, sink);
+            return self.queue_long_read(pending);
         }
-        let response = self.read_response(outcome, sink.client());
-        let reservation = memory_until_sent(&memory, response.encoded_len());
-        sink.send_counted(response, reservation);
+        queued.respond(self, outcome.map(|bytes| memory_until_sent(&memory, bytes)));
     }
 
     /// Passes a read to a read thread, or refuses it if too many wait for one.
-    fn queue_long_read<H: RegionRead>(
-        &self,
-        long_read: Box<LongRead>,
-        handler: H,
-        sink: impl ResponseSink<H::Response>,
-    ) {
-        if self.long_reads.is_full() && sink.client().retries_reads() {
-            let response = self.unavailable(Unavailable::Overloaded, sink.client());
-            return sink.send(response);
+    fn queue_long_read(&self, mut pending: PendingRead) {
+        if self.long_reads.is_full() && pending.origin.client.retries_reads() {
+            return pending.read.respond(self, Err(ReadError::Overloaded));
         }
         self.counters.long_reads.increment();
         let mut handlers = self.clone();
         handlers.long_reads = self.long_reads.for_read_thread();
-        let mut pending = PendingRead {
-            deadline: Instant::now() + self.long_reads.limits().memory_wait,
-            wanted_bytes: FIRST_RESULT_BYTES,
-            origin: sink.origin().clone(),
-            sink: Arc::new(Mutex::new(Some(sink))),
-        };
-        self.long_reads.run(move |run_queue| {
-            handlers.try_long_read(&long_read, &handler, run_queue, &mut pending)
-        });
+        let deadline = Instant::now() + self.long_reads.limits().memory_wait;
+        let mut wait = MemoryWait { wanted_bytes: FIRST_RESULT_BYTES, deadline };
+        self.long_reads
+            .run(move |run_queue| handlers.try_long_read(&mut pending, &mut wait, run_queue));
     }
 
     /// Makes one attempt on a read thread. Returns `Continue` if the read must wait for memory.
-    fn try_long_read<H: RegionRead>(
+    fn try_long_read(
         &self,
-        long_read: &LongRead,
-        handler: &H,
+        pending: &mut PendingRead,
+        wait: &mut MemoryWait,
         run_queue: &Arc<RunQueue>,
-        pending: &mut PendingRead<impl ResponseSink<H::Response>>,
     ) -> ControlFlow<()> {
-        let client = pending.origin.client;
-        let sink = pending.sink.clone();
-        let is_abandoned = move || sink.lock().as_ref().is_none_or(ResponseSink::is_abandoned);
-        let reservation = self.try_reserve(&pending.origin, pending.wanted_bytes);
+        let PendingRead { read: queued, snapshot, origin } = pending;
+        let reservation = self.try_reserve(origin, wait.wanted_bytes);
         // Clients retry after a timeout. Reads that nobody waits for would delay the others until
         // these time out too.
-        if is_abandoned() {
+        if queued.is_abandoned() {
             return ControlFlow::Break(());
         }
         let Some(reservation) = reservation else {
-            if client.retries_reads() && Instant::now() >= pending.deadline {
-                let response = self.unavailable(Unavailable::Overloaded, client);
-                pending.take_sink().send(response);
+            if origin.client.retries_reads() && Instant::now() >= wait.deadline {
+                queued.respond(self, Err(ReadError::Overloaded));
                 return ControlFlow::Break(());
             }
             return ControlFlow::Continue(());
         };
 
         let memory = Arc::new(ResultMemory::new(reservation, usize::MAX));
-        let thread = ReadThread::new(
-            run_queue,
-            memory.clone(),
-            self.batch_bytes_max,
-            Box::new(is_abandoned.clone()),
-        );
+        let is_abandoned = queued.abandonment_check();
+        let thread = ReadThread::new(run_queue, memory.clone(), self.batch_bytes_max, is_abandoned);
         // The client may have gone while the read waited for its first turn.
-        if is_abandoned() {
+        if queued.is_abandoned() {
             return ControlFlow::Break(());
         }
-        let outcome = long_read.run(&thread, |reader| handler.run(reader));
+        let outcome = snapshot.run(&thread, |reader| queued.reading().run(reader));
         if matches!(outcome, Err(ReadError::Overloaded)) {
             // The read releases its memory while it waits for more, and then starts again.
-            pending.wanted_bytes = 2 * memory.wanted_bytes();
+            wait.wanted_bytes = 2 * memory.wanted_bytes();
             return ControlFlow::Continue(());
         }
 
-        let response = self.read_response(outcome, client);
-        let reservation = memory_until_sent(&memory, response.encoded_len());
+        let outcome = outcome.map(|bytes| memory_until_sent(&memory, bytes));
         // The next read gets its turn before this one sends its response.
         drop(thread);
         drop(memory);
-        pending.take_sink().send_counted(response, reservation);
+        queued.respond(self, outcome);
         ControlFlow::Break(())
     }
 
-    fn read_response<R: KvResponse>(&self, outcome: Result<R, ReadError>, client: ClientKind) -> R {
-        match outcome {
-            Ok(response) => response,
-            Err(ReadError::Invalid(invalid)) => self.reject(invalid),
-            Err(ReadError::Region(error)) => self.region_error(error),
-            Err(ReadError::Engine(error)) => {
+    fn failed_read<R: KvResponse>(&self, error: ReadError, client: ClientKind) -> R {
+        let error = match error {
+            ReadError::Invalid(invalid) => return self.reject(invalid),
+            ReadError::Overloaded => return self.unavailable(Unavailable::Overloaded, client),
+            ReadError::Region(error) => error,
+            ReadError::Engine(error) => {
                 self.backend.engine_failed(&error);
-                self.region_error(RegionError::StoreStopped { reason: error.to_string() })
+                RegionError::StoreStopped { reason: error.to_string() }
             }
-            Err(ReadError::Overloaded) => self.unavailable(Unavailable::Overloaded, client),
             // A long read ends early only when the store stops, or its client has gone.
-            Err(ReadError::Interrupted) => self.region_error(RegionError::StaleCommand),
-        }
+            ReadError::Interrupted => RegionError::StaleCommand,
+        };
+        self.region_error(error)
     }
 }
 
@@ -300,29 +295,134 @@ fn memory_until_sent(memory: &ResultMemory, encoded_bytes: usize) -> Option<Rese
     Some(reservation)
 }
 
-/// A long read between its attempts.
-struct PendingRead<S> {
+/// How a read has ended. A large result comes with its memory.
+type Outcome = Result<Option<Reservation>, ReadError>;
+
+/// What a network thread has achieved within its slice.
+enum Started {
+    Done(Outcome),
+    Unfinished(Pool, Box<LongRead>),
+}
+
+impl Started {
+    /// The backend has reported success without running the read.
+    fn skipped() -> Started {
+        Started::Done(Err(ReadError::Region(RegionError::StaleCommand)))
+    }
+}
+
+/// The threads on which a read goes on.
+enum Pool {
+    /// The read needs the disk.
+    Disk,
+    /// The read takes longer, or has to wait for memory.
+    Read,
+}
+
+/// A [`RegionRead`] of any type.
+trait AnyRead {
+    fn is_bulk(&self) -> bool;
+
+    fn wanted_keys(&self) -> Vec<WantedKey>;
+
+    /// Keeps the response, and returns its encoded size.
+    fn run(&mut self, reader: &RegionReader<'_>) -> Result<usize, ReadError>;
+
+    fn discard_response(&mut self);
+}
+
+/// A read, and the response of its last run.
+struct Reading<H: RegionRead> {
+    handler: H,
+    response: Option<H::Response>,
+}
+
+impl<H: RegionRead> Reading<H> {
+    fn respond(
+        &mut self,
+        handlers: &KvHandlers,
+        outcome: Outcome,
+        sink: ResponseSink<H::Response>,
+    ) {
+        match outcome {
+            Ok(memory) => {
+                sink.send_counted(self.response.take().expect("the read has run"), memory);
+            }
+            Err(error) => {
+                let response = handlers.failed_read(error, sink.client());
+                sink.send(response);
+            }
+        }
+    }
+}
+
+impl<H: RegionRead> AnyRead for Reading<H> {
+    fn is_bulk(&self) -> bool {
+        self.handler.is_bulk()
+    }
+
+    fn wanted_keys(&self) -> Vec<WantedKey> {
+        self.handler.wanted_keys()
+    }
+
+    fn run(&mut self, reader: &RegionReader<'_>) -> Result<usize, ReadError> {
+        Ok(self.response.insert(self.handler.run(reader)?).encoded_len())
+    }
+
+    fn discard_response(&mut self) {
+        self.response = None;
+    }
+}
+
+/// A read that has left its network thread.
+struct PendingRead {
+    read: Box<dyn AnyQueued>,
+    snapshot: Box<LongRead>,
     origin: Origin,
-    sink: Arc<Mutex<Option<S>>>,
+}
+
+/// What a long read waits for between its attempts.
+struct MemoryWait {
     /// The next attempt begins with the memory for a result of this size.
     wanted_bytes: usize,
     /// A client that repeats reads waits for memory until then.
     deadline: Instant,
 }
 
-impl<S> PendingRead<S> {
-    fn take_sink(&self) -> S {
-        self.sink.lock().take().expect("a read is answered once")
-    }
+/// A [`Queued`] read of any type.
+trait AnyQueued: Send {
+    fn reading(&mut self) -> &mut dyn AnyRead;
+
+    fn is_abandoned(&self) -> bool;
+
+    /// A function that tells whether the client has gone, even while the read runs.
+    fn abandonment_check(&self) -> IsAbandoned;
+
+    fn respond(&mut self, handlers: &KvHandlers, outcome: Outcome);
 }
 
-/// What a network thread has achieved within its slice.
-enum StartedRead<R> {
-    Done(Result<R, ReadError>),
-    /// The read is done, and the memory for its large result is reserved.
-    Large(R, Reservation),
-    /// The read takes longer, or has to wait for memory.
-    Long(Box<LongRead>),
-    /// The read needs the disk.
-    Uncached(Box<LongRead>),
+/// A read with its sink.
+struct Queued<H: RegionRead> {
+    read: Reading<H>,
+    sink: Arc<Mutex<Option<ResponseSink<H::Response>>>>,
+}
+
+impl<H: RegionRead> AnyQueued for Queued<H> {
+    fn reading(&mut self) -> &mut dyn AnyRead {
+        &mut self.read
+    }
+
+    fn is_abandoned(&self) -> bool {
+        self.sink.lock().as_ref().is_none_or(ResponseSink::is_abandoned)
+    }
+
+    fn abandonment_check(&self) -> IsAbandoned {
+        let sink = self.sink.clone();
+        Box::new(move || sink.lock().as_ref().is_none_or(ResponseSink::is_abandoned))
+    }
+
+    fn respond(&mut self, handlers: &KvHandlers, outcome: Outcome) {
+        let sink = self.sink.lock().take().expect("a read is answered once");
+        self.read.respond(handlers, outcome, sink);
+    }
 }

@@ -25,7 +25,6 @@ use tonic::Status;
 use super::time_slice::TimeSlice;
 use crate::counters::{Counters, RequestTimes};
 use crate::kv::origin::Origin;
-use crate::kv::sink::{KvResponse, ResponseSink};
 
 /// Responses are merged into messages up to this size; a single one may be larger. Clients accept 4
 /// MiB by default.
@@ -196,11 +195,6 @@ pub(super) struct Started {
 }
 
 impl Started {
-    /// The sink for a response that `wrap` turns into a command.
-    pub(super) fn reply<R>(self, wrap: fn(R) -> ResponseCmd) -> BatchReply<R> {
-        BatchReply { request: self, wrap }
-    }
-
     /// Queues a response of about `bytes`. `None` answers a command that this store does not know.
     pub(super) fn answer(
         self,
@@ -210,36 +204,6 @@ impl Started {
     ) {
         let Started { batch, id, write_bytes } = self;
         batch.queue.push(Answer { id, bytes, memory, write_bytes }, make_cmd);
-    }
-}
-
-pub(super) struct BatchReply<R> {
-    request: Started,
-    wrap: fn(R) -> ResponseCmd,
-}
-
-impl<R: KvResponse> ResponseSink<R> for BatchReply<R::Message> {
-    fn origin(&self) -> &Origin {
-        &self.request.batch.queue.origin
-    }
-
-    fn is_abandoned(&self) -> bool {
-        self.request.batch.queue.is_closed()
-    }
-
-    fn send_counted(self, response: R, memory: Option<Reservation>) {
-        let batch = &self.request.batch;
-        batch.queue.times().record::<R>(batch.received_us);
-        let bytes = response.encoded_len();
-        self.request.answer(|| Some((self.wrap)(response.into_message())), bytes, memory);
-    }
-
-    fn end_call(self, status: Status) {
-        self.request.batch.queue.fail(status);
-    }
-
-    fn defer(self, work: impl FnOnce(Self) + Send + 'static) {
-        self.request.batch.queue.clone().defer(Box::new(move || work(self)));
     }
 }
 

@@ -18,14 +18,13 @@ use raftstore::RegionError;
 use super::handlers::KvHandlers;
 use super::origin::{ClientKind, Origin};
 use super::sink::{KvResponse, ResponseSink, unary_reply};
-use super::txn_requests::TxnRequest;
 use crate::limits::InvalidRequest;
 
 impl KvHandlers {
     pub(super) fn resolve_lock(
         &self,
         request: ResolveLockRequest,
-        sink: impl ResponseSink<ResolveLockResponse>,
+        sink: ResponseSink<ResolveLockResponse>,
     ) {
         let Some(caller) = sink.origin().restricted() else { return self.command(request, sink) };
         let rights = caller.rights();
@@ -49,7 +48,7 @@ impl KvHandlers {
     pub(super) fn check_txn_status(
         &self,
         mut request: CheckTxnStatusRequest,
-        sink: impl ResponseSink<CheckTxnStatusResponse>,
+        sink: ResponseSink<CheckTxnStatusResponse>,
     ) {
         if sink.origin().read_only().is_none() {
             return self.command(request, sink);
@@ -72,7 +71,8 @@ impl KvHandlers {
         tokio::spawn(async move {
             match handlers.resolve_from_first_lock(&origin, scan, &[request.lock_ts]).await {
                 ResolveLockResponse { region_error: None, error: None } => {
-                    sink.send(handlers.response_to(&origin, request).await);
+                    let check = |sink| handlers.command(request, sink);
+                    sink.send(handlers.response_to(&origin, check).await);
                 }
                 ResolveLockResponse { region_error, error } => {
                     sink.send(CheckTxnStatusResponse { region_error, error, ..Default::default() });
@@ -81,11 +81,7 @@ impl KvHandlers {
         });
     }
 
-    pub(super) fn cleanup(
-        &self,
-        request: CleanupRequest,
-        sink: impl ResponseSink<CleanupResponse>,
-    ) {
+    pub(super) fn cleanup(&self, request: CleanupRequest, sink: ResponseSink<CleanupResponse>) {
         if sink.origin().read_only().is_none() {
             return self.command(request, sink);
         }
@@ -102,18 +98,19 @@ impl KvHandlers {
         let origin = sink.origin().clone();
         tokio::spawn(async move {
             let CheckTxnStatusResponse { region_error, error, commit_version, lock_info, .. } =
-                handlers.response_to(&origin, check).await;
+                handlers.response_to(&origin, |sink| handlers.command(check, sink)).await;
             let alive = lock_info.map(|lock| KeyError { locked: Some(lock), ..Default::default() });
             sink.send(CleanupResponse { region_error, error: error.or(alive), commit_version });
         });
     }
 
-    async fn response_to<Q: TxnRequest>(&self, origin: &Origin, request: Q) -> Q::Response
-    where
-        Q::Response: KvResponse,
-    {
+    async fn response_to<R: KvResponse>(
+        &self,
+        origin: &Origin,
+        start: impl FnOnce(ResponseSink<R>),
+    ) -> R {
         let (sink, response) = unary_reply(Origin { client: ClientKind::Tikv, ..origin.clone() });
-        self.command(request, sink);
+        start(sink);
         match response.await {
             Ok(response) => response.into_inner(),
             Err(_) => self.region_error(RegionError::StaleCommand),
@@ -132,7 +129,7 @@ impl KvHandlers {
             return self.reject(InvalidRequest::Unsupported { what });
         };
         loop {
-            let found = self.response_to(origin, scan.clone()).await;
+            let found = self.response_to(origin, |sink| self.txn_read(scan.clone(), sink)).await;
             if let Some(lock) = found.locks.iter().find(|lock| txns.contains(&lock.lock_version)) {
                 return match cluster.resolve_locks(lock.key.clone(), scan.max_version).await {
                     Ok(()) => ResolveLockResponse::default(),

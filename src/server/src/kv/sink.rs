@@ -17,35 +17,9 @@ use tonic::{Request, Response, Status};
 
 use super::access::{DataAccess, check};
 use super::origin::{ClientKind, Origin};
+use super::response_queue::{ResponseCmd, Started};
 use crate::counters::Timed;
 use crate::limits::InvalidRequest;
-
-/// Takes the response to one request.
-pub(crate) trait ResponseSink<R>: Sized + Send + 'static {
-    fn origin(&self) -> &Origin;
-
-    fn client(&self) -> ClientKind {
-        self.origin().client
-    }
-
-    /// Whether the client has ended the call or the connection.
-    fn is_abandoned(&self) -> bool {
-        false
-    }
-
-    fn send(self, response: R) {
-        self.send_counted(response, None);
-    }
-
-    /// Sends a response, and keeps the memory of its result until it is written to the socket.
-    fn send_counted(self, response: R, memory: Option<Reservation>);
-
-    /// Ends the call with a status. A stream has none for one request, so all of its requests fail.
-    fn end_call(self, status: Status);
-
-    /// Runs `work` on the network thread of the request.
-    fn defer(self, work: impl FnOnce(Self) + Send + 'static);
-}
 
 /// A response as its handler builds it: a protobuf message, or rows that are encoded already.
 pub(crate) trait Encoded: Sized {
@@ -84,9 +58,13 @@ pub(crate) trait KvResponse: Encoded + Timed + Send + 'static {
     fn from_invalid_request(invalid: InvalidRequest) -> Self;
 }
 
-pub(crate) struct UnaryReply<R> {
-    sender: oneshot::Sender<Outcome<R>>,
-    origin: Origin,
+/// Takes the response to one request. It is one type for calls and streams, so that each handler is
+/// compiled once.
+pub(crate) struct ResponseSink<R: Encoded>(Destination<R>);
+
+enum Destination<R: Encoded> {
+    Call { sender: oneshot::Sender<Outcome<R>>, origin: Origin },
+    Stream { request: Started, wrap: fn(R::Message) -> ResponseCmd },
 }
 
 enum Outcome<R> {
@@ -95,39 +73,83 @@ enum Outcome<R> {
     Deferred(Box<dyn FnOnce(oneshot::Sender<Outcome<R>>) + Send>),
 }
 
-impl<R: KvResponse> ResponseSink<R> for UnaryReply<R> {
-    fn origin(&self) -> &Origin {
-        &self.origin
+impl<R: KvResponse> ResponseSink<R> {
+    /// The sink for a request of a stream, whose response `wrap` turns into a command.
+    pub(super) fn of_stream(request: Started, wrap: fn(R::Message) -> ResponseCmd) -> Self {
+        ResponseSink(Destination::Stream { request, wrap })
     }
 
-    fn is_abandoned(&self) -> bool {
-        self.sender.is_closed()
+    pub(crate) fn origin(&self) -> &Origin {
+        match &self.0 {
+            Destination::Call { origin, .. } => origin,
+            Destination::Stream { request, .. } => &request.batch.queue.origin,
+        }
     }
 
-    fn send_counted(self, response: R, memory: Option<Reservation>) {
-        // Fails only if the caller has gone.
-        let _ = self.sender.send(Outcome::Response(response, memory));
+    pub(crate) fn client(&self) -> ClientKind {
+        self.origin().client
     }
 
-    fn end_call(self, status: Status) {
-        let _ = self.sender.send(Outcome::Status(status));
+    /// Whether the client has ended the call or the connection.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        match &self.0 {
+            Destination::Call { sender, .. } => sender.is_closed(),
+            Destination::Stream { request, .. } => request.batch.queue.is_closed(),
+        }
     }
 
-    fn defer(self, work: impl FnOnce(Self) + Send + 'static) {
-        let UnaryReply { sender, origin } = self;
-        let work = move |sender| work(UnaryReply { sender, origin });
-        let _ = sender.send(Outcome::Deferred(Box::new(work)));
+    pub(crate) fn send(self, response: R) {
+        self.send_counted(response, None);
+    }
+
+    /// Sends a response, and keeps the memory of its result until it is written to the socket.
+    pub(crate) fn send_counted(self, response: R, memory: Option<Reservation>) {
+        match self.0 {
+            // This fails only if the caller has gone.
+            Destination::Call { sender, .. } => {
+                let _ = sender.send(Outcome::Response(response, memory));
+            }
+            Destination::Stream { request, wrap } => {
+                request.batch.queue.times().record::<R>(request.batch.received_us);
+                let bytes = response.encoded_len();
+                request.answer(|| Some(wrap(response.into_message())), bytes, memory);
+            }
+        }
+    }
+
+    /// Ends the call with a status. A stream has none for one request, so all of its requests fail.
+    pub(crate) fn end_call(self, status: Status) {
+        match self.0 {
+            Destination::Call { sender, .. } => {
+                let _ = sender.send(Outcome::Status(status));
+            }
+            Destination::Stream { request, .. } => request.batch.queue.fail(status),
+        }
+    }
+
+    /// Runs `work` on the network thread of the request.
+    pub(crate) fn defer(self, work: impl FnOnce(Self) + Send + 'static) {
+        match self.0 {
+            Destination::Call { sender, origin } => {
+                let work = move |sender| work(ResponseSink(Destination::Call { sender, origin }));
+                let _ = sender.send(Outcome::Deferred(Box::new(work)));
+            }
+            Destination::Stream { request, wrap } => {
+                let queue = request.batch.queue.clone();
+                queue.defer(Box::new(move || work(ResponseSink::of_stream(request, wrap))));
+            }
+        }
     }
 }
 
 /// Starts a unary call by passing a sink to `start`. The future does not hold the request, which
 /// would be copied with it.
-pub(crate) fn unary<Q: DataAccess, R: KvResponse, F: FnOnce(Q, UnaryReply<R>)>(
+pub(crate) fn unary<Q: DataAccess, R: KvResponse, F: FnOnce(Q, ResponseSink<R>)>(
     mut call: Request<Q>,
     start: F,
 ) -> impl Future<Output = Result<Response<R>, Status>> + use<Q, R, F> {
     let (sink, response) = unary_reply(Origin::of(&call));
-    match check_unary_access(&sink.origin, call.get_mut()) {
+    match check_unary_access(sink.origin(), call.get_mut()) {
         Ok(()) => start(call.into_inner(), sink),
         Err(refusal) => sink.send(R::from_invalid_request(refusal)),
     }
@@ -149,9 +171,9 @@ fn check_unary_access(
 /// A sink, and the future of its response.
 pub(super) fn unary_reply<R: KvResponse>(
     origin: Origin,
-) -> (UnaryReply<R>, impl Future<Output = Result<Response<R>, Status>>) {
+) -> (ResponseSink<R>, impl Future<Output = Result<Response<R>, Status>>) {
     let (sender, receiver) = oneshot::channel();
-    (UnaryReply { sender, origin }, response_of(receiver))
+    (ResponseSink(Destination::Call { sender, origin }), response_of(receiver))
 }
 
 async fn response_of<R>(

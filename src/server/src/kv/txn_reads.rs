@@ -31,43 +31,44 @@ use crate::backend::{Backend, ReadError, RegionReader, writes_of};
 use crate::counters::Counters;
 use crate::limits::InvalidRequest;
 
-/// A transactional read for a request of type `R`.
-pub(super) struct TxnRead<R> {
+/// A transactional read of any kind.
+pub(super) struct TxnRead {
     read: Read,
     not_fill_cache: bool,
     counters: Arc<Counters>,
     /// These two are set for a read of changes.
     change_index: Option<ChangeIndex>,
     recent_commits: Option<Arc<RecentCommits>>,
-    request: PhantomData<fn() -> R>,
 }
 
-impl<R> TxnRead<R> {
-    pub(super) fn new(read: Read, counters: Arc<Counters>, backend: &dyn Backend) -> TxnRead<R> {
+/// A read that responds to a request of type `R`.
+pub(super) struct ReadFor<R>(TxnRead, PhantomData<fn() -> R>);
+
+/// What a read has found.
+enum Found {
+    Reply(Reply),
+    /// A scan has reached the end of its range.
+    CompleteScan(Reply),
+    Corruption(KeyError),
+}
+
+impl TxnRead {
+    pub(super) fn new(read: Read, counters: Arc<Counters>, backend: &dyn Backend) -> TxnRead {
         TxnRead {
             change_index: matches!(read, Read::Changes(_)).then(|| backend.change_index().clone()),
             read,
             not_fill_cache: false,
             counters,
             recent_commits: None,
-            request: PhantomData,
         }
     }
 
-    pub(super) fn not_filling_cache(self, not_fill_cache: bool) -> TxnRead<R> {
+    pub(super) fn not_filling_cache(self, not_fill_cache: bool) -> TxnRead {
         TxnRead { not_fill_cache, ..self }
     }
-}
 
-impl<R> RegionRead for TxnRead<R>
-where
-    R: Rpc + 'static,
-    R::Response: KvResponse,
-{
-    type Response = R::Response;
-
-    fn is_bulk(&self) -> bool {
-        self.not_fill_cache && matches!(self.read, Read::Scan(_))
+    pub(super) fn for_request<R>(self) -> ReadFor<R> {
+        ReadFor(self, PhantomData)
     }
 
     fn wanted_keys(&self) -> Vec<WantedKey> {
@@ -76,14 +77,7 @@ where
         first.map(|key| WantedKey::Value(key.clone(), get.view.ts)).collect()
     }
 
-    fn check_memory_locks(&mut self, concurrency: &ConcurrencyManager) -> Option<R::Response> {
-        if let Read::Changes(_) = self.read {
-            self.recent_commits = Some(concurrency.recent_commits().clone());
-        }
-        self.read.prepare(concurrency).err().map(R::respond)
-    }
-
-    fn run(&self, reader: &RegionReader<'_>) -> Result<R::Response, ReadError> {
+    fn run(&self, reader: &RegionReader<'_>) -> Result<Found, ReadError> {
         let bytes_max = reader.reply_bytes_max();
         let mut view = match &self.read {
             Read::Get(_) => reader.txn_view(),
@@ -103,7 +97,7 @@ where
             Err(PagesError::Txn(error @ txn::Error::Corrupt { .. })) => {
                 let error = KeyError::Corrupt(error.to_string());
                 self.counters.report_corruption(&error);
-                return Ok(R::failed(error));
+                return Ok(Found::Corruption(error));
             }
             Err(PagesError::Txn(error)) => {
                 return Err(ReadError::from_txn(error, |key| reader.not_in_region(key)));
@@ -122,7 +116,38 @@ where
             _ => {}
         }
         count_reads(reader, &self.read, &reply);
-        Ok(if is_complete { R::respond_complete(reply) } else { R::respond(reply) })
+        Ok(if is_complete { Found::CompleteScan(reply) } else { Found::Reply(reply) })
+    }
+}
+
+impl<R> RegionRead for ReadFor<R>
+where
+    R: Rpc + 'static,
+    R::Response: KvResponse,
+{
+    type Response = R::Response;
+
+    fn is_bulk(&self) -> bool {
+        self.0.not_fill_cache && matches!(self.0.read, Read::Scan(_))
+    }
+
+    fn wanted_keys(&self) -> Vec<WantedKey> {
+        self.0.wanted_keys()
+    }
+
+    fn check_memory_locks(&mut self, concurrency: &ConcurrencyManager) -> Option<R::Response> {
+        if let Read::Changes(_) = self.0.read {
+            self.0.recent_commits = Some(concurrency.recent_commits().clone());
+        }
+        self.0.read.prepare(concurrency).err().map(R::respond)
+    }
+
+    fn run(&self, reader: &RegionReader<'_>) -> Result<R::Response, ReadError> {
+        Ok(match self.0.run(reader)? {
+            Found::Reply(reply) => R::respond(reply),
+            Found::CompleteScan(reply) => R::respond_complete(reply),
+            Found::Corruption(error) => R::failed(error),
+        })
     }
 }
 

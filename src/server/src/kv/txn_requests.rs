@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use proto::boundary::View;
-use proto::kvrpcpb::DiskFullOpt;
+use proto::kvrpcpb::{Context, DiskFullOpt};
 use raftstore::{RegionError, RequestHeader};
 use txn::command::{Command, Reply};
 use txn::executor::{CommandResult, Unavailable};
@@ -17,7 +17,7 @@ use txn::{KeyError, TimeStamp};
 
 use super::context::{KvRequest, parse_txn_context};
 use super::handlers::KvHandlers;
-use super::origin::Allowance;
+use super::origin::{Allowance, Origin};
 use super::sink::{KvResponse, ResponseSink};
 use super::txn::Target;
 use super::txn_reads::TxnRead;
@@ -45,50 +45,82 @@ struct PendingCommand {
 }
 
 impl KvHandlers {
-    /// Serves a transactional command or read.
-    pub(crate) fn command<R>(&self, request: R, sink: impl ResponseSink<R::Response>)
+    /// Serves a transactional request that only reads.
+    pub(crate) fn txn_read<R>(&self, request: R, sink: ResponseSink<R::Response>)
     where
         R: TxnRequest,
         R::Response: KvResponse,
     {
-        match self.check_cluster(request.context()) {
-            Ok(()) => self.handle_txn(request, sink),
-            Err(invalid) => sink.send(self.reject(invalid)),
-        }
+        self.handle_txn(request, sink, |handlers, info, work, sink| {
+            let ParsedRequest::Read(read) = work else { unreachable!("this request is a command") };
+            let read = TxnRead::new(read, handlers.counters.clone(), &*handlers.backend);
+            let read = read.not_filling_cache(info.not_fill_cache);
+            handlers.read_granted(info.header, read.for_request::<R>(), sink);
+        });
     }
 
-    /// Like [`KvHandlers::command`], for a request whose cluster id has been checked.
-    pub(crate) fn handle_txn<R>(&self, request: R, sink: impl ResponseSink<R::Response>)
+    /// Serves a transactional request that needs latches.
+    pub(crate) fn command<R>(&self, request: R, sink: ResponseSink<R::Response>)
     where
         R: TxnRequest,
         R::Response: KvResponse,
     {
-        let encoded_bytes = request.encoded_len();
-        let disk_full_opt = request.disk_full_opt();
-        let not_fill_cache = request.context().is_some_and(|context| context.not_fill_cache);
-        let header = match parse_txn_context(request.context().cloned()) {
-            Ok(header) => header,
+        self.handle_txn(request, sink, |handlers, info, work, sink| {
+            let ParsedRequest::Command(command) = work else {
+                unreachable!("this request is a read")
+            };
+            handlers.submit_command::<R>(info, command, sink);
+        });
+    }
+
+    /// Checks a request, and passes its work to `run`.
+    fn handle_txn<R>(
+        &self,
+        request: R,
+        sink: ResponseSink<R::Response>,
+        run: impl FnOnce(&KvHandlers, RequestInfo, ParsedRequest, ResponseSink<R::Response>)
+        + Send
+        + 'static,
+    ) where
+        R: TxnRequest,
+        R::Response: KvResponse,
+    {
+        let info = match self.request_info(request.context(), request.encoded_len()) {
+            Ok(info) => info,
             Err(invalid) => return sink.send(self.reject(invalid)),
         };
         let work = match request.parse() {
             Ok(work) => work,
             Err(refusal) => return self.refuse(R::invalid_request(refusal), sink),
         };
-        let info = RequestInfo { header, encoded_bytes, disk_full_opt, not_fill_cache };
         let timestamp = work.latest_timestamp();
         self.check_timestamp(timestamp, sink, R::invalid_request, move |handlers, sink| {
-            handlers.run_txn::<R>(info, work, sink);
+            run(handlers, info, work, sink);
         });
+    }
+
+    fn request_info(
+        &self,
+        context: Option<&Context>,
+        encoded_bytes: usize,
+    ) -> Result<RequestInfo, limits::InvalidRequest> {
+        self.check_cluster(context)?;
+        Ok(RequestInfo {
+            header: parse_txn_context(context.cloned())?,
+            encoded_bytes,
+            disk_full_opt: context.map(Context::disk_full_opt).unwrap_or_default(),
+            not_fill_cache: context.is_some_and(|context| context.not_fill_cache),
+        })
     }
 
     /// Calls `then` if the scheduler can have allocated the request's latest timestamp, and refuses
     /// the request if not. `latest` is the name of that field and its value.
-    pub(super) fn check_timestamp<R: KvResponse, S: ResponseSink<R>>(
+    pub(super) fn check_timestamp<R: KvResponse>(
         &self,
         latest: (&'static str, TimeStamp),
-        sink: S,
+        sink: ResponseSink<R>,
         respond: fn(InvalidRequest) -> R,
-        then: impl FnOnce(&KvHandlers, S) + Send + 'static,
+        then: impl FnOnce(&KvHandlers, ResponseSink<R>) + Send + 'static,
     ) {
         let (_, timestamp) = latest;
         let scheduler_clock = self.txn_runner.scheduler_clock();
@@ -113,60 +145,53 @@ impl KvHandlers {
         }));
     }
 
-    fn refuse<R: KvResponse>(&self, refusal: R, sink: impl ResponseSink<R>) {
+    fn refuse<R: KvResponse>(&self, refusal: R, sink: ResponseSink<R>) {
         self.counters.requests_refused.increment();
         sink.send(refusal);
     }
 
-    fn run_txn<R>(
-        &self,
-        info: RequestInfo,
-        work: ParsedRequest,
-        sink: impl ResponseSink<R::Response>,
-    ) where
-        R: TxnRequest,
-        R::Response: KvResponse,
-    {
-        match work {
-            ParsedRequest::Read(read) => {
-                let read = TxnRead::<R>::new(read, self.counters.clone(), &*self.backend);
-                self.read_granted(info.header, read.not_filling_cache(info.not_fill_cache), sink);
-            }
-            ParsedRequest::Command(command) => self.submit_command::<R>(info, command, sink),
-        }
-    }
-
-    /// Passes a command to the executor, with the memory and disk space that it may use.
+    /// Passes a command to the executor.
     fn submit_command<R>(
         &self,
         info: RequestInfo,
         command: Command,
-        sink: impl ResponseSink<R::Response>,
+        sink: ResponseSink<R::Response>,
     ) where
         R: TxnRequest,
         R::Response: KvResponse,
     {
-        let space = self.space_check(&info.header, info.disk_full_opt);
-        if let Some(space) = &space
-            && space.refuses_at_once(&command)
-        {
-            return sink.send(self.region_error(space.refusal()));
-        }
-
-        let origin = sink.origin();
-        let may_commit = command.may_commit();
-        let allowance = Arc::new(Allowance {
-            read_only_caller: origin.read_only().cloned(),
-            result_memory: ResultMemory::new(self.memory_for(origin), self.batch_bytes_max),
-            space,
-            awaits_outcome: may_commit && !origin.client.knows_undetermined(),
-        });
+        let allowance = match self.allowance(&info, &command, sink.origin()) {
+            Ok(allowance) => allowance,
+            Err(refusal) => return sink.send(self.region_error(refusal)),
+        };
         let target = Target { header: info.header, allowance: Some(allowance.clone()) };
-        let pending = PendingCommand { name: command.name(), may_commit, allowance };
+        let pending =
+            PendingCommand { name: command.name(), may_commit: command.may_commit(), allowance };
 
         let handlers = self.clone();
         let on_result = move |result| handlers.answer_command::<R>(&pending, result, sink);
         self.txn_runner.submit(target, command, info.encoded_bytes, Box::new(on_result));
+    }
+
+    /// The memory and disk space that a command may use. Fails if a full disk rules it out.
+    fn allowance(
+        &self,
+        info: &RequestInfo,
+        command: &Command,
+        origin: &Origin,
+    ) -> Result<Arc<Allowance>, RegionError> {
+        let space = self.space_check(&info.header, info.disk_full_opt);
+        if let Some(space) = &space
+            && space.refuses_at_once(command)
+        {
+            return Err(space.refusal());
+        }
+        Ok(Arc::new(Allowance {
+            read_only_caller: origin.read_only().cloned(),
+            result_memory: ResultMemory::new(self.memory_for(origin), self.batch_bytes_max),
+            space,
+            awaits_outcome: command.may_commit() && !origin.client.knows_undetermined(),
+        }))
     }
 
     /// Sends the response to a command. Runs on the thread on which the command has ended.
@@ -174,7 +199,7 @@ impl KvHandlers {
         &self,
         command: &PendingCommand,
         result: CommandResult<RegionError>,
-        sink: impl ResponseSink<R::Response>,
+        sink: ResponseSink<R::Response>,
     ) where
         R: TxnRequest,
         R::Response: KvResponse,

@@ -18,7 +18,7 @@ impl KvHandlers {
     pub(crate) fn wait_for_write(
         &self,
         request: WaitForWriteRequest,
-        sink: impl ResponseSink<WaitForWriteResponse>,
+        sink: ResponseSink<WaitForWriteResponse>,
     ) {
         let WaitForWriteRequest { context, start_key, end_key, raw, mark: known } = request;
         let kind = if raw { DataKind::Raw } else { DataKind::Transactional };

@@ -26,7 +26,7 @@ struct ChangesScan {
 
 impl KvHandlers {
     /// Serves a `RawScan`, with or without a query for changes.
-    pub(crate) fn raw_scan(&self, mut request: RawScanRequest, sink: impl ResponseSink<WireRows>) {
+    pub(crate) fn raw_scan(&self, mut request: RawScanRequest, sink: ResponseSink<WireRows>) {
         let Some(query) = request.changes.take() else { return self.read::<Scan>(request, sink) };
         match self.check_cluster(request.context.as_ref()).and_then(|()| parse(request, *query)) {
             Ok((header, request)) => {

@@ -42,7 +42,7 @@ impl KvHandlers {
         &self,
         header: &RequestHeader,
         error: RegionError,
-        sink: impl ResponseSink<R>,
+        sink: ResponseSink<R>,
         work: impl FnOnce(Client, Bytes, Bytes) -> F + Send + 'static,
     ) where
         R: KvResponse,

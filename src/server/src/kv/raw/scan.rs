@@ -236,7 +236,7 @@ impl RegionRead for Scan {
         handlers: &KvHandlers,
         header: &RequestHeader,
         error: RegionError,
-        sink: impl ResponseSink<WireRows>,
+        sink: ResponseSink<WireRows>,
     ) {
         let page_bytes = sink.client().reply_bytes_max();
         handlers.serve_in_rounded_view(header, error, sink, move |client, start, end| async move {
@@ -306,7 +306,7 @@ impl RegionRead for BatchScan {
         handlers: &KvHandlers,
         header: &RequestHeader,
         error: RegionError,
-        sink: impl ResponseSink<RawBatchScanResponse>,
+        sink: ResponseSink<RawBatchScanResponse>,
     ) {
         let BatchScan { options, ranges } = self;
         handlers.serve_in_rounded_view(header, error, sink, move |client, start, end| async move {

@@ -49,8 +49,8 @@ use crate::kv::raw::point::{Delete, Get, GetKeyTtl, Put};
 use crate::kv::raw::scan::BatchScan;
 use crate::kv::raw::session::{Append, OpenSession, Write};
 use crate::kv::response_errors::invalid_response;
-use crate::kv::response_queue::{BatchReply, ResponseCmd, Started};
-use crate::kv::sink::{self, KvResponse, ResponseSink, UnaryReply};
+use crate::kv::response_queue::{ResponseCmd, Started};
+use crate::kv::sink::{self, KvResponse, ResponseSink};
 use crate::limits::InvalidRequest;
 
 /// Gives a response its histogram and its error fields.
@@ -124,7 +124,8 @@ macro_rules! requests {
             use ResponseCmd as R;
             match cmd {
                 $($($(Cmd::$cmd(request) => {
-                    start(handlers, request, started.reply(R::$cmd), $handler)
+                    let sink = ResponseSink::of_stream(started, R::$cmd);
+                    start(handlers, request, sink, $handler)
                 })?)*)*
                 // Clients measure the stream's latency with this command, so it is answered at
                 // once, whatever its `delay_time` says.
@@ -137,25 +138,25 @@ macro_rules! requests {
                     started.answer(|| Some(R::BroadcastTxnStatus(response)), 0, None)
                 }
                 Cmd::GetHealthFeedback(_) => {
-                    started.reply(R::GetHealthFeedback).send(handlers.health_feedback())
+                    reply(started, R::GetHealthFeedback).send(handlers.health_feedback())
                 }
                 Cmd::RawCoprocessor(request) => {
-                    started.reply(R::RawCoprocessor).send(coprocessor(&request))
+                    reply(started, R::RawCoprocessor).send(coprocessor(&request))
                 }
-                Cmd::Gc(_) => refuse(handlers, started.reply(R::Gc), "KvGC"),
-                Cmd::Flush(_) => refuse(handlers, started.reply(R::Flush), "KvFlush"),
+                Cmd::Gc(_) => refuse(handlers, reply(started, R::Gc), "KvGC"),
+                Cmd::Flush(_) => refuse(handlers, reply(started, R::Flush), "KvFlush"),
                 Cmd::Coprocessor(_) => {
-                    refuse(handlers, started.reply(R::Coprocessor), "Coprocessor")
+                    refuse(handlers, reply(started, R::Coprocessor), "Coprocessor")
                 }
                 Cmd::BufferBatchGet(_) => {
-                    refuse(handlers, started.reply(R::BufferBatchGet), "KvBufferBatchGet")
+                    refuse(handlers, reply(started, R::BufferBatchGet), "KvBufferBatchGet")
                 }
                 Cmd::FlashbackToVersion(_) => {
-                    refuse(handlers, started.reply(R::FlashbackToVersion), "KvFlashbackToVersion")
+                    refuse(handlers, reply(started, R::FlashbackToVersion), "KvFlashbackToVersion")
                 }
                 Cmd::PrepareFlashbackToVersion(_) => {
-                    let reply = started.reply(R::PrepareFlashbackToVersion);
-                    refuse(handlers, reply, "KvPrepareFlashbackToVersion")
+                    let sink = reply(started, R::PrepareFlashbackToVersion);
+                    refuse(handlers, sink, "KvPrepareFlashbackToVersion")
                 }
             }
         }
@@ -253,15 +254,15 @@ requests! {
 
         KvGet {
             unary: kv_get(GetRequest) -> GetResponse,
-            handler: KvHandlers::command, class: Read, errors: key_error, stream: Get,
+            handler: KvHandlers::txn_read, class: Read, errors: key_error, stream: Get,
         }
         KvBatchGet {
             unary: kv_batch_get(BatchGetRequest) -> BatchGetResponse,
-            handler: KvHandlers::command, class: Read, errors: pair, stream: BatchGet,
+            handler: KvHandlers::txn_read, class: Read, errors: pair, stream: BatchGet,
         }
         KvScan {
             unary: kv_scan(ScanRequest) -> ScanResponse,
-            handler: KvHandlers::command, class: Read, errors: pair, stream: Scan,
+            handler: KvHandlers::txn_read, class: Read, errors: pair, stream: Scan,
         }
         KvPrewrite {
             unary: kv_prewrite(PrewriteRequest) -> PrewriteResponse,
@@ -311,7 +312,7 @@ requests! {
         }
         KvScanLock {
             unary: kv_scan_lock(ScanLockRequest) -> ScanLockResponse,
-            handler: KvHandlers::command, class: Other, errors: key_error, stream: ScanLock,
+            handler: KvHandlers::txn_read, class: Other, errors: key_error, stream: ScanLock,
         }
         KvResolveLock {
             unary: kv_resolve_lock(ResolveLockRequest) -> ResolveLockResponse,
@@ -319,7 +320,7 @@ requests! {
         }
         MvccGetByKey {
             unary: mvcc_get_by_key(MvccGetByKeyRequest) -> MvccGetByKeyResponse,
-            handler: KvHandlers::command, class: Other, errors: text, stream: MvccGetByKey,
+            handler: KvHandlers::txn_read, class: Other, errors: text, stream: MvccGetByKey,
         }
     } with {
         async fn raw_coprocessor(
@@ -411,7 +412,7 @@ requests! {
         }
         Changes {
             unary: changes(ChangesRequest) -> ChangesResponse,
-            handler: KvHandlers::command, class: Other, errors: key_error, stream: Changes,
+            handler: KvHandlers::txn_read, class: Other, errors: key_error, stream: Changes,
         }
         WaitForWrite {
             unary: wait_for_write(WaitForWriteRequest) -> WaitForWriteResponse,
@@ -463,7 +464,7 @@ impl Service {
     fn unary<Q: DataAccess, R: KvResponse>(
         &self,
         call: Request<Q>,
-        handler: impl FnOnce(&KvHandlers, Q, UnaryReply<R>),
+        handler: impl FnOnce(&KvHandlers, Q, ResponseSink<R>),
     ) -> impl Future<Output = RpcResult<R::Message>> {
         let timer = self.handlers.counters.request_times.start::<R>();
         let response = sink::unary(call, |request, sink| handler(&self.handlers, request, sink));
@@ -475,22 +476,26 @@ impl Service {
 }
 
 /// Passes a command of a stream to its handler, if the rights of its caller allow it.
-fn start<Q: DataAccess, R: KvResponse<Message = R>>(
+fn start<Q: DataAccess, R: KvResponse>(
     handlers: &KvHandlers,
     request: Q,
-    reply: BatchReply<R>,
-    handler: impl FnOnce(&KvHandlers, Q, BatchReply<R>),
+    sink: ResponseSink<R>,
+    handler: impl FnOnce(&KvHandlers, Q, ResponseSink<R>),
 ) {
-    let caller = ResponseSink::<R>::origin(&reply).restricted();
-    match caller.map_or(Ok(()), |caller| access::check(caller, &request)) {
-        Ok(()) => handler(handlers, request, reply),
-        Err(refusal) => reply.send(handlers.reject::<R>(refusal)),
+    match sink.origin().restricted().map_or(Ok(()), |caller| access::check(caller, &request)) {
+        Ok(()) => handler(handlers, request, sink),
+        Err(refusal) => sink.send(handlers.reject(refusal)),
     }
 }
 
-fn refuse<R>(handlers: &KvHandlers, reply: BatchReply<R>, what: &'static str)
+/// The sink for a command of a stream that has no handler.
+fn reply<R>(started: Started, wrap: fn(R) -> ResponseCmd) -> ResponseSink<R>
 where
     R: KvResponse<Message = R>,
 {
-    reply.send(handlers.reject::<R>(InvalidRequest::Unsupported { what }));
+    ResponseSink::of_stream(started, wrap)
+}
+
+fn refuse<R: KvResponse>(handlers: &KvHandlers, sink: ResponseSink<R>, what: &'static str) {
+    sink.send(handlers.reject(InvalidRequest::Unsupported { what }));
 }
