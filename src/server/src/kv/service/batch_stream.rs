@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::vec;
 
-use admission::{LARGE_BYTES, Reservation, with_memory};
+use admission::{BatchMessages, LARGE_BYTES, Reservation, with_memory};
 use bytes::{BufMut, Bytes};
 use futures::Stream;
 use http_body::Frame;
@@ -38,6 +38,7 @@ use prost::Message as _;
 use proto::tikvpb::BatchCommandsResponse;
 use proto::tikvpb::batch_commands_request::Request;
 use tonic::Status;
+use tonic::body::Body;
 use tonic::codegen::http::HeaderMap;
 
 use super::batch_requests::{BatchRequests, Received};
@@ -64,6 +65,15 @@ const UNSENT_BYTES_MAX: usize = 4 << 20;
 const LARGE_MESSAGE_BYTES: usize = 256 << 10;
 
 type RequestsById = Zip<vec::IntoIter<u64>, vec::IntoIter<Request>>;
+
+/// Serves a call of `BatchCommands`, and returns the body of its response.
+pub(super) fn open<Q>(handlers: &KvHandlers, call: &tonic::Request<Q>) -> Result<Body, Status> {
+    let messages = BatchMessages::take_from(call.extensions());
+    let messages = messages.ok_or_else(|| Status::internal("the call has not been admitted"))?;
+    let requests = BatchRequests::new(messages, &handlers.shutdown);
+    let stream = BatchStream::new(handlers.clone(), Origin::of(call), requests);
+    Ok(Body::new(BatchBody(Some(stream))))
+}
 
 /// The response stream of a `BatchCommands` call; polling it also reads the requests.
 pub(crate) struct BatchStream<I> {
@@ -122,7 +132,7 @@ impl<I> BatchStream<I> {
     }
 
     /// Takes the memory of the last message, resized to its encoded `bytes`; `None` if it is small.
-    pub(super) fn take_memory(&mut self, bytes: usize) -> Option<Reservation> {
+    fn take_memory(&mut self, bytes: usize) -> Option<Reservation> {
         let sending = self.sending.take();
         if bytes < LARGE_BYTES {
             return None;
@@ -183,7 +193,7 @@ impl<I> BatchStream<I> {
 
 impl BatchStream<BatchRequests> {
     /// The next responses that have the ids of the client ([`super::batch_requests`]).
-    pub(super) fn poll_responses(
+    fn poll_responses(
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<BatchCommandsResponse, Status>>> {
@@ -343,7 +353,7 @@ const PREFIX_BYTES: usize = 5;
 /// Encodes the responses of a stream, each message in a buffer of its own. tonic has one buffer for
 /// a stream, which keeps the size of its largest message: every client that has once scanned would
 /// hold megabytes as long as it is connected. The stream is `None` after the trailers.
-pub(super) struct BatchBody(pub(super) Option<BatchStream<BatchRequests>>);
+struct BatchBody(Option<BatchStream<BatchRequests>>);
 
 impl http_body::Body for BatchBody {
     type Data = Bytes;

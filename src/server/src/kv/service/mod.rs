@@ -8,3 +8,10 @@ pub(super) mod batch_stream;
 mod requests;
 
 pub(crate) use self::requests::{METHODS, Service};
+use super::KvHandlers;
+
+impl Service {
+    pub(crate) fn new(handlers: KvHandlers) -> Service {
+        Service { handlers, open_stream: batch_stream::open }
+    }
+}

@@ -14,7 +14,7 @@
 //!
 //! What a restricted client may send is stated in [`access`].
 
-use admission::{BatchMessages, replace_body};
+use admission::replace_body;
 use futures::FutureExt;
 use futures::stream::{Empty, empty};
 use prost::Message;
@@ -34,13 +34,10 @@ use proto::tikvpb::{BatchCommandsEmptyResponse, BatchCommandsRequest, BatchComma
 use tonic::body::Body;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::batch_requests::BatchRequests;
-use super::batch_stream::{BatchBody, BatchStream};
 use crate::counters::{Class, METHODS_MAX, Timed};
 use crate::kv::KvHandlers;
 use crate::kv::access::{self, DataAccess};
 use crate::kv::context::{KvRequest, require_region};
-use crate::kv::origin::Origin;
 use crate::kv::raw::batch::{BatchDelete, BatchGet, BatchPut, DeleteRange};
 use crate::kv::raw::checksum::Checksum;
 use crate::kv::raw::compare_and_swap::{CompareAndSwap, RawSwap};
@@ -330,20 +327,16 @@ requests! {
             Ok(Response::new(coprocessor(request.get_ref())))
         }
 
-        /// The responses bypass tonic's encoder ([`BatchBody`]).
+        /// The responses bypass tonic's encoder.
         type BatchCommandsStream = Empty<Result<BatchCommandsResponse, Status>>;
 
         async fn batch_commands(
             &self,
             request: Request<Streaming<BatchCommandsRequest>>,
         ) -> RpcResult<Self::BatchCommandsStream> {
-            let origin = Origin::of(&request);
-            let body = BatchMessages::take_from(request.extensions());
-            let body = body.ok_or_else(|| Status::internal("the call has not been admitted"))?;
-            let requests = BatchRequests::new(body, &self.handlers.shutdown);
-            let stream = BatchStream::new(self.handlers.clone(), origin, requests);
+            let body = (self.open_stream)(&self.handlers, &request)?;
             let mut response = Response::new(empty());
-            replace_body(&mut response, Body::new(BatchBody(Some(stream))));
+            replace_body(&mut response, body);
             Ok(response)
         }
 
@@ -446,16 +439,18 @@ response!(PrepareFlashbackToVersionResponse, Unsupported, text);
 
 type RpcResult<R> = Result<Response<R>, Status>;
 
+/// Serves a call of `BatchCommands`, and returns the body of its response.
+type OpenStream =
+    fn(&KvHandlers, &Request<Streaming<BatchCommandsRequest>>) -> Result<Body, Status>;
+
 #[derive(Clone)]
 pub(crate) struct Service {
-    handlers: KvHandlers,
+    pub(super) handlers: KvHandlers,
+    /// A stream passes its commands to this table, which therefore does not import it.
+    pub(super) open_stream: OpenStream,
 }
 
 impl Service {
-    pub(crate) fn new(handlers: KvHandlers) -> Service {
-        Service { handlers }
-    }
-
     /// A standalone store has only one region, which calls need not name.
     fn check_region(&self, method: &str, context: Option<&Context>) -> Result<(), Status> {
         if self.handlers.is_standalone() { Ok(()) } else { require_region(method, context) }
