@@ -18,9 +18,7 @@ use std::time::Duration;
 use admission::{Readiness, until_first_success};
 use client::scheduler::CallError;
 use client::{Client, Settings};
-use proto::flotillapb::{
-    ConfigRequest, ListRegionsRequest, ListStoresRequest, RegionView, StoreLife,
-};
+use proto::flotillapb::{ListRegionsRequest, ListStoresRequest, RegionView, StoreLife};
 use proto::pdpb::RequestHeader;
 use proto::scheduler_calls::rpc;
 
@@ -74,7 +72,8 @@ async fn survey(scheduler: &SchedulerClient) -> Result<Survey, Box<dyn Error + S
     let header = scheduler.header();
 
     let list_stores = rpc(ListStoresRequest::default(), header);
-    let mut stores = client.scheduler().call_leader(LIST_TIMEOUT, list_stores).await?.stores;
+    let listed = client.scheduler().call_leader(LIST_TIMEOUT, list_stores).await?;
+    let mut stores = listed.stores;
     let mut lacking = BTreeMap::new();
     if stores.iter().any(|view| view.lacking_copies_count > 0) {
         let views = regions_lacking_copies(&client, header).await?.into_iter();
@@ -82,19 +81,10 @@ async fn survey(scheduler: &SchedulerClient) -> Result<Survey, Box<dyn Error + S
     }
 
     stores.retain(|view| matches!(view.life(), StoreLife::Up | StoreLife::Disconnected));
-    let is_second_copy_due = stores.len() == 2 && !delays_second_copy(&client, header).await?;
+    let is_second_copy_due = stores.len() == 2 && listed.is_second_copy_undelayed;
     let staying = stores.into_iter().filter_map(|view| Some(view.store?.id)).collect();
 
     Ok(Survey { status: client.status().await?, lacking, staying, is_second_copy_due })
-}
-
-async fn delays_second_copy(
-    client: &Client,
-    header: Option<RequestHeader>,
-) -> Result<bool, CallError> {
-    let read = rpc(ConfigRequest::default(), header);
-    let items = client.scheduler().call_leader(LIST_TIMEOUT, read).await?.items;
-    Ok(!items.iter().any(|item| item.name == "second_copy_delay_ms" && item.value == "0"))
 }
 
 async fn regions_lacking_copies(
