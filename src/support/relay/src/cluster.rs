@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 
-use crate::upstream::{Failure, Upstream};
+use crate::upstream::{Failure, Upstream, is_flotilla};
 
 /// A client that has not been used for this long is dropped when the next one is made.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(60);
@@ -250,8 +250,7 @@ impl TunnelTargets for Cluster {
                 return Err(foreign());
             }
             // Without TLS anybody can register a store, which must not lead to other programs.
-            let metrics = self.security.get(&target, "/metrics").await;
-            if !metrics.map_err(|error| error.to_string())?.contains("\nflotilla_") {
+            if !is_flotilla(&target, &self.security).await? {
                 return Err(foreign());
             }
             let connected = timeout(REQUEST_TIMEOUT, connect_tcp(&target)).await;

@@ -16,10 +16,10 @@ use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use security::Security;
-use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::StdError;
 use tonic::codegen::http::{HeaderName, HeaderValue, Request, Response, Uri, Version, header};
+use tonic::{Code, Status};
 
 /// Marks a call that has been passed on on behalf of its caller.
 pub(crate) const RELAYED: HeaderName = HeaderName::from_static("flotilla-relayed");
@@ -31,6 +31,13 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 const PING_TIMEOUT: Duration = Duration::from_secs(4);
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
+/// A method of each kind of server that no other program has.
+const OWN_METHODS: [&str; 4] = [
+    "/internalpb.NodeControl/Describe",
+    "/flotilla.Diagnostics/StoreStatus",
+    "/flotilla.Members/Exchange",
+    "/gatewaypb.Writer/TakeOver",
+];
 
 /// Why a call has no response. Each text names the target and the cause.
 pub enum Failure {
@@ -151,6 +158,25 @@ impl Upstream {
     }
 }
 
+/// Whether a node, store, scheduler or gateway of this project listens at an address.
+pub(crate) async fn is_flotilla(address: &str, security: &Security) -> Result<bool, String> {
+    let mut sender = connect(address.to_owned(), security.clone(), ConnectionKind::Server).await?;
+    let probes = async {
+        for path in OWN_METHODS {
+            let call = Request::post(format!("http://{address}{path}"));
+            let call = call.header(header::CONTENT_TYPE, "application/grpc").body(Body::empty())?;
+            // A call without a message does nothing. Only a server with the method misses that.
+            let status = Status::from_header_map(sender.send_request(call).await?.headers());
+            if status.is_some_and(|status| status.code() == Code::Internal) {
+                return Ok(true);
+            }
+        }
+        Ok::<_, StdError>(false)
+    };
+    let found = tokio::time::timeout(PING_TIMEOUT, probes).await;
+    found.unwrap_or_else(|late| Err(late.into())).map_err(|error| error.to_string())
+}
+
 /// An attempt may have ended after the last call has stopped waiting for it.
 fn outcome_so_far(connecting: &Connecting) -> Option<Result<SendRequest<Body>, String>> {
     connecting.clone().now_or_never()
@@ -196,6 +222,32 @@ mod tests {
     use tokio::time::{Instant, sleep, timeout};
 
     use super::*;
+
+    /// Starts a gRPC server that has only the methods of one package.
+    async fn server_of(package: &'static str) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        tokio::spawn(async move {
+            let (stream, _) = listener.accept().await.unwrap();
+            let mut connection = h2::server::handshake(stream).await.unwrap();
+            while let Some(Ok((call, mut reply))) = connection.accept().await {
+                let status = match call.uri().path()[1..].starts_with(package) {
+                    true => Status::internal("the message is missing"),
+                    false => Status::unimplemented(""),
+                };
+                reply.send_response(status.into_http(), true).unwrap();
+            }
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn another_program_with_grpc_is_not_taken_for_a_server() {
+        for (package, expected) in [("gatewaypb.", true), ("etcdserverpb.", false)] {
+            let found = is_flotilla(&server_of(package).await, &Security::default()).await;
+            assert_eq!(found, Ok(expected), "{package}");
+        }
+    }
 
     #[tokio::test]
     async fn an_idle_connection_to_the_leading_scheduler_ends_when_that_falls_silent() {
