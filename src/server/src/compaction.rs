@@ -158,6 +158,7 @@ mod tests {
         let logs = EngineRange { number: 6, cf: Cf::Raft, keys: KeyRange::starting_at("k") };
         assert_eq!(resumed(6), Ok(vec![logs]));
         assert_eq!(resumed(7), Err(tonic::Code::InvalidArgument));
-        assert!(remaining_ranges(&request("b", "a")).is_err());
+        let inverted = remaining_ranges(&request("b", "a")).unwrap_err();
+        assert_eq!(inverted.message(), "end_key is before start_key");
     }
 }

@@ -453,8 +453,13 @@ mod tests {
 
     #[test]
     fn an_empty_list_and_an_invalid_address_are_rejected() {
-        assert!(SchedulerClient::new(&[], &Security::default()).is_err());
-        assert!(SchedulerClient::new(&["not valid".to_owned()], &Security::default()).is_err());
+        let refusal = |addresses: &[String]| {
+            let created = SchedulerClient::new(addresses, &Security::default());
+            created.err().expect("a refusal").to_string()
+        };
+        assert_eq!(refusal(&[]), "setting `schedulers`: at least one is needed");
+        let invalid = refusal(&["not valid".to_owned()]);
+        assert!(invalid.starts_with("setting `schedulers`: \"not valid\""), "{invalid}");
     }
 
     #[test]

@@ -215,6 +215,7 @@ mod tests {
         let (_, mut writer) = create().expect("there is space");
         writer.append(b"data").expect("there is space");
         files.disk_space.set_usage(DiskUsage::Full);
-        assert!(writer.append(b"data").is_err() && create().is_err());
+        assert_eq!(writer.append(b"data").unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert_eq!(create().err().map(|error| error.kind()), Some(io::ErrorKind::StorageFull));
     }
 }

@@ -126,6 +126,7 @@ mod tests {
         let config = Config { schedulers: vec!["no-port".to_owned()], ..Config::default() };
         let log = slog::Logger::root(slog::Discard, slog::o!());
         let resolving = wait(&config, "0.0.0.0:5".parse().unwrap(), &log);
-        assert!(tokio::time::timeout(Duration::from_millis(100), resolving).await.is_err());
+        let resolved = tokio::time::timeout(Duration::from_millis(100), resolving).await;
+        assert!(matches!(resolved, Err(tokio::time::error::Elapsed { .. })));
     }
 }

@@ -339,7 +339,8 @@ mod tests {
         let endpoint = endpoint.initial_stream_window_size(LINK_WINDOW_BYTES);
         let link = runtime.spawn(DiagnosticsClient::connect(endpoint)).await.unwrap();
         let mut link = link.unwrap();
-        link.store_status(StoreStatusRequest {}).await.unwrap_err();
+        let first = link.store_status(StoreStatusRequest {}).await;
+        assert_eq!(first.unwrap_err().message(), "answered");
 
         let (sender, answered) = std::sync::mpsc::channel();
         runtime

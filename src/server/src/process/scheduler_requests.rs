@@ -184,7 +184,8 @@ mod tests {
             check_split_ids(vec![id(7, &[8, 9]), id(10, &[11, 12])], 2, 2).expect("they fit");
         assert_eq!(good[1].peers, [11.into(), 12.into()]);
         for bad in [vec![], vec![id(7, &[8])], vec![id(0, &[8, 9])], vec![id(7, &[8, 0])]] {
-            assert!(check_split_ids(bad, 1, 2).is_err());
+            let error = check_split_ids(bad, 1, 2).unwrap_err();
+            assert_eq!(error, "the scheduler did not return ids for 1 regions of 2 peers");
         }
     }
 

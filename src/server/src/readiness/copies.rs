@@ -216,7 +216,12 @@ mod tests {
             assert_eq!(joint.decide(4, start), waits("is changing its voters"));
             let removed_first = cluster(4, &[1, 2]).with_lost(3);
             assert_eq!(removed_first.decide(4, start), waits("has 2 of 3 copies"));
-            assert!(removed_first.with_silent(2).decide(4, start).is_err());
+            let reason = match start {
+                Start::Empty => "has a copy on store 2, which does not answer",
+                _ => "has 2 of 3 copies",
+            };
+            let awaited = removed_first.with_silent(2).decide(4, start).unwrap_err();
+            assert!(awaited.contains(reason), "{awaited}");
             assert_eq!(cluster(4, &[1, 2, 4]).decide(4, start), Ok(()));
         }
     }

@@ -178,7 +178,11 @@ async fn a_client_does_not_use_the_store_of_another_cluster_at_a_known_address()
     let budget = Duration::from_millis(300);
     let client = client.with_settings(client::Settings { budget, ..Default::default() });
     eventually("the other store answers", async || {
-        client.put("owner", "overwritten").await.unwrap_err();
+        let unwritten = client.put("owner", "overwritten").await.unwrap_err();
+        assert!(
+            matches!(unwritten.class(), client::Class::Unavailable | client::Class::Undetermined),
+            "{unwritten}"
+        );
         let error = client.get("owner").await.unwrap_err();
         error.to_string().contains("this store belongs to cluster").then_some(())
     })

@@ -243,6 +243,7 @@ mod tests {
         split.add(ids(vec![14]), true).unwrap();
         assert_eq!(answer(split, &[]), [14]);
         assert!(split.started.is_empty() && split.held_bytes() == 0);
-        assert!(split.add(ids(vec![15]), true).is_err());
+        let surplus = split.add(ids(vec![15]), true).unwrap_err();
+        assert_eq!(surplus.message(), "request_ids and requests differ in length");
     }
 }

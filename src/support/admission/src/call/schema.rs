@@ -395,8 +395,12 @@ mod tests {
     #[test]
     fn the_limits_are_exact() {
         let keys = |count| measure("RawBatchGet", &[0x12, 0].repeat(count));
-        assert!(keys(ELEMENTS_MAX).is_ok() && keys(ELEMENTS_MAX + 1).is_err());
+        assert_eq!(keys(ELEMENTS_MAX).unwrap().elements, ELEMENTS_MAX);
+        let too_many = Rejected::Exceeded(Exceeded::Elements { max: ELEMENTS_MAX });
+        assert_eq!(keys(ELEMENTS_MAX + 1), Err(too_many));
         let groups = |count| measure("RawGet", &[vec![0x7b; count], vec![0x7c; count]].concat());
-        assert!(groups(DEPTH_MAX - 1).is_ok() && groups(DEPTH_MAX).is_err());
+        assert_eq!(groups(DEPTH_MAX - 1), Ok(Decoded::default()));
+        let too_deep = Rejected::Exceeded(Exceeded::Nesting { max: DEPTH_MAX });
+        assert_eq!(groups(DEPTH_MAX), Err(too_deep));
     }
 }
