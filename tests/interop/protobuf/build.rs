@@ -1,5 +1,6 @@
 //! Generates all messages with `protobuf-build`, and a list that pairs each with the product's.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::{env, fs};
 
@@ -24,17 +25,18 @@ fn main() {
 
     let descriptors = protox::compile(&names, [PROTO_DIR]).expect("the protocol compiles");
     let mut pairs = Vec::new();
-    let mut modules = String::new();
+    // A package may have several files.
+    let mut modules = BTreeSet::new();
     for file in &descriptors.file {
         // Only the messages: the getters, in a file of their own, do not compile for nested ones.
         let package = file.package();
-        modules += &format!("pub mod {package} {{ include!(\"protos/{package}.rs\"); }}\n");
+        modules.insert(format!("pub mod {package} {{ include!(\"protos/{package}.rs\"); }}\n"));
         for message in &file.message_type {
             list(package, "", message, &mut pairs);
         }
     }
     let out_dir = PathBuf::from(env::var("OUT_DIR").expect("cargo sets OUT_DIR"));
-    fs::write(out_dir.join("modules.rs"), modules).expect("written");
+    fs::write(out_dir.join("modules.rs"), String::from_iter(modules)).expect("written");
     fs::write(out_dir.join("pairs.rs"), format!("vec![\n{}]\n", pairs.concat())).expect("written");
 }
 
