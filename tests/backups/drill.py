@@ -97,7 +97,9 @@ def drill_of_nodes(case: Case) -> None:
     def start(command: str) -> tuple[Machines, str]:
         machines = Machines(case, etcd_port=2379)
         machines.start_on_each([NODE])
-        return machines, machines.shell(command).ends()
+        founding = machines.shell(command)
+        founding.ends()
+        return machines, founding.stderr()
 
     drill(case, lambda: start("flotilla init")[0], lambda: start(restore))
 

@@ -1,6 +1,6 @@
 //! Chaos test: five nodes, or five stores and three schedulers, under load. Regions constantly
-//! split, merge, move and change leaders, and random processes are killed with SIGKILL. Afterwards every
-//! acknowledged write exists, and the cluster satisfies the invariants of `harness/invariants.rs`.
+//! split, merge, move and change leaders, and random processes are killed with SIGKILL. Afterwards
+//! every acknowledged write exists, and the invariants of `harness/invariants.rs` hold.
 //!
 //! `FLOTILLA_STORM_CYCLES` sets the number of cycles, `FLOTILLA_CRASH_SEED` the random choices.
 
