@@ -38,9 +38,11 @@ fn names(dir: &Path) -> Vec<String> {
 #[test]
 fn a_playground_of_nodes_goes_on_without_any_one_of_them() {
     let playground = Playground::new(&["--nodes=3", "--tls", "--regions=4"]);
-    let machines = playground.json(&["node", "ls"])["machines"].take();
+    // Commands that find the playground by themselves get its certificates.
+    let ok = |line: &str| run(&playground.dir, line, 0).0;
+    let listed: Value = serde_json::from_str(&ok("node ls -o json")).unwrap();
     let mut names = Vec::new();
-    for machine in machines.as_array().unwrap() {
+    for machine in listed["machines"].as_array().unwrap() {
         assert!(machine["scheduler"] == "voter" || machine["scheduler"] == "leader", "{machine}");
         names.push(machine["name"].as_str().unwrap());
     }
@@ -50,10 +52,10 @@ fn a_playground_of_nodes_goes_on_without_any_one_of_them() {
     for (fault, repair, node) in
         [("kill", "start", "node-1"), ("pause", "resume", "node-2"), ("stop", "start", "node-3")]
     {
-        playground.ok(&["playground", fault, node]);
-        playground.ok(&["put", "--txn", node, fault, "--timeout=1m"]);
-        playground.ok(&["playground", repair, node]);
-        playground.run(&format!("get --txn {node} -o raw --timeout=1m")).is(0, fault);
+        ok(&format!("playground {fault} {node}"));
+        ok(&format!("put --txn {node} {fault} --timeout=1m"));
+        ok(&format!("playground {repair} {node}"));
+        assert_eq!(ok(&format!("get --txn {node} -o raw --timeout=1m")), fault);
     }
 }
 

@@ -68,7 +68,6 @@ fn verbs_for_data() {
     large_values_are_read_back(&playground);
     errors_are_reported(&playground);
     load_and_export(&playground);
-    timeouts_have_exit_codes(&playground);
     status_is_healthy_until_a_store_dies(&playground);
     assert_eq!(playground.stop(), Some(0));
 }
@@ -163,9 +162,11 @@ fn load_and_export(playground: &Playground) {
     assert_eq!(playground.ok(&["mget", "first", "last"]), "first\t1\nlast\t3\n");
 }
 
-/// All stores are paused. A write that was sent has an unknown outcome (9); everything else can be
-/// retried (5).
-fn timeouts_have_exit_codes(playground: &Playground) {
+/// All stores are paused, and a separate scheduler answers. A write that was sent has an unknown
+/// outcome (9); everything else can be retried (5).
+#[test]
+fn timeouts_have_exit_codes() {
+    let playground = Playground::new(&[]);
     let run = |args: &[&str]| {
         let output = playground.run_args(&[args, &["--timeout", "700ms"]].concat());
         (output.code, output.stderr)
