@@ -44,7 +44,6 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed(".raft_serverpb.RaftMessage.message")
         .boxed(".raft_serverpb.RaftMessage.merge_target")
         .boxed(".kvrpcpb.KvPair.error")
-        .boxed(".kvrpcpb.PrewriteRequest.chain")
         .boxed(".kvrpcpb.RawScanRequest.changes")
         .boxed(".kvrpcpb.RawScanResponse.changes")
         .boxed(".eraftpb.Message.snapshot")

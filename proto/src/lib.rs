@@ -29,8 +29,6 @@ pub mod addressee;
 pub mod barriers;
 pub mod boundary;
 pub mod catch_ups;
-#[doc(hidden)]
-pub mod chain;
 pub mod cluster_id;
 pub mod cluster_version;
 pub mod codec;

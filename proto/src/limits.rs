@@ -20,9 +20,6 @@ pub const BATCH_OPS_MAX: usize = 16 << 10;
 /// Maximum number of keys that the client library sends in one batched read.
 pub const BATCH_GET_KEYS_MAX: usize = 128 << 10;
 
-/// Number of ranges in one batched scan that every release of the server accepts.
-pub const BATCH_SCAN_RANGES_MAX: usize = 1 << 10;
-
 /// Maximum number of pairs that the client library requests per scanned range.
 pub const SCAN_LIMIT_MAX: u32 = 10_240;
 

@@ -85,17 +85,6 @@ impl Client {
         }
     }
 
-    /// Makes [`Client::breaks`] current without a timestamp.
-    #[doc(hidden)]
-    pub async fn refresh_breaks(&self) -> Result<()> {
-        let fetched = self.history(HistoryRequest::default()).await?.breaks.unwrap_or_default();
-        let mut cached = self.driver.transport.breaks.lock().await;
-        if fetched.revision > cached.revision {
-            *cached = Arc::new(fetched);
-        }
-        Ok(())
-    }
-
     /// The life time of versions as a long reader of this client has last seen it; zero before.
     #[doc(hidden)]
     pub async fn version_life(&self) -> Duration {

@@ -75,8 +75,6 @@ pub use readers::Barrier;
 pub use scanner::{ScanOptions, Scanner};
 pub use security::{Security, SecurityConfig, SecurityError};
 pub use status::{ClusterStatus, MemberStatus, RegionRow, StoreRow};
-#[doc(hidden)]
-pub use transaction::{ChainedCommit, ChainedOutcome};
 pub use transaction::{
     Mode, Snapshot, SpaceOutcome, Transaction, TransactionScanner, TxnFuture, TxnOptions,
 };

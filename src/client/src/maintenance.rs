@@ -9,7 +9,7 @@ use proto::kvrpcpb::{
 
 use crate::client::{Client, check_bound, check_key};
 use crate::core::txn::resolve_locks::{
-    ResolveLockPage, ResolveLocks, ResolveLocksOptions, ResolveLocksReport, StuckLock,
+    ResolveLocks, ResolveLocksOptions, ResolveLocksReport, StuckLock,
 };
 use crate::core::txn::{Answer, Command, Execution};
 use crate::core::{Reply, Request};
@@ -69,16 +69,8 @@ impl Client {
     /// Resolves one page of the locks of old transactions. Garbage collection needs this before it
     /// can remove old versions.
     ///
-    /// # Errors A lock that cannot be resolved is an error; the other locks of the page are still
-    /// resolved. See [`Client::resolve_lock_page`].
-    pub async fn resolve_locks(&self, wanted: ResolveLocksOptions) -> Result<ResolveLocksReport> {
-        let Client { driver, settings } = self;
-        let deadline = driver.deadline(settings);
-        driver.drive(ResolveLocks::new(wanted, settings, deadline), settings, deadline).await
-    }
-
-    /// Like [`Client::resolve_locks`], but leaves a lock alone that cannot be resolved, for example
-    /// because it names no valid primary, and reports it.
+    /// A lock that cannot be resolved, for example because it names no valid primary, is left alone
+    /// and reported.
     pub async fn resolve_lock_page(
         &self,
         wanted: ResolveLocksOptions,
@@ -86,7 +78,7 @@ impl Client {
         let Client { driver, settings } = self;
         let deadline = driver.deadline(settings);
         let machine = ResolveLocks::new(wanted, settings, deadline);
-        driver.drive(ResolveLockPage(machine), settings, deadline).await
+        driver.drive(machine, settings, deadline).await
     }
 
     /// Removes all transactional data in [start, end), including locks and old versions; an empty

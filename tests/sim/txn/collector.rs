@@ -8,7 +8,7 @@
 use crate::library::{ClientProcess, IoEvent, IoRequests, RequestId};
 use bytes::Bytes;
 use client::core::txn::Machine;
-use client::core::txn::resolve_locks::{ResolveLockPage, ResolveLocks, ResolveLocksOptions};
+use client::core::txn::resolve_locks::{ResolveLocks, ResolveLocksOptions};
 use client::core::{Instant, Settings};
 use proto::metapb;
 use std::collections::VecDeque;
@@ -120,7 +120,7 @@ impl Collector {
                     up_to: page.up_to.get(),
                     end_alive: page.end_alive.get(),
                 };
-                let page = ResolveLockPage(ResolveLocks::new(wanted, &self.settings, deadline));
+                let page = ResolveLocks::new(wanted, &self.settings, deadline);
                 let settings = self.settings;
                 self.process
                     .start(async move |driver| driver.drive(page, &settings, deadline).await);

@@ -88,13 +88,13 @@ impl Client {
 }
 
 /// Limits the wait of a transaction for space, until it is dropped.
-pub(super) struct WaitLimit {
+struct WaitLimit {
     driver: Arc<Driver>,
     start_ts: u64,
 }
 
 impl WaitLimit {
-    pub(super) fn set(client: &Client, start_ts: u64, wait: Duration) -> WaitLimit {
+    fn set(client: &Client, start_ts: u64, wait: Duration) -> WaitLimit {
         client.driver.with_core(|core| core.space_waits.insert(start_ts, wait));
         WaitLimit { driver: Arc::clone(&client.driver), start_ts }
     }

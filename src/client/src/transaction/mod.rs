@@ -12,7 +12,6 @@
 //! there.
 
 mod attempts;
-mod chained;
 mod full_disk;
 mod locks;
 mod options;
@@ -41,7 +40,6 @@ use crate::error::{Error, Result};
 use crate::readers::ReaderKind;
 use crate::scanner::ScanOptions;
 
-pub use self::chained::{ChainedCommit, ChainedOutcome};
 pub use attempts::TxnFuture;
 pub(crate) use attempts::{Attempts, note_waiting};
 pub use full_disk::SpaceOutcome;
@@ -200,11 +198,6 @@ impl Transaction {
     fn read_locked(&self, keys: Vec<Bytes>) -> BoxFuture<'static, Result<Vec<Pair>>> {
         let snapshot = self.snapshot.as_of(self.for_update_ts);
         Box::pin(async move { snapshot.batch_get(keys).await })
-    }
-
-    /// Whether a key exists.
-    pub async fn key_exists(&self, key: impl Into<Bytes>) -> Result<bool> {
-        self.get(key).await.map(|value| value.is_some())
     }
 
     /// Reads several keys. Returns those that exist, in the order of `keys`.

@@ -62,11 +62,6 @@ impl Client {
         snapshot.reader.leave();
         Snapshot { ignores_locks: true, ..snapshot }
     }
-
-    /// A timestamp whose snapshot contains everything that was committed before this call.
-    pub async fn current_timestamp(&self) -> Result<u64> {
-        self.timestamp().await
-    }
 }
 
 impl Snapshot {

@@ -114,12 +114,6 @@ impl Watch {
         self.cursor
     }
 
-    /// Sets the longest time for which the cursor of an idle range stands still. By default it is
-    /// ten seconds, and a minute once the range has been idle for as long.
-    pub fn set_idle_interval(&mut self, interval: Duration) {
-        self.feed.interval_max = interval;
-    }
-
     /// Sets about how much memory the changes of one round of reads may take; by default 64 MiB.
     /// The changes of one commit timestamp are always read together.
     pub fn set_memory_limit(&mut self, bytes: usize) {
@@ -231,7 +225,6 @@ impl Watch {
         self.rounds = Some(rounds);
         // The limits may have been set during the round.
         feed.bytes_max = self.feed.bytes_max;
-        feed.interval_max = self.feed.interval_max;
         feed.stops_when_full = self.feed.stops_when_full;
         self.feed = feed;
         self.is_break_check_due = true;

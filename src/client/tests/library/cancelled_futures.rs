@@ -85,7 +85,7 @@ async fn a_dropped_transaction_is_committed_or_rolled_back() {
                 let work = write(client.clone(), options, value);
                 let ended = drop_after(polls, pause, work).await;
                 assert_no_locks(&cluster, &client, &what).await;
-                let now = client.snapshot(client.current_timestamp().await.expect("it answers"));
+                let now = client.snapshot(client.timestamp().await.expect("it answers"));
                 let pairs = now.batch_get(vec!["a".into(), "z".into()]).await.expect("no locks");
                 assert!(
                     pairs.is_empty() || (pairs.len() == 2 && pairs[0].1 == pairs[1].1),

@@ -27,11 +27,11 @@ async fn heartbeats_keep_the_locks_of_a_slow_commit_alive() {
     cluster.heartbeat(start_ts, true).await;
     cluster.advance(Duration::from_secs(15));
 
-    let now = client.current_timestamp().await.expect("it answers");
+    let now = client.timestamp().await.expect("it answers");
     let read = client.snapshot(now).get("k").await;
     assert_eq!(read, Ok(None), "the transaction will commit after this timestamp");
     cluster.hold_commits(false);
     commit.await.expect("no panic").expect("a reader must not roll back a live transaction");
-    let now = client.current_timestamp().await.expect("it answers");
+    let now = client.timestamp().await.expect("it answers");
     assert_eq!(client.snapshot(now).get("k").await, Ok(Some(Bytes::from("slow"))));
 }

@@ -156,7 +156,7 @@ async fn all_operations_on_a_key_take_effect_in_order() {
     setup.commit().await.expect("nobody else writes");
     let values = futures::stream::iter(&cases).map(|case| run(case, &client));
     let expected: Vec<Option<Bytes>> = values.buffered(CONCURRENCY).collect().await;
-    let end = client.snapshot(client.current_timestamp().await.expect("it answers"));
+    let end = client.snapshot(client.timestamp().await.expect("it answers"));
     let keys = cases.iter().map(|case| case.key.clone()).collect();
     let pairs = end.batch_get(keys).await.expect("all transactions have ended");
     let found: std::collections::BTreeMap<Bytes, Bytes> = pairs.into_iter().collect();

@@ -61,7 +61,7 @@ async fn transfers(client: Client, seed: u64, options: TxnOptions) {
 }
 
 async fn total(client: &Client) -> i64 {
-    let timestamp = client.current_timestamp().await.unwrap();
+    let timestamp = client.timestamp().await.unwrap();
     let snapshot = client.snapshot(timestamp);
     let pairs = snapshot.scan(ScanOptions::prefix("account")).collect().await.unwrap();
     assert_eq!(pairs.len() as u64, ACCOUNTS);

@@ -109,7 +109,7 @@ async fn a_commit_of_unknown_outcome_gets_no_region_error() {
         let cluster = Cluster::start(1).await;
         let id = cluster.ids()[0];
         let client = connect(&cluster).await;
-        let start_version = client.current_timestamp().await.unwrap();
+        let start_version = client.timestamp().await.unwrap();
         let key = codec::encode(b"k");
         let context = cluster.at_leader(&key, async |mut store, context| {
             let prewrite = PrewriteRequest {
@@ -126,7 +126,7 @@ async fn a_commit_of_unknown_outcome_gets_no_region_error() {
             context: context.await,
             start_version,
             keys: vec!["k".into()],
-            commit_version: client.current_timestamp().await.unwrap(),
+            commit_version: client.timestamp().await.unwrap(),
             ..Default::default()
         };
         let mut store = cluster.client(id).await;

@@ -5,7 +5,6 @@
 #![expect(clippy::disallowed_methods, reason = "every store has a main thread, as in production")]
 
 mod boundary_views;
-mod chained_commits;
 mod changed_ranges;
 mod clients;
 mod copied_data;

@@ -49,7 +49,7 @@ fn an_invalid_prewrite_names_the_field() {
         request
     };
     type MutationOp<'a> = &'a dyn Fn(&mut PrewriteRequest);
-    let refused: [(&str, MutationOp<'_>); 23] = [
+    let refused: [(&str, MutationOp<'_>); 22] = [
         ("mutations.key: empty", &|r| r.mutations[0].key = Bytes::new()),
         ("mutations.key: 8193 bytes; the limit is 8192 (KeyTooLarge)", &|r| {
             r.mutations[0].key = vec![0; KEY_BYTES_MAX + 1].into()
@@ -85,7 +85,6 @@ fn an_invalid_prewrite_names_the_field() {
             r.use_async_commit = true;
             r.secondaries = vec![Bytes::new()];
         }),
-        ("chain: not served", &|r| r.chain = Some(Box::default())),
         ("skip_constraint_check: not served", &|r| r.skip_constraint_check = true),
         ("for_update_ts_constraints: not served", &|r| {
             r.for_update_ts_constraints = vec![ForUpdateTsConstraint::default()];

@@ -25,7 +25,6 @@ impl Rpc for PrewriteRequest {
     type Response = PrewriteResponse;
 
     fn parse(self) -> Result<ParsedRequest, InvalidRequest> {
-        unset("chain", self.chain.is_some())?;
         unset("skip_constraint_check", self.skip_constraint_check)?;
         unset("for_update_ts_constraints", !self.for_update_ts_constraints.is_empty())?;
         unset("txn_file_chunks", !self.txn_file_chunks.is_empty())?;

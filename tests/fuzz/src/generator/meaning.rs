@@ -67,16 +67,15 @@ impl Meaning {
             ("Mutation", "op") => OneOf(&[0, 0, 0, 1, 2, 4, 6]),
             ("PessimisticLockRequest", "mutations") => LockMutation,
             (_, "client_id" | "sequence") => OneOf(&[1, 2, 3]),
-            (_, "start_version" | "previous_start_version" | "lock_ts" | "txn") => StartTs,
+            (_, "start_version" | "lock_ts" | "txn") => StartTs,
             (_, "version" | "commit_version" | "max_version" | "status") => LaterTs,
             (_, "briefs" | "extra_msg" | "min_commit_ts" | "max_commit_ts" | "secondaries") => Rare,
-            ("PrewriteRequest", "for_update_ts" | "chain")
-            | (_, "pessimistic_actions" | "txn_infos") => Rare,
+            ("PrewriteRequest", "for_update_ts") | (_, "pessimistic_actions" | "txn_infos") => Rare,
             _ if field.ends_with("_ts") => LaterTs,
             ("Split", "keys") => Boundary,
             (_, "start_key") => StartKey,
             (_, "end_key") => EndKey,
-            (_, "key" | "keys" | "primary_lock" | "primary_key" | "previous_primary") => Key,
+            (_, "key" | "keys" | "primary_lock" | "primary_key") => Key,
             (_, "split_keys") => SplitKey,
             (_, "admin" | "open_session" | "entry_type" | "snapshot" | "request_snapshot")
             | (_, "is_tombstone" | "incarnations" | "error" | "ttls" | "force" | "sample_step")

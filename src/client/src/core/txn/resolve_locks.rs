@@ -163,13 +163,6 @@ impl ResolveLocks {
         Stage::Resolve(Box::new(resolver), batch, batches)
     }
 
-    fn into_parts(self) -> Result<(ResolveLocksReport, Option<StuckLock>)> {
-        match self.stage {
-            Stage::Done(result) => result.map(|()| (self.report, self.stuck)),
-            Stage::Scan(_) | Stage::Resolve(..) => panic!("finish was called before Done"),
-        }
-    }
-
     fn keep_stuck(&mut self, lock: &LockInfo, error: Error) {
         let start_ts = lock.lock_version;
         let key = lock.key.clone();
@@ -198,8 +191,8 @@ fn is_final(error: &Error) -> bool {
 }
 
 impl Machine for ResolveLocks {
-    /// A lock that cannot be resolved is an error.
-    type Output = Result<ResolveLocksReport>;
+    /// A lock that cannot be resolved is reported, and is no error.
+    type Output = Result<(ResolveLocksReport, Option<StuckLock>)>;
 
     fn next(&mut self, core: &mut Core, now: Instant) -> Next {
         loop {
@@ -226,31 +219,11 @@ impl Machine for ResolveLocks {
         }
     }
 
-    fn finish(self) -> Result<ResolveLocksReport> {
-        match self.into_parts()? {
-            (report, None) => Ok(report),
-            (_, Some(stuck)) => Err(stuck.error),
-        }
-    }
-}
-
-/// Like [`ResolveLocks`], but a lock that cannot be resolved is reported and is no error.
-#[derive(Debug)]
-pub struct ResolveLockPage(pub ResolveLocks);
-
-impl Machine for ResolveLockPage {
-    type Output = Result<(ResolveLocksReport, Option<StuckLock>)>;
-
-    fn next(&mut self, core: &mut Core, now: Instant) -> Next {
-        self.0.next(core, now)
-    }
-
-    fn on_task(&mut self, core: &mut Core, now: Instant, id: TaskId, result: Result<TaskOutput>) {
-        self.0.on_task(core, now, id, result);
-    }
-
     fn finish(self) -> Self::Output {
-        self.0.into_parts()
+        match self.stage {
+            Stage::Done(result) => result.map(|()| (self.report, self.stuck)),
+            Stage::Scan(_) | Stage::Resolve(..) => panic!("finish was called before Done"),
+        }
     }
 }
 
@@ -289,7 +262,9 @@ mod tests {
             }
             other => panic!("{other:?}"),
         });
-        report.unwrap()
+        let (report, stuck) = report.unwrap();
+        assert!(stuck.is_none(), "{stuck:?}");
+        report
     }
 
     #[test]
@@ -326,7 +301,7 @@ mod tests {
         let mut driver = TestDriver::new(&[]);
         let deadline = driver.deadline();
         let machine = ResolveLocks::new(page("", end_alive), &Settings::default(), deadline);
-        let report = driver.drive(ResolveLockPage(machine), |command, _| match command {
+        let report = driver.drive(machine, |command, _| match command {
             Command::ScanLock(_) => {
                 let locks = vec![lock("a", "x", 500, 1), lock("b", "b", 600, 1)];
                 answered(Answer::ScanLock(ScanLockResponse { locks, ..Default::default() }))

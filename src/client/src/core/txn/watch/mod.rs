@@ -69,8 +69,6 @@ pub struct Feed {
     cursor: u64,
     /// A round keeps about this much memory, or the changes of one commit timestamp.
     pub bytes_max: usize,
-    /// The longest time between two rounds.
-    pub interval_max: Duration,
     /// Whether a round whose changes exceed the memory gives up at once, and leaves the cursor
     /// where it is. Otherwise it reads on, and returns the oldest changes.
     pub stops_when_full: bool,
@@ -116,7 +114,6 @@ impl Feed {
             end,
             cursor: after,
             bytes_max: 64 << 20,
-            interval_max: Duration::MAX,
             stops_when_full: false,
             window: None,
             pages_max: PAGES_MAX / 4,
@@ -210,7 +207,7 @@ impl Feed {
     fn idle_time(&self, present: u64, now: Instant) -> Duration {
         let [short, long] = IDLE_INTERVALS;
         let interval = if now.since(self.changed_at) < long { short } else { long };
-        until_multiple(physical_ms(present), interval.min(self.interval_max))
+        until_multiple(physical_ms(present), interval)
     }
 }
 
