@@ -2,7 +2,7 @@
 //!
 //! The stores that have led a part of the range are asked first, and the others only if keys are
 //! left. [`proto::coverage`] adds up their answers. A store that fails only makes the result
-//! larger, so the calls here have no errors.
+//! larger, and is no error. A store that lacks the call is one.
 //!
 //! No round waits for a store that has failed. A *probe* asks it in the background until it
 //! answers.
@@ -26,7 +26,9 @@ use tonic::Code;
 use crate::client::Client;
 use crate::connections::Driver;
 use crate::core::Instant;
+use crate::error::{Error, Result};
 use crate::link::{RESPONSE_BYTES_MAX, identify};
+use crate::previous_release::lacks_changed_ranges;
 use crate::watch_range::WatchRange;
 
 /// The longest wait for a store. To read all its regions instead would burden it more.
@@ -47,11 +49,13 @@ const STORES_INTERVAL: Duration = Duration::from_secs(1);
 enum Failure {
     /// The store has not answered, or is busy.
     Unavailable,
-    /// The store does not know the call, or does not allow it.
+    /// The store does not allow the call, or is not asked because of its version.
     Refused,
+    /// The store does not serve the call, although its version has it.
+    Unserved,
 }
 
-type Outcome = Result<ChangedRangesResponse, Failure>;
+type Outcome = std::result::Result<ChangedRangesResponse, Failure>;
 
 /// Ends when its store answers again or is removed, and is cancelled when it is dropped.
 struct Probe {
@@ -101,40 +105,38 @@ struct Requests {
 impl ChangedRanges {
     /// The ranges that may have transactional commits in `(after, up_to]`, or may still get one.
     /// `up_to` must be a timestamp that the scheduler has handed out.
-    pub async fn with_commits(&mut self, after: u64, up_to: u64) -> Vec<WatchRange> {
+    pub async fn with_commits(&mut self, after: u64, up_to: u64) -> Result<Vec<WatchRange>> {
         self.ask(Question::Commits { after, up_to }).await
     }
 
     /// The ranges that may have locks. In the others, transactions commit only above `up_to`.
-    pub async fn with_locks(&mut self, up_to: u64) -> Vec<WatchRange> {
+    pub async fn with_locks(&mut self, up_to: u64) -> Result<Vec<WatchRange>> {
         self.ask(Question::locks(up_to)).await
     }
 
     /// The ranges whose raw keys may have been written since the previous call began. If that was
     /// no call of this method, it is the whole range.
-    pub async fn with_raw_writes(&mut self) -> Vec<WatchRange> {
+    pub async fn with_raw_writes(&mut self) -> Result<Vec<WatchRange>> {
         self.ask(Question::RawWrites).await
     }
 
-    async fn ask(&mut self, question: Question) -> Vec<WatchRange> {
+    async fn ask(&mut self, question: Question) -> Result<Vec<WatchRange>> {
         self.failed.retain(|_, probe| (&mut probe.task).now_or_never().is_none());
         let has_refusal = self.failed.values().any(|probe| probe.failure == Failure::Refused);
         let deadline = self.driver.now() + if has_refusal { WAIT_BESIDE_REFUSAL } else { WAIT_MAX };
         let mut requests = Requests::default();
         let leading = self.coverage.begin_round(question);
         self.send(&mut requests, leading, question);
-        self.await_answers(&mut requests, question, deadline).await;
+        self.await_answers(&mut requests, question, deadline).await?;
         if !self.coverage.is_complete() {
             let mut others = self.all_stores().await;
             others.retain(|store| !requests.answered.contains(store));
             self.send(&mut requests, others, question);
-            self.await_answers(&mut requests, question, deadline).await;
+            self.await_answers(&mut requests, question, deadline).await?;
         }
         let unattested = self.coverage.take_unattested();
-        unattested
-            .ranges()
-            .map(|range| WatchRange { start: range.start_key, end: range.end_key })
-            .collect()
+        let ranges = unattested.ranges();
+        Ok(ranges.map(|range| WatchRange { start: range.start_key, end: range.end_key }).collect())
     }
 
     /// Waits until all keys have a leader, or each store that was asked has answered once or
@@ -144,7 +146,7 @@ impl ChangedRanges {
         requests: &mut Requests,
         question: Question,
         deadline: Instant,
-    ) {
+    ) -> Result<()> {
         let mut next_repeat = self.driver.now() + REPEAT_INTERVAL;
         while !requests.awaited.is_subset(&requests.answered) && !self.coverage.is_complete() {
             let outcome = tokio::select! {
@@ -153,17 +155,18 @@ impl ChangedRanges {
                 () = self.driver.sleep_until(next_repeat.min(deadline)) => None,
             };
             if let Some((store, outcome)) = outcome {
-                self.on_outcome(requests, store, question, outcome);
+                self.on_outcome(requests, store, question, outcome)?;
             } else if self.driver.now() >= deadline {
                 for store in requests.awaited.difference(&requests.answered) {
                     self.on_failure(*store, question, Failure::Unavailable);
                 }
-                return;
+                break;
             } else {
                 self.send(requests, self.driver.transport.stores.known_ids(), question);
                 next_repeat = self.driver.now() + REPEAT_INTERVAL;
             }
         }
+        Ok(())
     }
 
     /// The stores of the cluster. The list is renewed in the background, unless there is none yet.
@@ -204,15 +207,20 @@ impl ChangedRanges {
         store: StoreId,
         question: Question,
         outcome: Outcome,
-    ) {
+    ) -> Result<()> {
         requests.awaited.remove(&store);
         match outcome {
             Ok(answer) => {
                 requests.answered.insert(store);
                 self.coverage.on_answer(store, &answer);
             }
+            Err(Failure::Unserved) => {
+                let reason = format!("store {store} does not serve the call ChangedRanges");
+                return Err(Error::Refused(reason));
+            }
             Err(failure) => self.on_failure(store, question, failure),
         }
+        Ok(())
     }
 
     fn on_failure(&mut self, store: StoreId, question: Question, failure: Failure) {
@@ -238,22 +246,30 @@ async fn probe(driver: Arc<Driver>, store: StoreId, request: ChangedRangesReques
 }
 
 async fn call(driver: Arc<Driver>, store: StoreId, mut request: ChangedRangesRequest) -> Outcome {
+    let stores = &driver.transport.stores;
+    if lacks_changed_ranges(stores.version(store)) {
+        return Err(Failure::Refused);
+    }
     request.context =
         Some(Context { cluster_id: driver.transport.scheduler.cluster_id(), ..Context::default() });
     let send = async |channel| {
         let client = ChangesClient::with_interceptor(channel, identify);
         client.max_decoding_message_size(RESPONSE_BYTES_MAX).changed_ranges(request).await
     };
-    let answer = async { driver.transport.stores.link(store).await.ok()?.call(send).await };
+    let answer = async { stores.link(store).await.ok()?.call(send).await };
     let answer = tokio::time::timeout(WAIT_MAX, answer).await.ok().flatten();
     match answer.ok_or(Failure::Unavailable)?.map(tonic::Response::into_inner) {
         Ok(answer) if answer.region_error.is_some() => Err(Failure::Unavailable),
         // The reads of the regions will report what is wrong.
         Ok(answer) if !answer.error.is_empty() => Err(Failure::Refused),
         Ok(answer) => Ok(answer),
-        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
-            Err(Failure::Refused)
-        }
+        Err(status) if status.code() == Code::PermissionDenied => Err(Failure::Refused),
+        // The store may have gone back to the previous release since it was listed.
+        Err(status) if status.code() == Code::Unimplemented => match stores.refresh().await {
+            Ok(()) if lacks_changed_ranges(stores.version(store)) => Err(Failure::Refused),
+            Ok(()) => Err(Failure::Unserved),
+            Err(_) => Err(Failure::Unavailable),
+        },
         Err(_) => Err(Failure::Unavailable),
     }
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use futures::stream::{self, StreamExt, TryStreamExt};
 use proto::flotillapb::RawCf;
 
 use crate::client::{Client, check_bound, check_key, check_value};
@@ -13,13 +12,9 @@ use crate::core::batch::{self, Batch, PartOutput};
 use crate::core::raw_extension::{RawExtension, SwapTimes};
 use crate::core::route_key::successor;
 use crate::core::scan::{Next, Scan};
-use crate::core::{Mutation, Pair, Reply, Request, Settings, WriteMode};
-use crate::driver::{Driver, Transport};
+use crate::core::{Mutation, Pair, Reply, Request, WriteMode};
 use crate::error::{Error, Result};
 use crate::scanner::ScanOptions;
-
-/// Most concurrent reads of times to live, which are needed if the scans of a store lack them.
-const TTL_READS: usize = 256;
 
 /// A key with its value and expiry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -136,8 +131,6 @@ impl Client {
 
     /// Sets a value with the expiry of `entry`, if the key still has the value and the expiry of
     /// `entry`. Returns whether it was set. Applied exactly once in any write mode.
-    ///
-    /// A cluster before version 0.1.5 also sets it if the same value has got a later expiry.
     pub async fn replace_entry(&self, entry: Entry, value: impl Into<Bytes>) -> Result<bool> {
         let expires_at_ms = (entry.expires_at_ms > 0).then_some(entry.expires_at_ms);
         let compared_at_ms = expires_at_ms.map_or(u64::MAX, |at_ms| at_ms - 1);
@@ -181,15 +174,16 @@ impl EntryScanner {
                 }
                 Next::Finished => return Ok(None),
             };
-            let request = Request::Scan(page.clone());
+            let request = Arc::new(Request::Scan(page.clone()));
             let mut extension = RawExtension::new(self.cf);
             extension.is_bulk = self.scan.scanned.is_bulk();
-            let (pairs, expiries) = match driver.read_from(extension, request, settings).await? {
-                (PartOutput::Reply(Reply::Pairs(pairs)), expiries) => (pairs, expiries),
-                (PartOutput::Reply(other), _) => return Err(other.unexpected()),
-                (PartOutput::Regroup, _) => continue,
+            let output = driver.run_extended(request, settings, deadline, &mut extension).await?;
+            let pairs = match output {
+                PartOutput::Reply(Reply::Pairs(pairs)) => pairs,
+                PartOutput::Reply(other) => return Err(other.unexpected()),
+                PartOutput::Regroup => continue,
             };
-            let entries = driver.with_expiries(self.cf, pairs.clone(), expiries, settings).await?;
+            let entries = with_expiries(&pairs, extension.expiries)?;
             self.scan.on_page(&page, &pairs);
             if !entries.is_empty() {
                 return Ok(Some(entries));
@@ -198,56 +192,14 @@ impl EntryScanner {
     }
 }
 
-impl<T: Transport> Driver<T> {
-    async fn read_from(
-        &self,
-        mut extension: RawExtension,
-        request: Request,
-        settings: &Settings,
-    ) -> Result<(PartOutput, Vec<u64>)> {
-        let deadline = self.deadline(settings);
-        let output = self.run_extended(Arc::new(request), settings, deadline, &mut extension);
-        Ok((output.await?, extension.expiries))
+/// Joins the pairs of a scan with their expiries.
+pub(crate) fn with_expiries(pairs: &[Pair], expiries: Vec<u64>) -> Result<Vec<Entry>> {
+    if expiries.len() != pairs.len() {
+        let counts = format!("{} pairs with {} expiries", pairs.len(), expiries.len());
+        return Err(Error::Malformed(counts));
     }
-
-    /// Joins the pairs of a scan with their expiries, which it reads if the store has sent none.
-    pub(crate) async fn with_expiries(
-        &self,
-        cf: RawCf,
-        pairs: Vec<Pair>,
-        expiries: Vec<u64>,
-        settings: &Settings,
-    ) -> Result<Vec<Entry>> {
-        if expiries.len() == pairs.len() {
-            let entry = |((key, value), expires_at_ms)| Entry { key, value, expires_at_ms };
-            return Ok(pairs.into_iter().zip(expiries).map(entry).collect());
-        }
-        let reads = stream::iter(pairs)
-            .map(|pair| self.read_expiry(cf, pair, settings))
-            .buffered(TTL_READS);
-        Ok(reads.try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
-    }
-
-    /// Reads the expiry of a pair. Returns `None` if the key was deleted or has expired since its
-    /// page was read.
-    async fn read_expiry(
-        &self,
-        cf: RawCf,
-        (key, value): Pair,
-        settings: &Settings,
-    ) -> Result<Option<Entry>> {
-        let request = Request::GetTtl { key: key.clone() };
-        let (output, _) = self.read_from(RawExtension::new(cf), request, settings).await?;
-        let expires_at_ms = match output {
-            PartOutput::Reply(Reply::Ttl(None)) => return Ok(None),
-            PartOutput::Reply(Reply::Ttl(Some(0))) => 0,
-            PartOutput::Reply(Reply::Ttl(Some(seconds))) => {
-                unix_ms().saturating_add(seconds.saturating_mul(1000))
-            }
-            other => return Err(Error::Malformed(format!("{other:?} is no time to live"))),
-        };
-        Ok(Some(Entry { key, value, expires_at_ms }))
-    }
+    let entry = |((key, value), expires_at_ms)| Entry { key, value, expires_at_ms };
+    Ok(pairs.iter().cloned().zip(expiries).map(entry).collect())
 }
 
 fn unix_ms() -> u64 {
@@ -257,6 +209,12 @@ fn unix_ms() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_page_without_its_expiries_is_malformed() {
+        let joined = with_expiries(&[("k".into(), "v".into())], Vec::new());
+        assert_eq!(joined, Err(Error::Malformed("1 pairs with 0 expiries".to_owned())));
+    }
 
     #[test]
     fn a_value_that_expires_is_never_written_without_a_limit() {

@@ -9,7 +9,6 @@ use proto::cluster_version::VersionReport;
 use proto::flotillapb::{HistoryBreaks, HistoryRequest, HistoryResponse};
 use proto::previous_release;
 use proto::scheduler_calls::SchedulerCall;
-use tonic::{Code, Status};
 
 use crate::client::Client;
 use crate::error::{Error, Result};
@@ -29,27 +28,14 @@ impl Scheduler {
                 let request = VersionReport::own(None).attach_to(request.clone());
                 HistoryRequest::send(request, channel).await.map(previous_release::read_history)
             };
-            match self.call_within(budget, CALL_TIMEOUT, rpc).await {
-                Err(CallError::Status(_, status)) if is_of_earlier_version(&status) => {
-                    Ok(HistoryResponse::default())
-                }
-                outcome => outcome,
-            }
+            self.call_within(budget, CALL_TIMEOUT, rpc).await
         })
     }
 }
 
-/// Whether a scheduler does not know the call. It reserves unknown calls for admins, and tells that
-/// only in words. A scheduler that knows the call never asks for an admin.
-fn is_of_earlier_version(status: &Status) -> bool {
-    let wants_admin = status.message().ends_with("it needs the certificate of an admin");
-    status.code() == Code::Unimplemented || (status.code() == Code::PermissionDenied && wants_admin)
-}
-
 impl Client {
     /// Returns the records of breaks, backups and gateways, after the change that the request asks
-    /// for. Its header is set here. A scheduler before version 0.1.2 keeps no such records: its
-    /// response is empty, and nothing changes.
+    /// for. Its header is set here.
     pub async fn history(&self, request: HistoryRequest) -> Result<HistoryResponse> {
         let request =
             HistoryRequest { header: self.driver.transport.scheduler.header(), ..request };

@@ -46,6 +46,7 @@ mod error;
 mod history;
 mod link;
 mod maintenance;
+mod previous_release;
 mod raw_changes;
 mod readers;
 mod scanner;

@@ -9,12 +9,11 @@ use proto::kvrpcpb::{RawChangesPage, RawChangesQuery};
 use crate::client::Client;
 use crate::core::batch::PartOutput;
 use crate::core::raw_extension::RawExtension;
-use crate::core::route_key::successor;
 use crate::core::scan::{Next, Scan};
-use crate::core::{Page, Pair, Reply, Request, Settings};
+use crate::core::{Page, Reply, Request, Settings};
 use crate::driver::{Driver, Transport};
-use crate::entries::Entry;
-use crate::error::Result;
+use crate::entries::{Entry, with_expiries};
+use crate::error::{Error, Result};
 
 /// The answer of one region to [`Client::raw_changes`].
 #[derive(Clone, Debug, Default)]
@@ -37,8 +36,7 @@ impl RawChanges {
 
 impl Client {
     /// Asks the first region of `[start, end)` for at most `limit` changed keys; an empty `end` is
-    /// unbounded. `docs/reference/watch-protocol.md` tells how to go on. The answer of a store that
-    /// is too old for the query has all keys, and an empty cursor.
+    /// unbounded. `docs/reference/watch-protocol.md` tells how to go on.
     pub async fn raw_changes(
         &self,
         cf: RawCf,
@@ -63,7 +61,6 @@ impl<T: Transport> Driver<T> {
     ) -> Result<RawChanges> {
         let deadline = self.deadline(settings);
         let scan = Scan::new(start, end.clone(), None);
-        // An earlier store ignores `cursor_only`, but returns no key for the limit 0.
         let limit = if query.cursor_only { 0 } else { limit.max(1) };
         let mut extension = RawExtension::for_changes(cf, query);
         loop {
@@ -82,19 +79,11 @@ impl<T: Transport> Driver<T> {
                 PartOutput::Reply(other) => return Err(other.unexpected()),
                 PartOutput::Regroup => continue,
             };
-            let page = match extension.changes {
-                Some(page) => *page,
-                None => page_of_plain_scan(&pairs, &part.end),
+            let Some(page) = extension.changes else {
+                return Err(Error::Malformed("a page of raw changes has no cursor".to_owned()));
             };
-            let entries = self.with_expiries(cf, pairs, extension.expiries, settings).await?;
-            return Ok(RawChanges { entries, page, end: part.end });
+            let entries = with_expiries(&pairs, extension.expiries)?;
+            return Ok(RawChanges { entries, page: *page, end: part.end });
         }
     }
-}
-
-/// A plain scan may stop below its limit, so the range continues after any pair but its last key.
-fn page_of_plain_scan(pairs: &[Pair], end: &Bytes) -> RawChangesPage {
-    let next_key = pairs.last().map(|(key, _)| successor(key));
-    let next_key = next_key.filter(|key| key != end).unwrap_or_default();
-    RawChangesPage { next_key, ..RawChangesPage::default() }
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, FutureExt, Shared, WeakShared};
 use parking_lot::Mutex;
 use proto::ids::StoreId;
+use proto::version::Version;
 
 use crate::core::raw_extension::RawExtension;
 use crate::core::wire::{decode, encode_for};
@@ -39,6 +40,7 @@ pub(crate) struct Stores {
 #[derive(Debug)]
 struct StoreEntry {
     address: String,
+    version: Option<Version>,
     /// The connection, which is opened on first use.
     link: Option<Link>,
 }
@@ -122,6 +124,11 @@ impl Stores {
         self.known.lock().contains_key(&store)
     }
 
+    /// The version of a store in the scheduler's last list.
+    pub(crate) fn version(&self, store: StoreId) -> Option<Version> {
+        self.known.lock().get(&store)?.version
+    }
+
     pub(crate) async fn link(&self, store: StoreId) -> Result<Link, String> {
         let known = self.known.lock().get(&store).map(StoreEntry::open_link);
         let refreshed = match known {
@@ -170,7 +177,7 @@ async fn get_addresses(scheduler: &Scheduler, known: &Entries) -> Result<(), Str
         let address = store.address;
         let link = old.remove(&id).and_then(|known| known.into_link_to(&address));
         if !address.is_empty() {
-            all.insert(id, StoreEntry { address, link });
+            all.insert(id, StoreEntry { address, version: Version::parse(&store.version), link });
         }
     }
     Ok(())

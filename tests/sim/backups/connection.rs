@@ -455,12 +455,12 @@ impl AskedStores {
 
 #[async_trait(?Send)]
 impl ChangedRanges for AskedStores {
-    async fn with_commits(&mut self, after: u64, up_to: u64) -> Vec<KeyRange> {
-        self.ask(Question::Commits { after, up_to })
+    async fn with_commits(&mut self, after: u64, up_to: u64) -> Result<Vec<KeyRange>> {
+        Ok(self.ask(Question::Commits { after, up_to }))
     }
 
-    async fn with_raw_writes(&mut self) -> Vec<KeyRange> {
-        self.ask(Question::RawWrites)
+    async fn with_raw_writes(&mut self) -> Result<Vec<KeyRange>> {
+        Ok(self.ask(Question::RawWrites))
     }
 }
 

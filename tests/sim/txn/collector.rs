@@ -47,7 +47,7 @@ pub enum Step {
 
 #[derive(Debug)]
 pub struct Collector {
-    process: ClientProcess<<ResolveLockPage as Machine>::Output>,
+    process: ClientProcess<<ResolveLocks as Machine>::Output>,
     settings: Settings,
     stage: Stage,
     advancer: SafePointAdvancer,

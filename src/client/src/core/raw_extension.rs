@@ -20,7 +20,7 @@ pub(crate) struct SwapTimes {
 }
 
 impl SwapTimes {
-    /// Only a `Write` has fields for the times. A store that is too old for them refuses it.
+    /// Only a `Write` has fields for the times.
     fn request(self, swap: CompareAndSwapRequest) -> WriteRequest {
         let CompareAndSwapRequest { context, session, cf, key, expected, value, ttl: _ } = swap;
         let SwapTimes { compared_at_ms: now_ms, expires_at_ms } = self;
@@ -38,12 +38,11 @@ pub struct RawExtension {
     /// Whether a scan asks the store not to cache what it reads.
     pub(crate) is_bulk: bool,
     swap_times: Option<SwapTimes>,
-    /// The times of expiry in the last response to a scan. Empty if the store is too old to send
-    /// them.
+    /// The times of expiry in the last response to a scan.
     pub expiries: Vec<u64>,
     /// The query that makes a scan return only changes.
     pub query: Option<Box<RawChangesQuery>>,
-    /// The answer to the query in the last response. `None` if the store is too old for it.
+    /// The answer to the query in the last response.
     pub changes: Option<Box<RawChangesPage>>,
 }
 

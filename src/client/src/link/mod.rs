@@ -3,7 +3,6 @@
 //! There is no task per request: callers put requests into the outbox. Whenever the
 //! stream can send a message, it takes all waiting requests as one message. So batches grow under
 //! load, and a single request is sent at once. Responses arrive in any order and are matched by id.
-//! Stores that do not implement the stream get unary calls.
 //!
 //! Invariants:
 //! 1. A request is either *waiting* (the stream has not taken it, so it was not sent) or *in
@@ -13,8 +12,6 @@
 //!    stops takes connections that are never served, and a write on one would be in doubt.
 //! 4. A store that stops answers what it has read, and says so. The other requests in flight then
 //!    count as not sent.
-
-mod unary;
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -38,9 +35,8 @@ use security::{Security, host_port};
 use tokio::sync::{oneshot, watch};
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
-use self::unary::call_unary;
 use crate::clock::Clock;
 use crate::core::silence::{Silence, is_dead};
 use crate::driver::{NoResponse, SentRequest};
@@ -319,21 +315,16 @@ impl Shared {
             Ok(responses) => {
                 // Sending fails only if the stream has ended, which `receive` reports.
                 let _ = accept.send(Requests(self.clone()));
-                self.offer_channel(&channel);
+                self.offer_channel(channel);
                 self.receive(responses.into_inner()).await
-            }
-            Err(status) if status.code() == Code::Unimplemented => {
-                drop(accept);
-                self.offer_channel(&channel);
-                self.serve_unary(&channel).await
             }
             Err(status) => describe(&status),
         }
     }
 
-    fn offer_channel(&self, channel: &Channel) {
+    fn offer_channel(&self, channel: Channel) {
         if let Some(sender) = &self.0.lock().channel {
-            sender.send_replace(Some(channel.clone()));
+            sender.send_replace(Some(channel));
         }
     }
 
@@ -370,30 +361,6 @@ impl Shared {
     fn fail_as_unsent(&self, reason: &str) {
         let in_flight = self.close(reason);
         fail(in_flight, &NoResponse { sent: false, reason: reason.to_owned() });
-    }
-
-    /// Serves requests with unary calls, for stores that do not implement the stream.
-    async fn serve_unary(&self, channel: &Channel) -> String {
-        loop {
-            let Some(taken) = std::future::poll_fn(|cx| self.poll_take_batch(cx)).await else {
-                return "closed".to_owned();
-            };
-            for WaitingRequest { id, cmd, reply, .. } in taken {
-                self.0.lock().last_taken_id = id;
-                let shared = self.clone();
-                let channel = channel.clone();
-                tokio::spawn(async move {
-                    let _ = reply.send(call_unary(channel, cmd).await);
-                    shared.0.lock().note_answer();
-                });
-            }
-        }
-    }
-
-    /// Takes all waiting requests, up to the limits of one message. `None` once the link is broken.
-    fn poll_take_batch(&self, cx: &mut Context<'_>) -> Poll<Option<Vec<WaitingRequest>>> {
-        let waiting = &mut self.0.lock().waiting;
-        waiting.poll_batch(cx, BATCH_COMMANDS_MAX).map(|batch| batch.map(Iterator::collect))
     }
 
     fn fail_all(&self, reason: &str) {

@@ -6,7 +6,7 @@ use proto::kvrpcpb::{RawGetRequest, RawGetResponse};
 use proto::tikvpb::batch_commands_response::Response as BatchedResponse;
 
 use super::*;
-use crate::test_server::{self, Call, listen, not_served, streaming, unary};
+use crate::test_server::{self, Call, listen, not_served, streaming};
 
 /// How the server handles the stream.
 #[derive(Clone, Copy, PartialEq)]
@@ -17,7 +17,7 @@ enum Behavior {
     HangUp,
     /// Reads requests and never responds.
     NoResponse,
-    /// Only implements unary calls.
+    /// Does not implement the stream.
     NoStream,
 }
 
@@ -59,7 +59,6 @@ async fn serve(behavior: Behavior) -> (String, Arc<AtomicUsize>) {
             // The first message is the greeting.
             streaming(call, move |batches| batches.skip(1).filter_map(respond.clone()))
         }
-        "/tikvpb.Tikv/RawGet" => unary(call, |get| Ok(echo(get))),
         _ => not_served(&call),
     });
     (address, messages)
@@ -90,14 +89,12 @@ async fn concurrent_requests_share_messages() {
 }
 
 #[tokio::test]
-async fn stores_without_the_stream_get_unary_calls() {
-    let (address, messages) = serve(Behavior::NoStream).await;
+async fn a_server_without_the_stream_breaks_the_link() {
+    let (address, _) = serve(Behavior::NoStream).await;
     let link = Link::open(&address, &Security::default());
-    for n in 0..3 {
-        assert_eq!(get(&link, format!("key{n}"), TIMEOUT).await, Ok(format!("key{n}")));
-    }
-    assert!(!link.is_broken());
-    assert_eq!(messages.load(Ordering::SeqCst), 0);
+    let refused = get(&link, "key".to_owned(), TIMEOUT).await.unwrap_err();
+    assert_eq!(refused.reason, "Unimplemented: /tikvpb.Tikv/BatchCommands");
+    assert!(!refused.sent && link.is_broken(), "{refused:?}");
 }
 
 #[tokio::test]

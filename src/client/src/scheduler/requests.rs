@@ -17,8 +17,8 @@ use proto::metapb::{Region, Store};
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{
     AllocIdRequest, GetAllStoresRequest, GetClusterInfoRequest, GetMembersResponse,
-    GetRegionByIdRequest, GetRegionRequest, GetStoreRequest, ScanRegionsRequest,
-    ScanRegionsResponse, TsoRequest, TsoResponse,
+    GetRegionByIdRequest, GetRegionRequest, GetStoreRequest, ScanRegionsRequest, TsoRequest,
+    TsoResponse,
 };
 use proto::scheduler_calls::{SchedulerCall, rpc};
 use security::Security;
@@ -130,9 +130,7 @@ impl Scheduler {
             request.metadata_mut().insert(REGION_VERSION_KEY, version.into());
             GetRegionByIdRequest::send(request, channel)
         };
-        let found = self.call(rpc).await?.region;
-        // A scheduler that ignores the version returns the current region.
-        Ok(found.filter(|region| region.region_epoch.is_some_and(|epoch| epoch.version == version)))
+        Ok(self.call(rpc).await?.region)
     }
 
     /// Allocates an id that is unique in the cluster.
@@ -185,7 +183,8 @@ impl Scheduler {
                 end_key: wanted.to.clone(),
                 ..Default::default()
             };
-            Ok(regions_of(self.send(request).await?))
+            let found = self.send(request).await?.regions.into_iter();
+            Ok(found.filter_map(|one| Some((one.region?, one.leader))).collect())
         })
     }
 
@@ -261,14 +260,4 @@ pub(crate) async fn unreachable_reason(urls: &[String], security: &Security) -> 
         reason = member.call(0, REQUEST_TIMEOUT, rpc).await.err()?.to_string();
     }
     Some(reason)
-}
-
-/// Reads the field `regions`, or else the two older fields that it replaces.
-pub(super) fn regions_of(response: ScanRegionsResponse) -> Vec<RegionAndLeader> {
-    let ScanRegionsResponse { header: _, region_metas, leaders, regions } = response;
-    if regions.is_empty() {
-        let known = leaders.into_iter().map(|leader| (leader.id != 0).then_some(leader));
-        return region_metas.into_iter().zip(known.chain(std::iter::repeat(None))).collect();
-    }
-    regions.into_iter().filter_map(|r| r.region.map(|region| (region, r.leader))).collect()
 }

@@ -7,15 +7,12 @@ use std::sync::Arc;
 use futures::future::join_all;
 use futures::{FutureExt, StreamExt};
 use parking_lot::MutexGuard;
-use proto::metapb::{Peer, Region};
 use proto::pdpb::{
-    AllocIdRequest, AllocIdResponse, ResponseHeader, ScanRegionsResponse, Timestamp, TsoRequest,
-    TsoResponse,
+    AllocIdRequest, AllocIdResponse, ResponseHeader, Timestamp, TsoRequest, TsoResponse,
 };
 use security::host_port;
 use tonic::Streaming;
 
-use super::requests::regions_of;
 use super::*;
 use crate::clock::Clock;
 use crate::error::Error;
@@ -140,22 +137,6 @@ impl Members {
 fn urls_and_addresses_name_the_same_endpoint() {
     assert_eq!(host_port("http://127.0.0.1:2379/"), "127.0.0.1:2379");
     assert_eq!(host_port("127.0.0.1:2379"), "127.0.0.1:2379");
-}
-
-#[test]
-fn old_and_new_region_fields_are_read() {
-    let region = |id| Region { id, ..Region::default() };
-    let peer = |id| Peer { id, ..Peer::default() };
-    let old = ScanRegionsResponse {
-        region_metas: vec![region(1), region(2), region(3)],
-        leaders: vec![peer(5), peer(0)],
-        ..Default::default()
-    };
-    let expected = vec![(region(1), Some(peer(5))), (region(2), None), (region(3), None)];
-    assert_eq!(regions_of(old.clone()), expected);
-    let new = proto::pdpb::Region { region: Some(region(9)), ..Default::default() };
-    let both = ScanRegionsResponse { regions: vec![new], ..old };
-    assert_eq!(regions_of(both), vec![(region(9), None)]);
 }
 
 #[tokio::test]

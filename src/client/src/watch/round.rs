@@ -44,7 +44,7 @@ impl Rounds {
             return Ok(Round::new(feed, budget));
         }
         let present = self.driver.transport.tso.next(budget).await?;
-        let changed = self.changed.with_commits(feed.cursor(), feed.reach(present)).await;
+        let changed = self.changed.with_commits(feed.cursor(), feed.reach(present)).await?;
         let ranges = changed.into_iter().map(|range| (range.start, range.end));
         Ok(Round::of_ranges(feed, budget, present, ranges.collect()))
     }

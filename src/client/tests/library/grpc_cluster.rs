@@ -16,13 +16,11 @@ use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
 use proto::codec::encode;
 use proto::errorpb;
-use proto::kvrpcpb::{
-    KvPair, PrewriteRequest, RawGetKeyTtlResponse, RawScanRequest, RawScanResponse,
-};
-use proto::metapb::{Peer, Region, Store};
+use proto::kvrpcpb::PrewriteRequest;
+use proto::metapb::Store;
 use proto::pdpb::{
     GetAllStoresRequest, GetAllStoresResponse, GetMembersRequest, GetMembersResponse,
-    GetRegionRequest, GetRegionResponse, Member, ResponseHeader, ScanRegionsRequest,
+    GetRegionRequest, GetRegionResponse, Member, Region, ResponseHeader, ScanRegionsRequest,
     ScanRegionsResponse, Timestamp, TsoRequest, TsoResponse,
 };
 use proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
@@ -69,6 +67,8 @@ struct Shared {
     fault: Mutex<Option<CommitFault>>,
     /// Requests to commit wait while this is set.
     holds_commits: AtomicBool,
+    /// The release that the stores are registered with.
+    store_version: Mutex<&'static str>,
 }
 
 impl GrpcCluster {
@@ -84,6 +84,7 @@ impl GrpcCluster {
             heartbeats: Mutex::default(),
             fault: Mutex::new(None),
             holds_commits: AtomicBool::new(false),
+            store_version: Mutex::new(env!("CARGO_PKG_VERSION")),
         });
         let server = Arc::clone(&shared);
         serve(listener, move |call| Arc::clone(&server).route(call));
@@ -107,6 +108,10 @@ impl GrpcCluster {
     /// Lets requests to commit wait, or continue.
     pub(crate) fn hold_commits(&self, hold: bool) {
         self.0.holds_commits.store(hold, Ordering::SeqCst);
+    }
+
+    pub(crate) fn set_store_version(&self, version: &'static str) {
+        *self.0.store_version.lock() = version;
     }
 
     /// Moves the clock of the cluster forward.
@@ -193,7 +198,9 @@ impl Shared {
 
     fn stores(&self, _: GetAllStoresRequest) -> GetAllStoresResponse {
         self.address_requests.fetch_add(1, Ordering::SeqCst);
-        let store = |id| Store { id, address: self.address.clone(), ..Default::default() };
+        let version = self.store_version.lock().to_owned();
+        let store = Store { address: self.address.clone(), version, ..Default::default() };
+        let store = |id| Store { id, ..store.clone() };
         GetAllStoresResponse { header: header(), stores: (1..=3).map(store).collect() }
     }
 
@@ -206,9 +213,10 @@ impl Shared {
     fn regions(&self, request: ScanRegionsRequest) -> ScanRegionsResponse {
         let wanted = LookupRange { from: request.start_key, to: request.end_key };
         let found = self.cluster.lock().scan_regions(&wanted);
-        let (region_metas, leaders): (Vec<Region>, Vec<Option<Peer>>) = found.into_iter().unzip();
-        let leaders = leaders.into_iter().flatten().collect();
-        ScanRegionsResponse { header: header(), region_metas, leaders, ..Default::default() }
+        let entry =
+            |(region, leader)| Region { region: Some(region), leader, ..Default::default() };
+        let regions = found.into_iter().map(entry).collect();
+        ScanRegionsResponse { header: header(), regions, ..Default::default() }
     }
 
     fn timestamps(&self, count: u32) -> TsoResponse {
@@ -261,7 +269,7 @@ impl Shared {
     }
 
     fn process(&self, cmd: &RequestCmd) -> ResponseCmd {
-        let response = process(&mut self.cluster.lock(), cmd.clone());
+        let response = self.cluster.lock().serve_command(cmd.clone());
         if let (RequestCmd::TxnHeartBeat(r), ResponseCmd::TxnHeartBeat(found)) = (cmd, &response) {
             self.heartbeats.lock().push((r.start_version, found.error.is_none()));
         }
@@ -279,31 +287,4 @@ fn is_locked(response: &ResponseCmd) -> bool {
 
 fn header() -> Option<ResponseHeader> {
     Some(ResponseHeader { cluster_id: 7, error: None })
-}
-
-/// The raw keys of the column family `write`, with their time to live in seconds; `None` for one
-/// that is deleted after a scan has returned it.
-const RAW_KEYS: [(&str, Option<u64>); 3] = [("a", None), ("b", Some(0)), ("z", Some(500))];
-
-/// Returns pages of one pair without its expiry, as a store of an earlier release does.
-fn raw_scan(scan: &RawScanRequest) -> RawScanResponse {
-    let mut keys = RAW_KEYS.into_iter().map(|(key, _)| Bytes::from(key));
-    let key = keys.find(|key| scan.cf == "write" && *key >= scan.start_key);
-    let key = key.filter(|key| scan.end_key.is_empty() || *key < scan.end_key);
-    let kvs = key.into_iter().map(|key| KvPair { key, ..Default::default() }).collect();
-    RawScanResponse { kvs, ..Default::default() }
-}
-
-fn process(cluster: &mut Cluster, cmd: RequestCmd) -> ResponseCmd {
-    match cmd {
-        RequestCmd::RawScan(r) => ResponseCmd::RawScan(raw_scan(&r)),
-        RequestCmd::RawGetKeyTtl(r) => {
-            let found = RAW_KEYS.iter().find(|(key, _)| r.cf == "write" && r.key == key.as_bytes());
-            let ttl = found.and_then(|(_, ttl)| *ttl);
-            let not_found = ttl.is_none();
-            let ttl = ttl.unwrap_or(0);
-            ResponseCmd::RawGetKeyTtl(RawGetKeyTtlResponse { ttl, not_found, ..Default::default() })
-        }
-        command => cluster.serve_command(command),
-    }
 }

@@ -1,14 +1,13 @@
-//! Integration tests of the client library: whole clients against a simulated cluster, and a
-//! compile test of the public names.
+//! Integration tests of the client library: whole clients against a simulated cluster.
 
 mod cancelled_futures;
+mod changed_ranges;
 mod cluster;
 mod database;
 mod grpc_cluster;
 mod history;
 mod lock_lifetimes;
 mod moving_regions;
-mod older_stores;
 mod operation_orders;
 mod reserved_timestamps;
 mod round_trips;

@@ -38,7 +38,7 @@ async fn await_commits(client: &Client, after: u64, expected: &[WatchRange]) {
     eventually("the stores attest to all other ranges", async || {
         let now = client.timestamp().await.unwrap();
         let named = client.changed_ranges(WatchRange::default()).with_commits(after, now).await;
-        (named == expected).then_some(())
+        (named.unwrap() == expected).then_some(())
     })
     .await;
 }
@@ -67,12 +67,13 @@ async fn only_regions_with_commits_are_named_even_by_new_leaders() {
 async fn a_raw_write_is_named_once() {
     let (_cluster, client) = cluster_with_regions(1, true).await;
     let mut changed = client.changed_ranges(WatchRange::default());
-    assert_eq!(changed.with_raw_writes().await, [WatchRange::default()]);
+    assert_eq!(changed.with_raw_writes().await.unwrap(), [WatchRange::default()]);
     let changed = tokio::sync::Mutex::new(changed);
-    let is_quiet = async || changed.lock().await.with_raw_writes().await.is_empty().then_some(());
+    let is_quiet =
+        async || changed.lock().await.with_raw_writes().await.unwrap().is_empty().then_some(());
     eventually("all regions have a leader", is_quiet).await;
     client.put(key(7), "value").await.unwrap();
-    let named = changed.lock().await.with_raw_writes().await;
+    let named = changed.lock().await.with_raw_writes().await.unwrap();
     assert!(
         named
             .iter()

@@ -125,11 +125,11 @@ pub trait Pages {
 #[async_trait(?Send)]
 pub trait ChangedRanges {
     /// The ranges that may have commits in `(after, up_to]`, or may still get one.
-    async fn with_commits(&mut self, after: u64, up_to: u64) -> Vec<KeyRange>;
+    async fn with_commits(&mut self, after: u64, up_to: u64) -> client::Result<Vec<KeyRange>>;
 
     /// The ranges whose raw keys may have been written since the previous call began. The first
     /// call returns all keys.
-    async fn with_raw_writes(&mut self) -> Vec<KeyRange>;
+    async fn with_raw_writes(&mut self) -> client::Result<Vec<KeyRange>>;
 }
 
 /// A running watch, which behaves like [`client::Watch`].

@@ -156,7 +156,7 @@ impl ClusterClient {
 
     async fn ranges_with_locks(&self, up_to: TimeStamp) -> client::Result<Vec<(Bytes, Bytes)>> {
         let mut changed = self.client().await?.changed_ranges(WatchRange::default());
-        let ranges = changed.with_locks(up_to.get()).await;
+        let ranges = changed.with_locks(up_to.get()).await?;
         Ok(ranges.into_iter().map(|range| (range.start, range.end)).collect())
     }
 

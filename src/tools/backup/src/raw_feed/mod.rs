@@ -116,7 +116,7 @@ impl<'a> RawFeed<'a> {
         let running = match &mut self.running {
             Some(running) => running,
             none => {
-                let written = self.changed_ranges.with_raw_writes().await;
+                let written = self.changed_ranges.with_raw_writes().await?;
                 none.insert(RunningPass::new(Pass::new(&self.spans, &written, Wanted::Changes)))
             }
         };

@@ -185,12 +185,12 @@ impl Pages for TransactionScanner<'_> {
 
 #[async_trait(?Send)]
 impl ChangedRanges for client::ChangedRanges {
-    async fn with_commits(&mut self, after: u64, up_to: u64) -> Vec<KeyRange> {
-        key_ranges(client::ChangedRanges::with_commits(self, after, up_to).await)
+    async fn with_commits(&mut self, after: u64, up_to: u64) -> client::Result<Vec<KeyRange>> {
+        client::ChangedRanges::with_commits(self, after, up_to).await.map(key_ranges)
     }
 
-    async fn with_raw_writes(&mut self) -> Vec<KeyRange> {
-        key_ranges(client::ChangedRanges::with_raw_writes(self).await)
+    async fn with_raw_writes(&mut self) -> client::Result<Vec<KeyRange>> {
+        client::ChangedRanges::with_raw_writes(self).await.map(key_ranges)
     }
 }
 

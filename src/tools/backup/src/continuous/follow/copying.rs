@@ -74,7 +74,7 @@ impl<'a> Follower<'a> {
             .cluster
             .changed_ranges(&self.prefix())
             .with_commits(period.after, period.up_to)
-            .await;
+            .await?;
         let layout = Layout::read(self.cluster, self.prefix(), self.piece_bytes).await?;
         let piece_number = self.cluster.timestamp().await?;
         let (history, end_by_registration) = self.report_read(period).await?;

@@ -45,15 +45,15 @@ impl Default for Written {
 
 #[async_trait(?Send)]
 impl ChangedRanges for Written {
-    async fn with_commits(&mut self, _: u64, _: u64) -> Vec<format::KeyRange> {
+    async fn with_commits(&mut self, _: u64, _: u64) -> client::Result<Vec<format::KeyRange>> {
         unreachable!("a feed reads only raw data")
     }
 
-    async fn with_raw_writes(&mut self) -> Vec<format::KeyRange> {
+    async fn with_raw_writes(&mut self) -> client::Result<Vec<format::KeyRange>> {
         let written = self.0.take().into_iter().filter(|keys| !keys.is_empty());
         let joined =
             rangemap::RangeSet::from_iter(written.map(|keys| keys.places(format::Section::Raw)));
-        joined.into_iter().map(format::KeyRange::of_places).collect()
+        Ok(joined.into_iter().map(format::KeyRange::of_places).collect())
     }
 }
 
