@@ -27,9 +27,9 @@ use crate::client::Client;
 use crate::connections::Driver;
 use crate::core::Instant;
 use crate::error::{Error, Result};
+use crate::key_range::WatchRange;
 use crate::link::{RESPONSE_BYTES_MAX, identify};
 use crate::previous_release::lacks_changed_ranges;
-use crate::watch_range::WatchRange;
 
 /// The longest wait for a store. To read all its regions instead would burden it more.
 const WAIT_MAX: Duration = Duration::from_secs(2);

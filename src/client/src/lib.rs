@@ -44,6 +44,7 @@ pub mod driver;
 mod entries;
 mod error;
 mod history;
+mod key_range;
 mod link;
 mod maintenance;
 mod previous_release;
@@ -58,7 +59,6 @@ mod test_server;
 mod transaction;
 mod tso;
 mod watch;
-mod watch_range;
 
 pub use self::core::txn::resolve_locks::{ResolveLocksOptions, ResolveLocksReport, StuckLock};
 pub use self::core::txn::watch::Change;

@@ -23,8 +23,8 @@ use crate::core::Instant;
 use crate::core::breaks::check_watch;
 use crate::core::txn::watch::{Change, Feed};
 use crate::error::{Error, Result};
+pub use crate::key_range::WatchRange;
 use crate::readers::{Reader, ReaderKind};
-pub use crate::watch_range::WatchRange;
 
 /// A batch ends with the commit timestamp at which it has this many changes.
 const BATCH_CHANGES: usize = 1024;
