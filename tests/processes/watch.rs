@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use client::{Settings, TxnOptions, WatchRange};
+use client::{KeyRange, Settings, TxnOptions};
 use nix::sys::signal::Signal;
 use proto::flotillapb::HistoryRequest;
 use proto::flotillapb::history_break::Cause;
@@ -89,7 +89,7 @@ async fn a_write_wakes_its_watch_and_a_running_watch_outlasts_garbage_collection
     let cluster = Cluster::start(1).await;
     let client = cluster.client(patient()).await;
     cluster.run("gc set-life 1s").ends(0);
-    let mut watch = client.watch(WatchRange::key("k"), client.timestamp().await.unwrap());
+    let mut watch = client.watch(KeyRange::key("k"), client.timestamp().await.unwrap());
     let started = Instant::now();
     for number in 0..30 {
         let writer = client.clone();
@@ -121,7 +121,7 @@ async fn an_unavailable_region_is_named_and_the_watch_goes_on_afterwards() {
     let client = cluster.client(patient()).await;
     let (region, _) = client.regions().await.unwrap().remove(0);
     let hasty = client.with_settings(Settings { budget: Duration::from_secs(2), ..patient() });
-    let mut watch = hasty.watch(WatchRange::default(), client.timestamp().await.unwrap());
+    let mut watch = hasty.watch(KeyRange::default(), client.timestamp().await.unwrap());
     cluster.run("put k v --txn").ends(0);
     cluster.stores[0].kill();
     let name = format!("region {} holds the watch back", region.id);
@@ -182,7 +182,7 @@ async fn a_break_in_history_ends_the_watches_snapshots_and_transactions_of_its_k
     let client = cluster.client(patient()).await;
     cluster.run("mput k/a 1 other 2 --txn").ends(0);
     let before = client.timestamp().await.unwrap();
-    let mut running = client.watch(WatchRange::prefix("k/"), before);
+    let mut running = client.watch(KeyRange::prefix("k/"), before);
     running.next().await.unwrap();
     let mut transactions = Vec::new();
     for read in ["k/a", "other"] {
@@ -205,7 +205,7 @@ async fn a_break_in_history_ends_the_watches_snapshots_and_transactions_of_its_k
     }
     running.ignore_breaks();
     running.next().await.unwrap();
-    client.watch(WatchRange::key("other"), before).next().await.unwrap();
+    client.watch(KeyRange::key("other"), before).next().await.unwrap();
     for verb in ["watch --from", "scan --at", "scan -p k/ --reverse --at", "mget other k/a --at"] {
         cluster.run(&format!("{verb} {before}")).ends(1).says("broken by a destroyed range");
     }
@@ -217,5 +217,5 @@ async fn a_break_in_history_ends_the_watches_snapshots_and_transactions_of_its_k
     cluster.run("watch --txn").ends(1).says("an unfinished import");
     cluster.run("status").says("`flotilla gc barriers rm import/1`");
     cluster.run("gc barriers rm import/1").ends(0);
-    client.watch(WatchRange::default(), client.timestamp().await.unwrap()).next().await.unwrap();
+    client.watch(KeyRange::default(), client.timestamp().await.unwrap()).next().await.unwrap();
 }

@@ -27,7 +27,7 @@ use crate::client::Client;
 use crate::connections::Driver;
 use crate::core::Instant;
 use crate::error::{Error, Result};
-use crate::key_range::WatchRange;
+use crate::key_range::KeyRange;
 use crate::link::{RESPONSE_BYTES_MAX, identify};
 use crate::previous_release::lacks_changed_ranges;
 
@@ -66,7 +66,7 @@ struct Probe {
 impl Client {
     /// Tells which parts of a range have changed. That takes one request for each store, however
     /// many regions the range has, and reads no data.
-    pub fn changed_ranges(&self, range: WatchRange) -> ChangedRanges {
+    pub fn changed_ranges(&self, range: KeyRange) -> ChangedRanges {
         ChangedRanges {
             driver: Arc::clone(&self.driver),
             coverage: Coverage::new(range.start, range.end),
@@ -105,22 +105,22 @@ struct Requests {
 impl ChangedRanges {
     /// The ranges that may have transactional commits in `(after, up_to]`, or may still get one.
     /// `up_to` must be a timestamp that the scheduler has handed out.
-    pub async fn with_commits(&mut self, after: u64, up_to: u64) -> Result<Vec<WatchRange>> {
+    pub async fn with_commits(&mut self, after: u64, up_to: u64) -> Result<Vec<KeyRange>> {
         self.ask(Question::Commits { after, up_to }).await
     }
 
     /// The ranges that may have locks. In the others, transactions commit only above `up_to`.
-    pub async fn with_locks(&mut self, up_to: u64) -> Result<Vec<WatchRange>> {
+    pub async fn with_locks(&mut self, up_to: u64) -> Result<Vec<KeyRange>> {
         self.ask(Question::locks(up_to)).await
     }
 
     /// The ranges whose raw keys may have been written since the previous call began. If that was
     /// no call of this method, it is the whole range.
-    pub async fn with_raw_writes(&mut self) -> Result<Vec<WatchRange>> {
+    pub async fn with_raw_writes(&mut self) -> Result<Vec<KeyRange>> {
         self.ask(Question::RawWrites).await
     }
 
-    async fn ask(&mut self, question: Question) -> Result<Vec<WatchRange>> {
+    async fn ask(&mut self, question: Question) -> Result<Vec<KeyRange>> {
         self.failed.retain(|_, probe| (&mut probe.task).now_or_never().is_none());
         let has_refusal = self.failed.values().any(|probe| probe.failure == Failure::Refused);
         let deadline = self.driver.now() + if has_refusal { WAIT_BESIDE_REFUSAL } else { WAIT_MAX };
@@ -136,7 +136,7 @@ impl ChangedRanges {
         }
         let unattested = self.coverage.take_unattested();
         let ranges = unattested.ranges();
-        Ok(ranges.map(|range| WatchRange { start: range.start_key, end: range.end_key }).collect())
+        Ok(ranges.map(|range| KeyRange { start: range.start_key, end: range.end_key }).collect())
     }
 
     /// Waits until all keys have a leader, or each store that was asked has answered once or

@@ -6,11 +6,11 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use proto::flotillapb::RawCf;
+use proto::keys::successor;
 
 use crate::client::{Client, check_bound, check_key, check_value};
 use crate::core::batch::{self, Batch, PartOutput};
 use crate::core::raw_extension::{RawExtension, SwapTimes};
-use crate::core::route_key::successor;
 use crate::core::scan::{Next, Scan};
 use crate::core::{Mutation, Pair, Reply, Request, WriteMode};
 use crate::error::{Error, Result};

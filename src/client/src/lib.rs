@@ -69,6 +69,7 @@ pub use client::Client;
 pub use database::Database;
 pub use entries::{Entry, EntryScanner};
 pub use error::{Class, Conflict, Error, Result};
+pub use key_range::KeyRange;
 pub use proto::flotillapb::RawCf;
 pub use proto::kvrpcpb::DiskFullOpt;
 pub use raw_changes::RawChanges;
@@ -79,7 +80,7 @@ pub use status::{ClusterStatus, MemberStatus, RegionRow, StoreRow};
 pub use transaction::{
     Mode, Snapshot, SpaceOutcome, Transaction, TransactionScanner, TxnFuture, TxnOptions,
 };
-pub use watch::{RawWatch, Watch, WatchRange, WriteSignal};
+pub use watch::{RawWatch, Watch, WriteSignal};
 
 /// The README's program must compile.
 #[cfg(doctest)]

@@ -7,6 +7,7 @@ use crate::core::scan::{Next, Scan};
 use crate::core::{Instant, Page, Pair, Reply, Request, Settings};
 use crate::driver::{Driver, Transport};
 use crate::error::{Error, Result};
+use crate::key_range::KeyRange;
 
 /// Range and options of a scan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,12 +32,18 @@ impl ScanOptions {
 
     /// All keys with this prefix.
     pub fn prefix(prefix: impl Into<Bytes>) -> ScanOptions {
-        let (start, end) = crate::core::scan::prefix_range(prefix.into());
-        ScanOptions::range(start, end)
+        KeyRange::prefix(prefix.into()).into()
     }
 
     pub(crate) fn into_scan(self) -> Scan {
         Scan::new(self.start, self.end, self.limit).reverse(self.reverse).keys_only(self.keys_only)
+    }
+}
+
+impl<R: Into<KeyRange>> From<R> for ScanOptions {
+    fn from(range: R) -> ScanOptions {
+        let KeyRange { start, end } = range.into();
+        ScanOptions::range(start, end)
     }
 }
 

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, Error, Pair, Result, ScanOptions, WatchRange};
+use client::{Client, Error, KeyRange, Pair, Result, ScanOptions};
 use etcd::api::kv_client::KvClient;
 use etcd::api::maintenance_client::MaintenanceClient;
 use etcd::api::watch_client::WatchClient;
@@ -182,7 +182,7 @@ impl EtcdKeys {
     /// Starts a watch at a revision, or else at the next one.
     pub(crate) async fn watch(
         &self,
-        range: WatchRange,
+        range: KeyRange,
         start_revision: Option<i64>,
     ) -> Result<Streaming<WatchResponse>> {
         let create = WatchCreate {

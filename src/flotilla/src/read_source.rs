@@ -45,7 +45,7 @@ impl ReadSource<'_> {
 
     /// Returns the pages of a scan.
     pub(crate) fn scan(&self, options: ScanOptions) -> BoxStream<'_, Result<Vec<Pair>>> {
-        let range = key_range(&options);
+        let range = KeyRange { start: options.start.clone(), end: options.end.clone() };
         let mut scan = match self {
             ReadSource::Raw(raw) => raw.scan(range),
             ReadSource::Snapshot(snapshot) => snapshot.scan(range),
@@ -62,14 +62,6 @@ impl ReadSource<'_> {
             scan = scan.keys_only();
         }
         scan.into_pages().map_ok(pairs).boxed()
-    }
-}
-
-/// On the command line, an empty end means that the range has none.
-pub(crate) fn key_range(options: &ScanOptions) -> KeyRange {
-    match options.end.is_empty() {
-        true => KeyRange::from(&options.start..),
-        false => KeyRange::from(&options.start..&options.end),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use client::{ScanOptions, WatchRange};
+use client::{KeyRange, ScanOptions};
 use futures::{StreamExt, TryStreamExt};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -26,7 +26,7 @@ impl Run<'_> {
     pub(crate) async fn delivery(&self) -> Result<Measurement> {
         let writer = &self.drivers[0];
         let key = self.keys.key(0);
-        let range = WatchRange::prefix(key.slice(..key.len() - 1));
+        let range = KeyRange::prefix(key.slice(..key.len() - 1));
         let mut changes = self.drivers[self.drivers.len() - 1].watch(range).await?;
         let started = Instant::now();
         let mut recorder = Recorder::new(Instant::now());
@@ -56,7 +56,7 @@ impl Run<'_> {
         };
         let before = cores().await;
         let keys = self.keys.one_per_part(self.scenario.clients as u64);
-        let mut watches = self.start_watches(keys.into_iter().map(WatchRange::key)).await?;
+        let mut watches = self.start_watches(keys.into_iter().map(KeyRange::key)).await?;
         let with = cores().await;
         watches.shutdown().await;
         // The work that follows the loading of the keys must not hide that of the watches.
@@ -66,7 +66,7 @@ impl Run<'_> {
 
     /// Steady load while `count` watches get all of its writes.
     pub(crate) async fn watched(&self, count: usize) -> Result<Measurement> {
-        let mut watches = self.start_watches(vec![WatchRange::default(); count]).await?;
+        let mut watches = self.start_watches(vec![KeyRange::default(); count]).await?;
         let measured = self.steady().await?;
         match watches.try_join_next() {
             Some(ended) => ended.map_err(failed)?.and(Err(failed("a watch has ended"))),
@@ -76,7 +76,7 @@ impl Run<'_> {
 
     async fn start_watches(
         &self,
-        ranges: impl IntoIterator<Item = WatchRange>,
+        ranges: impl IntoIterator<Item = KeyRange>,
     ) -> Result<JoinSet<Result>> {
         let mut watches = JoinSet::new();
         for range in ranges {
@@ -92,7 +92,7 @@ impl Run<'_> {
         let now = client.timestamp().await?;
         let started = Instant::now();
         let mut count = 0;
-        let mut watch = client.watch(WatchRange::default(), 0);
+        let mut watch = client.watch(KeyRange::default(), 0);
         while watch.cursor() < now {
             count += watch.next().await?.len();
         }

@@ -13,11 +13,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::ids::RegionId;
+use proto::keys::successor;
 use proto::limits::{BATCH_GET_KEYS_MAX, BATCH_OPS_MAX, WRITE_BYTES_MAX};
 
 use super::cache::RegionCache;
 use super::request::{Mutation, Reply, Request};
-use super::route_key::{LookupRange, successor};
+use super::route_key::LookupRange;
 use crate::error::{Class, Error, Result};
 
 /// What the driver has to do next for a batch.

@@ -33,9 +33,3 @@ pub struct LookupRange {
     /// End of the range, exclusive; empty is +inf.
     pub to: Bytes,
 }
-
-/// The smallest key above `key`.
-// The comparison with released APIs cannot follow a re-export from another crate.
-pub fn successor(key: &[u8]) -> Bytes {
-    proto::keys::successor(key)
-}

@@ -6,10 +6,11 @@
 //! and a refused page is retried with a lower limit.
 
 use bytes::Bytes;
+use proto::keys::successor;
 
 use super::cache::RegionCache;
 use super::request::{Page, Pair};
-use super::route_key::{LookupRange, RouteKey, successor};
+use super::route_key::{LookupRange, RouteKey};
 
 /// Limit of the first page; later ones adapt to the size of the pairs.
 pub(super) const PAGE_PAIRS_FIRST: u32 = 256;
@@ -171,12 +172,6 @@ pub(super) fn next_page_limit(limit: u32, pairs: &[Pair]) -> u32 {
     fitting.clamp(1, PAGE_PAIRS_MAX).min(limit.saturating_mul(2))
 }
 
-/// The range [prefix, end) of all keys with this prefix; an empty end is +inf.
-pub fn prefix_range(prefix: Bytes) -> (Bytes, Bytes) {
-    let end = proto::keys::prefix_end(&prefix);
-    (prefix, end)
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
@@ -294,14 +289,5 @@ mod tests {
             assert_eq!(seen.len(), data.len());
             assert!(scan.page_pairs <= 3, "pages shrink to what the values allow");
         }
-    }
-
-    #[test]
-    fn a_prefix_is_converted_to_a_range() {
-        let range = |prefix: &'static [u8]| prefix_range(Bytes::from_static(prefix));
-        assert_eq!(range(b"ab"), (Bytes::from("ab"), Bytes::from("ac")));
-        assert_eq!(range(b"a\xff\xff").1, Bytes::from("b"));
-        assert_eq!(range(b"\xff"), (Bytes::from_static(b"\xff"), Bytes::new()));
-        assert_eq!(range(b""), (Bytes::new(), Bytes::new()));
     }
 }

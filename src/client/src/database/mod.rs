@@ -21,7 +21,7 @@ use security::{Security, SecurityConfig};
 
 pub use self::batch::Batch;
 pub use self::error::{Error, ErrorKind, Result};
-pub use self::keys::{KeyRange, KeyValue};
+pub use self::keys::KeyValue;
 pub use self::raw::{Expiry, Raw, RawEntry, Swap};
 pub use self::results::Results;
 pub use self::scan::Scan;
@@ -30,6 +30,7 @@ pub use self::transaction::Transaction;
 pub use self::watch::{Commits, RawChange};
 use crate::client::Client;
 use crate::core::Settings;
+pub use crate::key_range::KeyRange;
 pub use crate::transaction::Mode;
 use crate::transaction::{Attempts, note_waiting};
 
@@ -270,7 +271,7 @@ impl Database {
     /// # }
     /// ```
     pub fn watch(&self, range: impl Into<KeyRange>, after: u64) -> Results<'static, Commits> {
-        watch::commits(self.client.watch(range.into().into_watch(), after))
+        watch::commits(self.client.watch(range.into(), after))
     }
 
     /// Waits until the transactions that have ended have also removed their locks. If a program

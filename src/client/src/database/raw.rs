@@ -6,13 +6,14 @@ use bytes::Bytes;
 
 use super::batch::{Batch, Write};
 use super::error::{Error, Result};
-use super::keys::{KeyRange, KeyValue, all_owned, named, owned};
+use super::keys::{KeyValue, all_owned, named, owned};
 use super::results::Results;
 use super::scan::{Scan, Source};
 use super::watch::{self, RawChange};
 use crate::client::Client;
 use crate::core::Mutation;
 use crate::entries::Entry;
+use crate::key_range::KeyRange;
 
 /// The raw keys of a cluster, which transactions do not see. Each key is linearizable, and a write
 /// that has to be retried takes effect once. A call with several keys is not atomic.
@@ -219,7 +220,7 @@ impl Raw {
     /// keys that have changed. Values in between may be skipped, but never the newest one. Errors
     /// are as for [`Database::watch`](super::Database::watch).
     pub fn watch(&self, range: impl Into<KeyRange>) -> Results<'static, Vec<RawChange>> {
-        watch::raw_changes(self.client.watch_raw(range.into().into_watch()))
+        watch::raw_changes(self.client.watch_raw(range.into()))
     }
 
     async fn swap(&self, key: Bytes, expected: Option<Bytes>, value: Bytes) -> Result<Swap> {

@@ -4,9 +4,10 @@ use futures::future::BoxFuture;
 use futures::stream::{self, TryStreamExt};
 
 use super::error::Error;
-use super::keys::{KeyRange, KeyValue, named};
+use super::keys::{KeyValue, named};
 use super::results::Results;
 use crate::client::Client;
+use crate::key_range::KeyRange;
 use crate::scanner::{ScanOptions, Scanner};
 use crate::transaction::{Snapshot, Transaction, TransactionScanner};
 
@@ -46,7 +47,7 @@ pub(super) enum Source<'a> {
 
 impl<'a> Scan<'a> {
     pub(super) fn new(source: Source<'a>, range: KeyRange) -> Scan<'a> {
-        Scan { source, options: range.into_scan() }
+        Scan { source, options: range.into() }
     }
 
     /// Ends the scan after this many pairs.

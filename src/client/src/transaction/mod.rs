@@ -25,12 +25,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use proto::keys::successor;
 use proto::kvrpcpb::{DiskFullOpt, Mutation, Op};
 
 use self::locks::{LockAttempt, LockHeartbeat};
 use crate::client::{Client, check_key, check_value};
 use crate::core::breaks::check_snapshot;
-use crate::core::route_key::successor;
 use crate::core::txn::acquire::{LOCK_TTL, LockRequest};
 use crate::core::txn::buffer::Buffer;
 use crate::core::txn::commit::{Commit, Plan};

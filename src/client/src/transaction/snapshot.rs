@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::flotillapb::HistoryBreaks;
+use proto::keys::successor;
 use proto::kvrpcpb::ScanRequest;
 
 use super::Transaction;
 use crate::client::{Client, check_bound, check_key};
 use crate::core::breaks::check_snapshot;
-use crate::core::route_key::successor;
 use crate::core::txn::cursor::Cursor;
 use crate::core::txn::{Answer, Command, Execution};
 use crate::core::{Instant, Pair, Reply, Request};

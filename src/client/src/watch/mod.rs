@@ -18,12 +18,12 @@ pub use self::raw::RawWatch;
 use self::round::Rounds;
 pub use self::signal::WriteSignal;
 use self::wakeups::Wakeups;
-use crate::client::Client;
+use crate::client::{Client, check_bound};
 use crate::core::Instant;
 use crate::core::breaks::check_watch;
 use crate::core::txn::watch::{Change, Feed};
 use crate::error::{Error, Result};
-pub use crate::key_range::WatchRange;
+use crate::key_range::KeyRange;
 use crate::readers::{Reader, ReaderKind};
 
 /// A batch ends with the commit timestamp at which it has this many changes.
@@ -38,11 +38,11 @@ impl Client {
     ///
     /// ```no_run
     /// # async fn example(client: client::Client) -> Result<(), client::Error> {
-    /// use client::{ScanOptions, WatchRange};
+    /// use client::{ScanOptions, KeyRange};
     ///
     /// let now = client.timestamp().await?;
     /// let state = client.snapshot(now).scan(ScanOptions::prefix("config/")).collect().await?;
-    /// let mut watch = client.watch(WatchRange::prefix("config/"), now);
+    /// let mut watch = client.watch(KeyRange::prefix("config/"), now);
     /// loop {
     ///     for change in watch.next().await? {
     ///         println!("{:?} is {:?} now", change.key, change.value);
@@ -50,7 +50,7 @@ impl Client {
     /// }
     /// # }
     /// ```
-    pub fn watch(&self, range: WatchRange, after: u64) -> Watch {
+    pub fn watch(&self, range: KeyRange, after: u64) -> Watch {
         let now = self.driver.now();
         Watch {
             feed: Feed::new((range.start.clone(), range.end.clone()), after, now),
@@ -84,7 +84,7 @@ impl Client {
 /// not tell. They end the watches of those keys with an [error](Error::is_history_break).
 pub struct Watch {
     client: Client,
-    range: WatchRange,
+    range: KeyRange,
     feed: Feed,
     /// A running round has taken this, and gives it back.
     rounds: Option<Rounds>,
@@ -179,7 +179,7 @@ impl Watch {
 
     async fn check(&mut self) -> Result<()> {
         if !self.is_checked {
-            self.range.check()?;
+            check_bound(&self.range.start).and(check_bound(&self.range.end))?;
             self.client.check_not_ahead("after", self.cursor).await?;
             self.is_checked = true;
         }

@@ -5,12 +5,12 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 
-use super::WatchRange;
 use super::wakeups::Wakeups;
 use crate::client::Client;
 use crate::core::Instant;
 use crate::core::txn::watch::until_multiple;
 use crate::error::{Error, Result};
+use crate::key_range::KeyRange;
 use crate::{RawCf, ScanOptions};
 
 const KEYS_MAX: usize = 10_000;
@@ -26,7 +26,7 @@ const EXPIRY_WAIT_MIN: Duration = Duration::from_millis(500);
 
 impl Client {
     /// Watches the newest state of up to 10,000 raw keys with up to 64 MiB.
-    pub fn watch_raw(&self, range: WatchRange) -> RawWatch {
+    pub fn watch_raw(&self, range: KeyRange) -> RawWatch {
         let wakeups = Wakeups::new(self, &range, true);
         let now = self.driver.now();
         RawWatch { client: self.clone(), range, wakeups, state: None, next_scan: Some((now, now)) }
@@ -36,7 +36,7 @@ impl Client {
 /// Delivers the newest values of raw keys. It may skip values in between, but never the last one.
 pub struct RawWatch {
     client: Client,
-    range: WatchRange,
+    range: KeyRange,
     wakeups: Wakeups,
     /// The pairs as they were delivered; `None` before the first delivery.
     state: Option<BTreeMap<Bytes, Bytes>>,
@@ -82,7 +82,7 @@ impl RawWatch {
     /// Reads the range, and plans the next scan.
     async fn scan(&mut self) -> Result<BTreeMap<Bytes, Bytes>> {
         let began = self.client.driver.now();
-        let WatchRange { start, end } = self.range.clone();
+        let KeyRange { start, end } = self.range.clone();
         let mut pages = self.client.scan_entries(RawCf::Default, ScanOptions::range(start, end));
         let mut pairs = BTreeMap::new();
         let mut bytes = 0;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::WatchRange;
 use crate::changed_ranges::ChangedRanges;
 use crate::connections::Driver;
 use crate::core::Settings;
@@ -14,6 +13,7 @@ use crate::core::txn::region_fanout::{MissingRegions, end_within};
 use crate::core::txn::watch::{Change, Feed, PAGES_MAX, Round};
 use crate::driver::machine_run::MachineRun;
 use crate::error::Result;
+use crate::key_range::KeyRange;
 
 /// A round can read this many regions at once, so it would only lose time by asking the stores.
 const FEW_REGIONS: usize = PAGES_MAX;
@@ -22,7 +22,7 @@ const FEW_REGIONS: usize = PAGES_MAX;
 pub(super) struct Rounds {
     pub(super) driver: Arc<Driver>,
     pub(super) settings: Settings,
-    pub(super) range: WatchRange,
+    pub(super) range: KeyRange,
     pub(super) changed: ChangedRanges,
 }
 
@@ -50,7 +50,7 @@ impl Rounds {
     }
 
     async fn has_few_regions(&self) -> Result<bool> {
-        let WatchRange { start, end } = &self.range;
+        let KeyRange { start, end } = &self.range;
         let mut start: Bytes = start.clone();
         let mut regions = 0;
         while regions < FEW_REGIONS {

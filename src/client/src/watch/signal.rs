@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::WatchRange;
 use super::wakeups::Wakeups;
 use crate::client::Client;
 use crate::core::Instant;
+use crate::key_range::KeyRange;
 
 /// A signal comes after this time also without a write, in case a store has not told of one.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -13,7 +13,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 impl Client {
     /// Tells when transactional data of a range may have been written, for a program that knows
     /// best how to read them.
-    pub fn write_signal(&self, range: WatchRange) -> WriteSignal {
+    pub fn write_signal(&self, range: KeyRange) -> WriteSignal {
         let wakeups = Wakeups::new(self, &range, false);
         let last = self.driver.now();
         WriteSignal { client: self.clone(), wakeups, last }

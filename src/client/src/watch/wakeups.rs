@@ -17,10 +17,10 @@ use proto::limits::WAIT_FOR_WRITE_MS;
 use proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
 use proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
 
-use super::WatchRange;
 use crate::client::Client;
 use crate::connections::Driver;
 use crate::core::Instant;
+use crate::key_range::KeyRange;
 
 const TIMEOUT: Duration = Duration::from_millis(2 * WAIT_FOR_WRITE_MS);
 /// Pause before a store that has failed is asked again.
@@ -47,7 +47,7 @@ pub(super) struct Wakeups {
 }
 
 impl Wakeups {
-    pub(super) fn new(client: &Client, range: &WatchRange, raw: bool) -> Wakeups {
+    pub(super) fn new(client: &Client, range: &KeyRange, raw: bool) -> Wakeups {
         let context = Some(Context { cluster_id: client.cluster_id(), ..Context::default() });
         let start_key = range.start.clone();
         let end_key = range.end.clone();

@@ -200,22 +200,22 @@ pub fn log_of(prefix: &[u8]) -> (Bytes, Bytes) {
 
 /// The keys that a request names.
 #[derive(Clone, Debug)]
-pub(crate) struct KeyRange {
+pub(crate) struct RequestedKeys {
     pub(crate) start: Bytes,
     /// As in a request: empty for one key, and a zero byte for no end.
     range_end: Bytes,
 }
 
-impl KeyRange {
-    pub(crate) fn new(key: &Bytes, range_end: &Bytes) -> KeyRange {
-        KeyRange { start: key.clone(), range_end: range_end.clone() }
+impl RequestedKeys {
+    pub(crate) fn new(key: &Bytes, range_end: &Bytes) -> RequestedKeys {
+        RequestedKeys { start: key.clone(), range_end: range_end.clone() }
     }
 
-    pub(crate) fn of_key(key: &Bytes) -> KeyRange {
-        KeyRange::new(key, &Bytes::new())
+    pub(crate) fn of_key(key: &Bytes) -> RequestedKeys {
+        RequestedKeys::new(key, &Bytes::new())
     }
 
-    pub(crate) fn overlaps(&self, other: &KeyRange) -> bool {
+    pub(crate) fn overlaps(&self, other: &RequestedKeys) -> bool {
         self.contains(&other.start) || other.contains(&self.start)
     }
 

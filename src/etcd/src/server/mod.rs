@@ -36,7 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admission::{MemoryLimits, Port};
-use client::{Client, Settings, WatchRange};
+use client::{Client, KeyRange, Settings};
 use futures::future::{BoxFuture, LocalBoxFuture};
 use proto::flotillapb::history_request::GatewayReport;
 use security::{Principal, Security};
@@ -298,7 +298,7 @@ async fn open_core(
 
 /// While watches are open and no writer pushes its records here, reads the log after each write.
 async fn follow_for_watches(service: Service, client: Client, prefix: String) {
-    let mut signal = client.write_signal(WatchRange::prefix(format!("{prefix}l/")));
+    let mut signal = client.write_signal(KeyRange::prefix(format!("{prefix}l/")));
     let mut streams = service.watch_streams.subscribe();
     while streams.wait_for(|count| *count > 0).await.is_ok() {
         if service.gateway.is_following() {

@@ -10,13 +10,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::database::{self, Batch, Mode, Raw, Transaction};
-use client::{Database, ScanOptions};
+use client::{Database, KeyRange, ScanOptions};
 use etcd::Guard;
 use futures::TryStreamExt;
 
 use crate::failure::Failure;
 use crate::output::{counted, note};
-use crate::read_source::key_range;
 use crate::space::Space;
 
 /// Keys that one transaction deletes of a range. Also the longest keys stay within its limits.
@@ -198,12 +197,13 @@ pub(crate) async fn delete_range(
     guard: &Guard,
     range: ScanOptions,
 ) -> Result<(), Failure> {
+    let keys = KeyRange { start: range.start.clone(), end: range.end.clone() };
     if space == Space::Raw {
-        return Ok(db.raw().delete_range(key_range(&range)).await?);
+        return Ok(db.raw().delete_range(keys).await?);
     }
     Box::pin(guard.admit_deletion(db.client(), &range)).await?;
     let snapshot = db.snapshot().await?;
-    let mut pages = snapshot.scan(key_range(&range)).keys_only().into_pages();
+    let mut pages = snapshot.scan(keys).keys_only().into_pages();
     let mut waiting = Vec::new();
     let mut report = DeletionReport::default();
     loop {

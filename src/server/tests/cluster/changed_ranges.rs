@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, Settings, TxnOptions, WatchRange};
+use client::{Client, KeyRange, Settings, TxnOptions};
 
 use crate::harness::{Cluster, eventually};
 use crate::split_region::split_as;
@@ -14,8 +14,8 @@ fn key(number: usize) -> String {
     format!("key{number:02}")
 }
 
-fn range(number: usize) -> WatchRange {
-    WatchRange { start: key(number).into(), end: key(number + 1).into() }
+fn range(number: usize) -> KeyRange {
+    KeyRange { start: key(number).into(), end: key(number + 1).into() }
 }
 
 async fn cluster_with_regions(stores: u32, is_raw: bool) -> (Cluster, Client) {
@@ -34,10 +34,10 @@ async fn commit(client: &Client, number: usize) {
 }
 
 /// Waits until exactly these ranges are named as having commits above `after`.
-async fn await_commits(client: &Client, after: u64, expected: &[WatchRange]) {
+async fn await_commits(client: &Client, after: u64, expected: &[KeyRange]) {
     eventually("the stores attest to all other ranges", async || {
         let now = client.timestamp().await.unwrap();
-        let named = client.changed_ranges(WatchRange::default()).with_commits(after, now).await;
+        let named = client.changed_ranges(KeyRange::default()).with_commits(after, now).await;
         (named.unwrap() == expected).then_some(())
     })
     .await;
@@ -49,7 +49,7 @@ async fn only_regions_with_commits_are_named_even_by_new_leaders() {
     commit(&client, 3).await;
     let before = client.timestamp().await.unwrap();
     await_commits(&client, before, &[]).await;
-    let mut watch = client.watch(WatchRange::default(), before);
+    let mut watch = client.watch(KeyRange::default(), before);
     commit(&client, 7).await;
     commit(&client, 30).await;
     await_commits(&client, before, &[range(7), range(30)]).await;
@@ -66,8 +66,8 @@ async fn only_regions_with_commits_are_named_even_by_new_leaders() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_raw_write_is_named_once() {
     let (_cluster, client) = cluster_with_regions(1, true).await;
-    let mut changed = client.changed_ranges(WatchRange::default());
-    assert_eq!(changed.with_raw_writes().await.unwrap(), [WatchRange::default()]);
+    let mut changed = client.changed_ranges(KeyRange::default());
+    assert_eq!(changed.with_raw_writes().await.unwrap(), [KeyRange::default()]);
     let changed = tokio::sync::Mutex::new(changed);
     let is_quiet =
         async || changed.lock().await.with_raw_writes().await.unwrap().is_empty().then_some(());

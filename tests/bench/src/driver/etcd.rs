@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Pair, WatchRange};
+use client::{KeyRange, Pair};
 use futures::{StreamExt, TryStreamExt, future, stream};
 use proto::etcdserverpb::compare::{Figure, Relation, Target};
 use proto::etcdserverpb::kv_client::KvClient;
@@ -245,10 +245,7 @@ impl Driver for Etcd {
         self.apply(vec![delete(start, end)]).await
     }
 
-    async fn watch(
-        &self,
-        WatchRange { start: key, end: range_end }: WatchRange,
-    ) -> Result<Changes> {
+    async fn watch(&self, KeyRange { start: key, end: range_end }: KeyRange) -> Result<Changes> {
         let mut grpc = tonic::client::Grpc::new(self.channel());
         grpc.ready().await?;
         let create = wire::Watch { create: Some(wire::Delete { key, range_end }) };

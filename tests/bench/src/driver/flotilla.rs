@@ -1,7 +1,7 @@
 //! Drivers for Flotilla and the echo that use the client library.
 
 use bytes::Bytes;
-use client::{Client, Mode, Mutation, Pair, ScanOptions, Snapshot, TxnOptions, WatchRange};
+use client::{Client, KeyRange, Mode, Mutation, Pair, ScanOptions, Snapshot, TxnOptions};
 use futures::{StreamExt, stream};
 
 use super::{Change, Changes, Driver, SCAN_ROWS};
@@ -100,7 +100,7 @@ impl Driver for Transactions {
         transaction.await
     }
 
-    async fn watch(&self, range: WatchRange) -> Result<Changes> {
+    async fn watch(&self, range: KeyRange) -> Result<Changes> {
         let watch = self.client.watch(range, self.client.timestamp().await?);
         let deliveries = stream::try_unfold(watch, async |mut watch| {
             loop {

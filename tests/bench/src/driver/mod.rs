@@ -8,7 +8,7 @@ pub(crate) mod unary;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use client::{Pair, WatchRange};
+use client::{KeyRange, Pair};
 use futures::stream::BoxStream;
 
 use crate::error::{Result, failed};
@@ -90,7 +90,7 @@ pub(crate) trait Driver: Send + Sync {
     }
 
     /// Watches a range for the writes after this call.
-    async fn watch(&self, _range: WatchRange) -> Result<Changes> {
+    async fn watch(&self, _range: KeyRange) -> Result<Changes> {
         Err(failed("the driver has no watches"))
     }
 

@@ -5,10 +5,10 @@
 //! empty page, or one that the store calls complete, means that the region has no more keys.
 
 use bytes::Bytes;
+use proto::keys::successor;
 use proto::kvrpcpb::{Context, ScanRequest};
 
 use crate::core::request::Pair;
-use crate::core::route_key::successor;
 use crate::core::scan::{PAGE_PAIRS_FIRST, ScannedBytes, next_page_limit};
 use crate::core::txn_command::Command;
 

@@ -5,9 +5,9 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use proto::flotillapb::HistoryBreaks;
+use proto::keys::successor;
 
 use crate::core::breaks::check_snapshot;
-use crate::core::route_key::successor;
 use crate::error::Result;
 
 /// Beyond this number, neighbouring ranges are joined with the gap between them. That bounds the

@@ -8,12 +8,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use proto::keys::successor;
 use proto::kvrpcpb::{LockInfo, ScanLockRequest};
 
 use super::execution::{Execution, Outcome};
 use super::machine::{Machine, Next, TaskId, TaskOutput};
 use super::resolver::{Resolution, Resolver};
-use crate::core::route_key::successor;
 use crate::core::state::{Core, Settings};
 use crate::core::time::Instant;
 use crate::core::txn_command::{Answer, Command};

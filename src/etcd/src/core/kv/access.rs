@@ -8,7 +8,7 @@ use crate::api::Op;
 use crate::api::link::Login;
 use crate::api::permission::Access;
 use crate::core::error::Result;
-use crate::core::keys::{self, KeyRange};
+use crate::core::keys::{self, RequestedKeys};
 use crate::core::state::accounts::Permit;
 use crate::core::state::view::View;
 use crate::core::store::PAGE_PAIRS_FIRST;
@@ -36,14 +36,14 @@ fn authorize_keys(permit: Permit<'_>, op: &Op, leases: &mut BTreeSet<i64>) -> Re
             if put.lease != 0 {
                 leases.insert(put.lease);
             }
-            permit.require(writing(put.prev_kv), &KeyRange::of_key(&put.key))
+            permit.require(writing(put.prev_kv), &RequestedKeys::of_key(&put.key))
         }
-        Op::Delete(delete) => {
-            permit.require(writing(delete.prev_kv), &KeyRange::new(&delete.key, &delete.range_end))
-        }
+        Op::Delete(delete) => permit
+            .require(writing(delete.prev_kv), &RequestedKeys::new(&delete.key, &delete.range_end)),
         Op::Txn(txn) => {
             for compare in &txn.compare {
-                permit.require(Access::Read, &KeyRange::new(&compare.key, &compare.range_end))?;
+                permit
+                    .require(Access::Read, &RequestedKeys::new(&compare.key, &compare.range_end))?;
             }
             txn.ops().try_for_each(|op| authorize_keys(permit, op, leases))
         }
@@ -68,7 +68,7 @@ pub(crate) async fn authorize_attached(
     }
     let mut cursor = Box::new(view.scan_cached(rows, PAGE_PAIRS_FIRST));
     while let Some((row, _)) = cursor.next().await? {
-        permit.require(access, &KeyRange::of_key(&keys::key_of_attachment(&row)))?;
+        permit.require(access, &RequestedKeys::of_key(&keys::key_of_attachment(&row)))?;
     }
     Ok(())
 }

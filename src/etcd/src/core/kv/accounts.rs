@@ -8,7 +8,7 @@ use prost::Message;
 use crate::api::link::account_change::Kind as Change;
 use crate::api::{PermissionGrant, PermissionRevocation, Role, RoleGrant, RoleRevocation, User};
 use crate::core::error::{AuthError, Error, Result, require};
-use crate::core::keys::{ACCOUNTS, KeyRange};
+use crate::core::keys::{ACCOUNTS, RequestedKeys};
 use crate::core::state::accounts::{Accounts, ROOT, StoredAccounts};
 use crate::core::state::draft::Draft;
 
@@ -140,7 +140,7 @@ impl StoredAccounts {
     fn grant_permission(&mut self, grant: &PermissionGrant) -> Result {
         let new = grant.perm.as_ref().ok_or(AuthError::NoPermission)?;
         let has_keys =
-            !new.key.is_empty() && KeyRange::new(&new.key, &new.range_end).contains(&new.key);
+            !new.key.is_empty() && RequestedKeys::new(&new.key, &new.range_end).contains(&new.key);
         require(has_keys, AuthError::InvalidManagement.into())?;
         let permissions = &mut self.role(&grant.name)?.permissions;
         match permissions

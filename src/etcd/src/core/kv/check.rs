@@ -7,7 +7,7 @@ use security::Rights;
 
 use crate::api::{DeleteRequest, Op, RequestOp, SortOrder, SortTarget, TxnRequest};
 use crate::core::error::{Error, Result, require};
-use crate::core::keys::{KeyRange, successor};
+use crate::core::keys::{RequestedKeys, successor};
 use crate::core::limits::{KEY_BYTES_MAX, Limits, VALUE_BYTES_MAX};
 
 pub(crate) fn check_lengths(key: &[u8], value: &[u8]) -> Result {
@@ -23,7 +23,7 @@ pub(crate) fn check_lengths(key: &[u8], value: &[u8]) -> Result {
     Err(Error::Limit(reason))
 }
 
-pub(crate) fn may_read(rights: &Rights, range: &KeyRange) -> bool {
+pub(crate) fn may_read(rights: &Rights, range: &RequestedKeys) -> bool {
     rights.covers_key(&range.start)
         && (range.is_one_key() || rights.covers_range(&range.start, range.end()))
 }
@@ -107,15 +107,15 @@ impl Op {
     }
 
     /// Calls `found` for every range that may be read or written, with the lease if a put has one.
-    pub(crate) fn visit(&self, found: &mut impl FnMut(KeyRange, Option<i64>)) {
+    pub(crate) fn visit(&self, found: &mut impl FnMut(RequestedKeys, Option<i64>)) {
         match self {
             Op::Range(range) => found(range.keys(), None),
-            Op::Put(put) if put.lease == 0 => found(KeyRange::of_key(&put.key), None),
-            Op::Put(put) => found(KeyRange::of_key(&put.key), Some(put.lease)),
-            Op::Delete(delete) => found(KeyRange::new(&delete.key, &delete.range_end), None),
+            Op::Put(put) if put.lease == 0 => found(RequestedKeys::of_key(&put.key), None),
+            Op::Put(put) => found(RequestedKeys::of_key(&put.key), Some(put.lease)),
+            Op::Delete(delete) => found(RequestedKeys::new(&delete.key, &delete.range_end), None),
             Op::Txn(txn) => {
                 for compare in &txn.compare {
-                    found(KeyRange::new(&compare.key, &compare.range_end), None);
+                    found(RequestedKeys::new(&compare.key, &compare.range_end), None);
                 }
                 for op in txn.ops() {
                     op.visit(found);

@@ -4,7 +4,7 @@ use prost::Message;
 
 use crate::api::DeleteRequest;
 use crate::core::error::Result;
-use crate::core::keys::{self, DELETION, KeyRange};
+use crate::core::keys::{self, DELETION, RequestedKeys};
 use crate::core::state::deletion::Deletion;
 use crate::core::state::draft::Draft;
 use crate::core::state::view::key_value;
@@ -37,7 +37,7 @@ pub(crate) async fn step(draft: &mut Draft) -> Result {
     // Only a break in history can take the row away.
     let Some(mut deletion) = draft.view.last_deletion().await? else { return Ok(()) };
     let revision_before = draft.view.head.revision;
-    let rest = KeyRange::new(&deletion.next_key, &deletion.range_end);
+    let rest = RequestedKeys::new(&deletion.next_key, &deletion.range_end);
     let mut cursor = draft.view.scan(rest.rows(), PAGE_PAIRS);
     draft.limit_steps(STEP_WEIGHT);
     while let Some((row, value)) = cursor.next().await? {

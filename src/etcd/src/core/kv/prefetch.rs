@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::api::Op;
 use crate::api::compare::Target;
 use crate::core::error::{Error, Result};
-use crate::core::keys::{self, KeyRange};
+use crate::core::keys::{self, RequestedKeys};
 use crate::core::state::view::View;
 
 /// A prefetch fills at most this part of the cache of blobs.
@@ -13,7 +13,7 @@ const CACHE_PARTS: u64 = 16;
 
 /// Adds the rows that the single keys and the leases of an operation have.
 pub(crate) fn rows_of_op(op: &Op, rows: &mut Vec<Bytes>) {
-    op.visit(&mut |range: KeyRange, lease| {
+    op.visit(&mut |range: RequestedKeys, lease| {
         if range.is_one_key() {
             rows.push(keys::value(&range.start));
         }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use crate::api::{Header, KeyValue, RangeRequest, RangeResponse, SortOrder, SortTarget};
 use crate::core::error::{Error, Result, require};
-use crate::core::keys::{self, KeyRange};
+use crate::core::keys::{self, RequestedKeys};
 use crate::core::state::cache::Cache;
 use crate::core::state::count::RangeCount;
 use crate::core::state::cursor::Cursor;
@@ -30,11 +30,11 @@ pub(crate) enum KeyCursor {
 }
 
 impl KeyCursor {
-    pub(crate) async fn all(view: &View, range: &KeyRange) -> Result<KeyCursor> {
+    pub(crate) async fn all(view: &View, range: &RequestedKeys) -> Result<KeyCursor> {
         KeyCursor::new(view, range, PAGE_PAIRS_FIRST).await
     }
 
-    async fn new(view: &View, range: &KeyRange, expected: u64) -> Result<KeyCursor> {
+    async fn new(view: &View, range: &RequestedKeys, expected: u64) -> Result<KeyCursor> {
         if view.head.is_deleting {
             let deletion = Box::pin(view.last_deletion()).await?;
             require(deletion.is_none_or(|own| !own.keys().overlaps(range)), Error::Deleting)?;
@@ -147,8 +147,8 @@ impl<'a> Rewind<'a> {
 }
 
 impl RangeRequest {
-    pub(crate) fn keys(&self) -> KeyRange {
-        KeyRange::new(&self.key, &self.range_end)
+    pub(crate) fn keys(&self) -> RequestedKeys {
+        RequestedKeys::new(&self.key, &self.range_end)
     }
 
     /// etcd counts a target without an order among these requests, and sorts only what it has read.
@@ -238,14 +238,14 @@ impl Paging {
     /// The number of keys from the first one of this page on, if the page before has left it.
     fn known_count(&self, range_end: &Bytes) -> Option<i64> {
         let (first, _) = self.keys.as_ref()?;
-        let rows = KeyRange::new(first, range_end).rows();
+        let rows = RequestedKeys::new(first, range_end).rows();
         self.cache.lock().counts.get(&(self.revision, rows)).copied()
     }
 
     /// A page reads one key beyond its limit, with which the next page begins.
     fn leave_count(&self, range_end: &Bytes, unread: i64) {
         let Some((_, last)) = &self.keys else { return };
-        let rows = KeyRange::new(last, range_end).rows();
+        let rows = RequestedKeys::new(last, range_end).rows();
         self.cache.lock().counts.put((self.revision, rows), 1 + unread);
     }
 }

@@ -15,7 +15,7 @@ use crate::api::{
     RangeRequest, ResponseOp, TxnRequest, TxnResponse,
 };
 use crate::core::error::{Error, Result, require};
-use crate::core::keys::KeyRange;
+use crate::core::keys::RequestedKeys;
 use crate::core::state::blobs::REQUEST_BYTES;
 use crate::core::state::draft::Draft;
 use crate::core::state::lease::Lease;
@@ -82,7 +82,8 @@ fn choose_branch<'a: 'v, 'v>(
 
 /// A range without keys counts as one key whose numbers are all 0, and which has no value.
 async fn holds(view: &View, compare: &Compare) -> Result<bool> {
-    let mut cursor = KeyCursor::all(view, &KeyRange::new(&compare.key, &compare.range_end)).await?;
+    let mut cursor =
+        KeyCursor::all(view, &RequestedKeys::new(&compare.key, &compare.range_end)).await?;
     let mut next = cursor.next().await?;
     if next.is_none() {
         return Ok(compare.target() != Target::Value && compare.holds_for(&StoredKv::default()));
@@ -192,7 +193,7 @@ async fn put(draft: &mut Draft, request: &PutRequest) -> Result<PutResponse> {
 }
 
 async fn delete(draft: &mut Draft, request: &DeleteRequest) -> Result<DeleteResponse> {
-    let range = KeyRange::new(&request.key, &request.range_end);
+    let range = RequestedKeys::new(&request.key, &request.range_end);
     let mut cursor = KeyCursor::all(&draft.view, &range).await?;
     let mut deleted = 0;
     let mut prev_kvs = Vec::new();

@@ -10,7 +10,7 @@
 use std::pin::pin;
 
 use bytes::Bytes;
-use client::WatchRange;
+use client::KeyRange;
 use tokio::sync::mpsc;
 
 use crate::api::compare::{Relation, Target};
@@ -22,12 +22,12 @@ use crate::api::{
 use crate::core::error::{Error, Result};
 use crate::core::gateway::Gateway;
 use crate::core::identity::Identity;
-use crate::core::keys::KeyRange;
+use crate::core::keys::RequestedKeys;
 use crate::core::kv::range::RangeReader;
 
 /// Finds the oldest candidate.
 fn candidates(name: &[u8]) -> RangeRequest {
-    let WatchRange { start: key, end: range_end } = WatchRange::prefix([name, b"/"].concat());
+    let KeyRange { start: key, end: range_end } = KeyRange::prefix([name, b"/"].concat());
     let sort_order = SortOrder::Ascend.into();
     let sort_target = SortTarget::Create.into();
     RangeRequest { key, range_end, sort_order, sort_target, limit: 1, ..Default::default() }
@@ -196,7 +196,7 @@ impl Gateway {
             let Some(ahead) = line.kvs.iter().find(is_older) else {
                 return Ok(line.kvs.iter().any(|kv| kv.key == own.key).then_some(revision));
             };
-            let awaited = KeyRange::new(&ahead.key, &Bytes::new());
+            let awaited = RequestedKeys::new(&ahead.key, &Bytes::new());
             drop(line);
             self.next_change(awaited, revision).await?;
         }

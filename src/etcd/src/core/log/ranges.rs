@@ -3,19 +3,19 @@
 use bytes::Bytes;
 use rpds::RedBlackTreeMapSync as Map;
 
-use crate::core::keys::KeyRange;
+use crate::core::keys::RequestedKeys;
 use crate::core::state::record::Record;
 
 /// Ranges by the [`stem`] and the id of each. Clones share their map.
 #[derive(Clone, Default)]
-pub(crate) struct Ranges(Map<(Bytes, i64), KeyRange>);
+pub(crate) struct Ranges(Map<(Bytes, i64), RequestedKeys>);
 
 fn shared_bytes(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
 /// A prefix of all keys of a range.
-fn stem(range: &KeyRange) -> Bytes {
+fn stem(range: &RequestedKeys) -> Bytes {
     let start = &range.start;
     if range.is_one_key() {
         return start.clone();
@@ -30,7 +30,7 @@ fn stem(range: &KeyRange) -> Bytes {
 }
 
 impl Ranges {
-    pub(crate) fn of(id: i64, range: &KeyRange) -> Ranges {
+    pub(crate) fn of(id: i64, range: &RequestedKeys) -> Ranges {
         Ranges(Map::default().insert((stem(range), id), range.clone()))
     }
 
@@ -42,7 +42,7 @@ impl Ranges {
         self.0.keys().map(|(_, id)| *id)
     }
 
-    pub(crate) fn remove(&mut self, id: i64, range: &KeyRange) {
+    pub(crate) fn remove(&mut self, id: i64, range: &RequestedKeys) {
         self.0.remove_mut(&(stem(range), id));
     }
 
@@ -55,7 +55,7 @@ impl Ranges {
     }
 
     /// The ranges whose stems begin the key.
-    fn near(&self, key: &Bytes) -> impl Iterator<Item = (i64, &KeyRange)> {
+    fn near(&self, key: &Bytes) -> impl Iterator<Item = (i64, &RequestedKeys)> {
         let up_to = |bytes| self.0.range(..=(key.slice(..bytes), i64::MAX));
         let mut below = up_to(key.len());
         std::iter::from_fn(move || {
@@ -93,7 +93,7 @@ impl Ranges {
         Some(ids)
     }
 
-    pub(crate) fn overlaps(&self, other: &KeyRange) -> bool {
+    pub(crate) fn overlaps(&self, other: &RequestedKeys) -> bool {
         self.0.values().any(|range| range.overlaps(other))
     }
 
@@ -106,7 +106,7 @@ impl Ranges {
 mod tests {
     use super::*;
 
-    fn indexed(all: &[KeyRange]) -> Ranges {
+    fn indexed(all: &[RequestedKeys]) -> Ranges {
         let mut ranges = Ranges::default();
         (0..).zip(all).for_each(|(id, range)| ranges.merge(Ranges::of(id, range)));
         ranges
@@ -118,8 +118,8 @@ mod tests {
         for at in 0..21 {
             keys.extend([0, 1, 2, 255].map(|last| Bytes::from([&keys[at][..], &[last]].concat())));
         }
-        let from = |start| keys.iter().map(move |end| KeyRange::new(start, end));
-        let all: Vec<KeyRange> = keys[1..].iter().flat_map(from).collect();
+        let from = |start| keys.iter().map(move |end| RequestedKeys::new(start, end));
+        let all: Vec<RequestedKeys> = keys[1..].iter().flat_map(from).collect();
         let ranges = indexed(&all);
         for key in &keys[1..] {
             let found = ranges.near(key).filter(|(_, range)| range.contains(key)).count();
@@ -132,7 +132,10 @@ mod tests {
         let both = |n| {
             let key = format!("/{n:04}").into();
             let end = format!("/{n:04}0").into();
-            [KeyRange::new(&key, &Bytes::new()), KeyRange::new(&format!("/{n:04}/").into(), &end)]
+            [
+                RequestedKeys::new(&key, &Bytes::new()),
+                RequestedKeys::new(&format!("/{n:04}/").into(), &end),
+            ]
         };
         let ranges = indexed(&(0..1_000).flat_map(both).collect::<Vec<_>>());
         let near = |key: &'static str| Vec::from_iter(ranges.near(&key.into()).map(|(id, _)| id));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::ranges::Ranges;
-use crate::core::keys::KeyRange;
+use crate::core::keys::RequestedKeys;
 use crate::core::observed::Observed;
 use crate::core::state::record::Record;
 
@@ -31,7 +31,7 @@ enum Change<'a> {
     /// The keys of the events of a record.
     Events(&'a Record),
     /// The range of a large deletion, which has ended.
-    Deletion(KeyRange),
+    Deletion(RequestedKeys),
     AnyKey,
 }
 

@@ -16,7 +16,7 @@ use crate::api::link::login::Proof;
 use crate::api::permission::Access;
 use crate::api::{Permission, Role, User};
 use crate::core::error::{AuthError, Error, Result, require};
-use crate::core::keys::{KeyRange, successor};
+use crate::core::keys::{RequestedKeys, successor};
 
 /// The role that permits everything, and the user who must have it.
 pub(crate) const ROOT: &str = "root";
@@ -134,7 +134,7 @@ impl Permit<'_> {
         require(self.is_root(), Error::PermissionDenied)
     }
 
-    pub(crate) fn require(self, access: Access, range: &KeyRange) -> Result {
+    pub(crate) fn require(self, access: Access, range: &RequestedKeys) -> Result {
         let Permit::Ranges(rights) = self else { return self.require_root() };
         let may_read = access == Access::Write || rights.readable.covers(range);
         let may_write = access == Access::Read || rights.writable.covers(range);
@@ -177,7 +177,7 @@ enum End {
 }
 
 impl End {
-    fn of(range: &KeyRange) -> End {
+    fn of(range: &RequestedKeys) -> End {
         match range.end() {
             _ if range.is_one_key() => End::Before(successor(&range.start)),
             b"" => End::Open,
@@ -192,7 +192,7 @@ struct KeySet(Vec<(Bytes, End)>);
 
 impl KeySet {
     fn new<'a>(permissions: impl Iterator<Item = &'a Permission>) -> KeySet {
-        let ranges = permissions.map(|own| KeyRange::new(&own.key, &own.range_end));
+        let ranges = permissions.map(|own| RequestedKeys::new(&own.key, &own.range_end));
         let mut sorted: Vec<_> =
             ranges.map(|range| (range.start.clone(), End::of(&range))).collect();
         sorted.sort();
@@ -208,7 +208,7 @@ impl KeySet {
         KeySet(merged)
     }
 
-    fn covers(&self, range: &KeyRange) -> bool {
+    fn covers(&self, range: &RequestedKeys) -> bool {
         let earlier = &self.0[..self.0.partition_point(|(start, _)| *start <= range.start)];
         earlier.last().is_some_and(|(_, end)| {
             End::Before(range.start.clone()) < *end && End::of(range) <= *end
@@ -230,7 +230,7 @@ mod tests {
         });
         let keys = KeySet::new(permissions.iter());
         let covers = |(key, end): (&'static str, &'static str)| {
-            keys.covers(&KeyRange::new(&key.into(), &end.into()))
+            keys.covers(&RequestedKeys::new(&key.into(), &end.into()))
         };
         for range in [("b", "f"), ("e", ""), ("g", ""), ("g", "g\0"), ("y", "\0")] {
             assert!(covers(range), "{range:?}");

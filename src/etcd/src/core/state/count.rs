@@ -11,20 +11,20 @@ use parking_lot::Mutex;
 use super::cache::Cache;
 use super::record::Head;
 use super::view::View;
-use crate::core::keys::KeyRange;
+use crate::core::keys::RequestedKeys;
 
 /// The count of a range in one view.
 pub(crate) struct RangeCount {
     cache: Arc<Mutex<Cache>>,
     head: Head,
-    range: KeyRange,
+    range: RequestedKeys,
     /// The number of keys, if it follows from an earlier count.
     pub(crate) carried: Option<i64>,
 }
 
 impl RangeCount {
     /// Returns `None` for the view of a draft, whose changes are in no record.
-    pub(crate) fn of(view: &View, range: KeyRange) -> Option<RangeCount> {
+    pub(crate) fn of(view: &View, range: RequestedKeys) -> Option<RangeCount> {
         if view.is_of_draft() {
             return None;
         }
@@ -37,7 +37,7 @@ impl RangeCount {
     }
 }
 
-fn carry(view: &View, range: &KeyRange) -> Option<i64> {
+fn carry(view: &View, range: &RequestedKeys) -> Option<i64> {
     let (counted_at, mut count) = *view.cache.lock().last_counts.get(&range.rows())?;
     if !view.knows(&counted_at) {
         return None;

@@ -11,7 +11,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use crate::core::keys::KeyRange;
+use crate::core::keys::RequestedKeys;
 
 #[derive(Clone, Message)]
 pub(crate) struct Deletion {
@@ -34,7 +34,7 @@ pub(crate) struct Deletion {
 }
 
 impl Deletion {
-    pub(crate) fn keys(&self) -> KeyRange {
-        KeyRange::new(&self.key, &self.range_end)
+    pub(crate) fn keys(&self) -> RequestedKeys {
+        RequestedKeys::new(&self.key, &self.range_end)
     }
 }

@@ -14,7 +14,7 @@ use super::pieces::{self, Pieces};
 use super::stored::{BlobId, Blobs, StoredEvent, StoredKv};
 use crate::core::error::{Error, Result};
 use crate::core::keys::{
-    self, BLOB, EVENTS, FREED, KeyRange, LOG_START, PRESENT, Position, ROWS, SUMMARY,
+    self, BLOB, EVENTS, FREED, LOG_START, PRESENT, Position, ROWS, RequestedKeys, SUMMARY,
 };
 use crate::core::limits::STORED_NUMBER_MAX;
 use crate::core::store::{Row, Scanner, Transaction, decode};
@@ -428,7 +428,7 @@ impl Record {
     }
 
     /// The keys of the large deletion that ends with this record.
-    pub(crate) fn ended_deletion(&self) -> Option<KeyRange> {
+    pub(crate) fn ended_deletion(&self) -> Option<RequestedKeys> {
         if self.head.is_deleting {
             return None;
         }
@@ -470,22 +470,22 @@ impl Record {
         if previous.mod_revision < revision {
             return Some(previous.clone());
         }
-        let key = KeyRange::new(&previous.key, &Bytes::new());
+        let key = RequestedKeys::new(&previous.key, &Bytes::new());
         self.events_in(&key).find(|own| own.revision() == revision)?.prev_kv.clone()
     }
 
     /// The events of some keys, in their order in the record.
-    pub(crate) fn events_in(&self, range: &KeyRange) -> impl Iterator<Item = &StoredEvent> {
+    pub(crate) fn events_in(&self, range: &RequestedKeys) -> impl Iterator<Item = &StoredEvent> {
         let mut found: Vec<usize> = self.indexes_in(range).collect();
         found.sort_unstable();
         found.into_iter().map(|index| &self.events[index])
     }
 
-    pub(crate) fn has_events_in(&self, range: &KeyRange) -> bool {
+    pub(crate) fn has_events_in(&self, range: &RequestedKeys) -> bool {
         self.indexes_in(range).next().is_some()
     }
 
-    fn indexes_in(&self, range: &KeyRange) -> impl Iterator<Item = usize> {
+    fn indexes_in(&self, range: &RequestedKeys) -> impl Iterator<Item = usize> {
         let by_key = self.by_key.get_or_init(|| {
             let mut indexes: Vec<usize> = (0..self.events.len()).collect();
             indexes.sort_unstable_by_key(|index| self.events[*index].key());

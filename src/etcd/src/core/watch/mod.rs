@@ -20,7 +20,7 @@ use self::watcher::Watcher;
 use super::error::{Error, Result, require};
 use super::gateway::Gateway;
 use super::identity::Identity;
-use super::keys::KeyRange;
+use super::keys::RequestedKeys;
 use super::kv::check::may_read;
 use super::log::ranges::Ranges;
 use super::log::subscriptions::Subscription;
@@ -194,7 +194,7 @@ impl WatchStream<'_> {
         let key = if request.key.is_empty() { &b"\0"[..] } else { &request.key };
         request.key = Bytes::copy_from_slice(key);
         request.range_end = Bytes::copy_from_slice(&request.range_end);
-        let range = KeyRange::new(&request.key, &request.range_end);
+        let range = RequestedKeys::new(&request.key, &request.range_end);
         if let Some(cancel_reason) = self.refusal(&request, &range) {
             let response = WatchResponse { cancel_reason, ..about(NO_WATCHER, head.revision) };
             return self.send(WatchResponse { created: true, canceled: true, ..response }).await;
@@ -218,14 +218,14 @@ impl WatchStream<'_> {
     }
 
     /// As in etcd, a watcher outlives the permission with which it was created.
-    fn authorize(&self, range: &KeyRange) -> Result {
+    fn authorize(&self, range: &RequestedKeys) -> Result {
         require(may_read(&self.caller.rights, range), Error::PermissionDenied)?;
         self.gateway.tail.accounts().admit(&self.caller.login)?.require(Access::Read, range)
     }
 
     /// Why a watcher is not created, in etcd's words where it has them. Otherwise reserves its
     /// memory.
-    fn refusal(&mut self, request: &WatchCreate, range: &KeyRange) -> Option<String> {
+    fn refusal(&mut self, request: &WatchCreate, range: &RequestedKeys) -> Option<String> {
         Some(if request.start_revision < 0 {
             Error::Compacted.to_string()
         } else if let Err(error) = self.authorize(range) {

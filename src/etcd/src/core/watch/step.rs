@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::api::Event;
 use crate::core::error::{Error, Result, require};
 use crate::core::gateway::Gateway;
-use crate::core::keys::KeyRange;
+use crate::core::keys::RequestedKeys;
 use crate::core::log::ranges::Ranges;
 use crate::core::log::subscriptions::Subscription;
 use crate::core::log::tail::Tail;
@@ -123,7 +123,7 @@ impl Gateway {
 
     /// Waits for an event of some keys above the revision `after`. Returns its revision, or the
     /// newest one if events were compacted or replaced before they were read.
-    pub(crate) async fn next_change(&self, range: KeyRange, mut after: i64) -> Result<i64> {
+    pub(crate) async fn next_change(&self, range: RequestedKeys, mut after: i64) -> Result<i64> {
         let ranges = Ranges::of(0, &range);
         loop {
             let mut subscription =

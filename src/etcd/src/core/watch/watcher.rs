@@ -6,12 +6,12 @@ use super::step::Step;
 use crate::api::watch_create::Filter;
 use crate::api::{Event, Header, WatchCreate, WatchResponse};
 use crate::core::error::Result;
-use crate::core::keys::KeyRange;
+use crate::core::keys::RequestedKeys;
 use crate::core::state::record::Record;
 use crate::core::state::stored::StoredEvent;
 
 pub(super) struct Watcher {
-    pub(super) range: KeyRange,
+    pub(super) range: RequestedKeys,
     pub(super) request: WatchCreate,
     /// The compacted revision at its creation. As in etcd, no value before it is sent.
     pub(super) compacted: i64,

@@ -1,6 +1,6 @@
 //! `watch --etcd`: follows keys of etcd's API, and resumes at any gateway when its own fails.
 
-use client::{Error, WatchRange};
+use client::{Error, KeyRange};
 use etcd::api::WatchResponse;
 
 use super::RETRY_PAUSE;
@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::output::note;
 
 struct Watch<'a> {
-    range: WatchRange,
+    range: KeyRange,
     sink: &'a mut Sink,
     /// All changes up to this revision were delivered. It is `None` until the watch has begun.
     revision: Option<i64>,
@@ -19,7 +19,7 @@ struct Watch<'a> {
 
 pub(super) async fn run(
     context: &mut Context,
-    range: WatchRange,
+    range: KeyRange,
     sink: &mut Sink,
 ) -> Result<(), Failure> {
     let mut watch = Watch { range, sink, revision: None };

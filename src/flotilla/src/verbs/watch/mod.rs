@@ -13,14 +13,13 @@ use std::num::NonZero;
 use std::time::Duration;
 
 use client::database::{ErrorKind, RawChange, Results};
-use client::{Database, ScanOptions, WatchRange};
+use client::{Database, KeyRange};
 
 use self::sink::{Cursor, Event, Sink};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;
 use crate::past_time;
-use crate::read_source::key_range;
 use crate::space::{Space, Wanted};
 use crate::timestamp_arg::{self, TimestampArg};
 
@@ -68,8 +67,8 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
                 "the key is empty; without one, all keys are watched".into(),
             ));
         }
-        (Some(key), _) => WatchRange::key(context.key(key)?),
-        (None, prefix) => WatchRange::prefix(context.key(prefix.as_deref().unwrap_or_default())?),
+        (Some(key), _) => KeyRange::key(context.key(key)?),
+        (None, prefix) => KeyRange::prefix(context.key(prefix.as_deref().unwrap_or_default())?),
     };
     context.refuse_with_etcd("--from", args.from.is_some())?;
     let mut sink = Sink::new(&context.output, args.command, args.limit)?;
@@ -77,7 +76,6 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
         return etcd::run(context, range, &mut sink).await;
     }
     let db = context.database().await?;
-    let range = ScanOptions::range(range.start, range.end);
     let at = args.from.map(|_| TimestampArg::Now);
     if context.space(at) == Space::Raw {
         return watch_raw(context, &db, range, &mut sink).await;
@@ -99,12 +97,12 @@ async fn first_cursor(db: &Database, start: Start) -> Result<u64, Failure> {
 
 async fn watch_history(
     db: &Database,
-    range: ScanOptions,
+    range: KeyRange,
     after: u64,
     sink: &mut Sink,
 ) -> Result<(), Failure> {
     let cursor = |timestamp| Cursor { timestamp, cluster_id: db.cluster_id() };
-    let mut watch = db.watch(key_range(&range), after);
+    let mut watch = db.watch(range, after);
     sink.reach(cursor(after), true)?;
     while !sink.is_done() {
         let commits = next_with_retries(&mut watch).await.inspect_err(|_| sink.forget_cursor())?;
@@ -126,17 +124,17 @@ async fn watch_history(
 async fn watch_raw(
     context: &Context,
     db: &Database,
-    range: ScanOptions,
+    range: KeyRange,
     sink: &mut Sink,
 ) -> Result<(), Failure> {
     note(
         "note: raw data have no history, so this shows the present values and then the newest \
          ones, and may skip some in between. --txn shows every commit of transactional data",
     );
-    let mut watch = db.raw().watch(key_range(&range));
+    let mut watch = db.raw().watch(range.clone());
     let mut changes = next_with_retries(&mut watch).await?;
     if changes.is_empty() {
-        context.note_other_space(None, Wanted::Range(range)).await;
+        context.note_other_space(None, Wanted::Range(range.into())).await;
     }
     loop {
         for RawChange { key, value, .. } in &changes {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, ResolveLocksOptions, ResolveLocksReport, Settings, StuckLock, WatchRange};
+use client::{Client, KeyRange, ResolveLocksOptions, ResolveLocksReport, Settings, StuckLock};
 use futures::future::BoxFuture;
 use proto::flotillapb::gc_request::Change;
 use proto::flotillapb::{GcProgress, HistoryRequest};
@@ -155,7 +155,7 @@ impl ClusterClient {
     }
 
     async fn ranges_with_locks(&self, up_to: TimeStamp) -> client::Result<Vec<(Bytes, Bytes)>> {
-        let mut changed = self.client().await?.changed_ranges(WatchRange::default());
+        let mut changed = self.client().await?.changed_ranges(KeyRange::default());
         let ranges = changed.with_locks(up_to.get()).await?;
         Ok(ranges.into_iter().map(|range| (range.start, range.end)).collect())
     }

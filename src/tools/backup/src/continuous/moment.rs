@@ -112,7 +112,7 @@ impl Moment {
         ranges.retain(|range| period.contains(range.timestamp));
         ranges.sort_unstable_by_key(|range| range.timestamp);
         let cleared =
-            ranges.iter().map(|range| (range.keys.places(range.section), range.timestamp));
+            ranges.iter().map(|range| (range.section.places(&range.keys), range.timestamp));
         let mut changes = merge::last_versions(&self.changes, period)?;
         Ok(Overlay {
             prefix: self.header.prefix.clone(),

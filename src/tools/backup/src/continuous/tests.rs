@@ -357,7 +357,7 @@ async fn without_the_catalogue_a_base_with_raw_data_is_still_not_exact() {
 #[tokio::test]
 async fn a_moment_in_a_gap_is_refused_and_not_listed_even_after_it_becomes_a_base() {
     let mut backup = Backup::with_files(10);
-    let keys = KeyRange::prefix(&"k1".into());
+    let keys = KeyRange::prefix("k1");
     for (after, up_to) in [(103, 107), (115, 120)] {
         let cause = GapCause::UnfinishedRestore;
         backup.add_file(Some(Gap {

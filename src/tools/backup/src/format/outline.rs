@@ -6,9 +6,9 @@ use std::fmt;
 use bytes::{Buf, BufMut, Bytes};
 use proto::escape::show;
 
+use super::KeyRange;
 use super::archive::Section;
 use super::frames::{put_field, take_field};
-use super::keys::KeyRange;
 use super::pieces::Piece;
 
 /// Everything in a file of changes except its versions.

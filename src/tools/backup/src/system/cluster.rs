@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use client::{
     Barrier, Change, Client, Entry, EntryScanner, RawCf, RawChanges, ScanOptions, Settings,
-    TransactionScanner, TxnOptions, WatchRange,
+    TransactionScanner, TxnOptions,
 };
 use futures::FutureExt;
 use proto::flotillapb::{
@@ -104,13 +104,13 @@ impl Cluster for Connection {
     }
 
     fn changed_ranges(&self, prefix: &Bytes) -> Box<dyn ChangedRanges> {
-        Box::new(self.client.changed_ranges(WatchRange::prefix(prefix.clone())))
+        Box::new(self.client.changed_ranges(KeyRange::prefix(prefix)))
     }
 
     fn watch(&self, prefix: &Bytes, after: u64) -> Box<dyn Watch> {
         // The long time limit of a save would delay the warning that the backup falls behind.
         let client = self.client.with_settings(Settings::default());
-        let mut watch = client.watch(WatchRange::prefix(prefix.clone()), after);
+        let mut watch = client.watch(KeyRange::prefix(prefix), after);
         watch.ignore_breaks();
         watch.set_memory_limit(WATCH_BYTES);
         Box::new(watch)
@@ -186,16 +186,12 @@ impl Pages for TransactionScanner<'_> {
 #[async_trait(?Send)]
 impl ChangedRanges for client::ChangedRanges {
     async fn with_commits(&mut self, after: u64, up_to: u64) -> client::Result<Vec<KeyRange>> {
-        client::ChangedRanges::with_commits(self, after, up_to).await.map(key_ranges)
+        client::ChangedRanges::with_commits(self, after, up_to).await
     }
 
     async fn with_raw_writes(&mut self) -> client::Result<Vec<KeyRange>> {
-        client::ChangedRanges::with_raw_writes(self).await.map(key_ranges)
+        client::ChangedRanges::with_raw_writes(self).await
     }
-}
-
-fn key_ranges(ranges: Vec<WatchRange>) -> Vec<KeyRange> {
-    ranges.into_iter().map(|WatchRange { start, end }| KeyRange { start, end }).collect()
 }
 
 #[async_trait(?Send)]

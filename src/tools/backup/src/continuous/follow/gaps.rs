@@ -60,12 +60,12 @@ impl Readings<'_> {
         // Where ranges overlap, the later break replaces the earlier one.
         let mut last_ends = RangeMap::new();
         for one in &destroyed {
-            last_ends.insert(self.keys_of(one).places(section), end_of(one));
+            last_ends.insert(section.places(&self.keys_of(one)), end_of(one));
         }
         let mut rescans = Vec::new();
         for (places, end) in last_ends {
             if end <= self.period.up_to {
-                let keys = KeyRange::of_places(places);
+                let keys = Section::keys_at(places);
                 rescans.push(ClearedRange { timestamp: end, section, keys });
             }
         }

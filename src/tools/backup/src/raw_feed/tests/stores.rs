@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use async_trait::async_trait;
 use bytes::{Buf, Bytes};
-use client::{Entry, RawCf, RawChanges, WatchRange};
+use client::{Entry, RawCf, RawChanges};
 use futures::channel::oneshot;
 use proto::kvrpcpb::{KeyRange, RawChangesPage};
 
@@ -52,8 +52,8 @@ impl ChangedRanges for Written {
     async fn with_raw_writes(&mut self) -> client::Result<Vec<format::KeyRange>> {
         let written = self.0.take().into_iter().filter(|keys| !keys.is_empty());
         let joined =
-            rangemap::RangeSet::from_iter(written.map(|keys| keys.places(format::Section::Raw)));
-        Ok(joined.into_iter().map(format::KeyRange::of_places).collect())
+            rangemap::RangeSet::from_iter(written.map(|keys| format::Section::Raw.places(&keys)));
+        Ok(joined.into_iter().map(format::Section::keys_at).collect())
     }
 }
 
@@ -84,7 +84,7 @@ impl Stores {
 
     fn change(&mut self, cf: RawCf, change: Change) -> &mut Data {
         let (start, end) = match &change {
-            Change::Key(key) => (key.clone(), WatchRange::key(key.clone()).end),
+            Change::Key(key) => (key.clone(), format::KeyRange::key(key).end),
             Change::Range(start, end) => (start.clone(), end.clone()),
         };
         self.written.0.borrow_mut().push(format::KeyRange { start, end });

@@ -98,14 +98,14 @@ impl Layout {
         let section = Section::Transactional;
         let mut is_cleared = RangeMap::new();
         for keys in changed {
-            is_cleared.insert(keys.places(section), false);
+            is_cleared.insert(section.places(&keys), false);
         }
         for cleared in outline.cleared.iter().filter(|cleared| cleared.section == section) {
-            is_cleared.insert(cleared.keys.places(section), true);
+            is_cleared.insert(section.places(&cleared.keys), true);
         }
         let portions = is_cleared.into_iter().map(|(places, is_cleared)| match is_cleared {
-            true => Portion::of_values(section, KeyRange::of_places(places)),
-            false => Portion::of_commits(KeyRange::of_places(places), period.after),
+            true => Portion::of_values(section, Section::keys_at(places)),
+            false => Portion::of_commits(Section::keys_at(places), period.after),
         });
         self.state(period, outline, cut_into_tasks(portions.collect(), &self.transactional_cuts))
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use client::{ScanOptions, WatchRange};
+use client::ScanOptions;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use proto::flotillapb::{ChangesRequest, ChangesResponse, KeyChange};
@@ -144,7 +144,7 @@ impl Copier<'_> {
         let mut pages = scan_section(self.cluster, &*snapshot, section, range);
         while sink.has_room() {
             let entries = pages.next().await?.unwrap_or_default();
-            let read_until = entries.last().map(|last| WatchRange::key(last.key.clone()).end);
+            let read_until = entries.last().map(|last| KeyRange::key(&last.key).end);
             sink.append(
                 entries.into_iter().map(|entry| Version::put(section, entry, timestamp)).collect(),
             )
@@ -195,7 +195,7 @@ fn take_commits(
     versions.sort_unstable();
     let malformed =
         || client::Error::Malformed("a page of changes that makes no progress".to_owned());
-    let has_one_key = portion.end == WatchRange::key(portion.start.clone()).end;
+    let has_one_key = portion.end == KeyRange::key(&portion.start).end;
     let (read, behind) = portion.split_at_end(&page.next_key);
     let read = read.ok_or_else(malformed)?;
     if page.resolved == up_to {
@@ -207,7 +207,7 @@ fn take_commits(
     }
     let (before, from_middle) = read.split_at(&middle);
     let (only_middle, after) =
-        from_middle.ok_or_else(malformed)?.split_at_end(&WatchRange::key(middle).end);
+        from_middle.ok_or_else(malformed)?.split_at_end(&KeyRange::key(middle).end);
     Ok((Vec::new(), [before, only_middle, after, behind].into_iter().flatten().collect()))
 }
 
