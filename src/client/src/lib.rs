@@ -45,6 +45,7 @@ mod entries;
 mod error;
 mod history;
 mod key_range;
+mod key_value;
 mod link;
 mod maintenance;
 mod previous_release;

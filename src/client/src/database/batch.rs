@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::keys::owned;
+use crate::key_value::owned;
 
 /// Puts and deletions for [`Raw::write`](super::Raw::write).
 ///

@@ -7,7 +7,6 @@
 
 mod batch;
 mod error;
-mod keys;
 mod raw;
 mod results;
 mod scan;
@@ -21,7 +20,6 @@ use security::{Security, SecurityConfig};
 
 pub use self::batch::Batch;
 pub use self::error::{Error, ErrorKind, Result};
-pub use self::keys::KeyValue;
 pub use self::raw::{Expiry, Raw, RawEntry, Swap};
 pub use self::results::Results;
 pub use self::scan::Scan;
@@ -31,6 +29,7 @@ pub use self::watch::{Commits, RawChange};
 use crate::client::Client;
 use crate::core::Settings;
 pub use crate::key_range::KeyRange;
+pub use crate::key_value::KeyValue;
 pub use crate::transaction::Mode;
 use crate::transaction::{Attempts, note_waiting};
 

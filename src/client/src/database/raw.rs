@@ -6,7 +6,6 @@ use bytes::Bytes;
 
 use super::batch::{Batch, Write};
 use super::error::{Error, Result};
-use super::keys::{KeyValue, all_owned, named, owned};
 use super::results::Results;
 use super::scan::{Scan, Source};
 use super::watch::{self, RawChange};
@@ -14,6 +13,7 @@ use crate::client::Client;
 use crate::core::Mutation;
 use crate::entries::Entry;
 use crate::key_range::KeyRange;
+use crate::key_value::{KeyValue, all_owned, named, owned};
 
 /// The raw keys of a cluster, which transactions do not see. Each key is linearizable, and a write
 /// that has to be retried takes effect once. A call with several keys is not atomic.

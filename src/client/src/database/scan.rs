@@ -4,10 +4,10 @@ use futures::future::BoxFuture;
 use futures::stream::{self, TryStreamExt};
 
 use super::error::Error;
-use super::keys::{KeyValue, named};
 use super::results::Results;
 use crate::client::Client;
 use crate::key_range::KeyRange;
+use crate::key_value::{KeyValue, named};
 use crate::scanner::{ScanOptions, Scanner};
 use crate::transaction::{Snapshot, Transaction, TransactionScanner};
 

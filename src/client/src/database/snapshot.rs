@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::error::Result;
-use super::keys::{KeyValue, all_owned, named, owned};
 use super::scan::{Scan, Source};
 use crate::key_range::KeyRange;
+use crate::key_value::{KeyValue, all_owned, named, owned};
 
 /// The transactional keys as they were at one moment. Garbage collection keeps that moment until
 /// the last clone is dropped, for up to a day.

@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::error::Result;
-use super::keys::{KeyValue, all_owned, named, owned};
 use super::scan::{Scan, Source};
 use crate::client::Client;
 use crate::key_range::KeyRange;
+use crate::key_value::{KeyValue, all_owned, named, owned};
 use crate::transaction::{Mode, TxnOptions};
 
 /// A running transaction. It reads the state at its start together with its own writes, which

@@ -20,14 +20,14 @@ impl From<Pair> for KeyValue {
     }
 }
 
-pub(super) fn named(pairs: Vec<Pair>) -> Vec<KeyValue> {
+pub(crate) fn named(pairs: Vec<Pair>) -> Vec<KeyValue> {
     pairs.into_iter().map(KeyValue::from).collect()
 }
 
-pub(super) fn owned(borrowed: impl AsRef<[u8]>) -> Bytes {
+pub(crate) fn owned(borrowed: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(borrowed.as_ref())
 }
 
-pub(super) fn all_owned(keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Vec<Bytes> {
+pub(crate) fn all_owned(keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Vec<Bytes> {
     keys.into_iter().map(owned).collect()
 }
