@@ -47,7 +47,7 @@ pub struct EntryScanner {
 }
 
 impl Client {
-    /// Like [`Client::scan`], for any column family and with the expiry of each value.
+    /// Scans any raw column family, with the expiry of each value.
     pub fn scan_entries(&self, cf: RawCf, options: ScanOptions) -> EntryScanner {
         EntryScanner { client: self.clone(), cf, scan: options.into_scan() }
     }
@@ -68,7 +68,7 @@ impl Client {
         Ok(count)
     }
 
-    /// Like [`Client::batch_delete`], for any column family. A key may be empty.
+    /// Removes keys of any raw column family. A key may be empty.
     pub async fn delete_keys(&self, cf: RawCf, keys: &[Bytes]) -> Result<()> {
         keys.iter().try_for_each(|key| check_bound(key))?;
         if keys.is_empty() {
@@ -77,7 +77,7 @@ impl Client {
         self.write_to(cf, keys.iter().cloned().map(|key| Mutation::Delete { key }).collect()).await
     }
 
-    /// Like [`Client::delete_range`], for any column family.
+    /// Removes the keys in [start, end) of any raw column family; an empty `end` is +inf.
     pub async fn delete_entries(&self, cf: RawCf, start: Bytes, end: Bytes) -> Result<()> {
         check_bound(&start).and(check_bound(&end))?;
         if !end.is_empty() && start >= end {
@@ -109,6 +109,7 @@ impl Client {
 
     /// Removes a key if its value is `expected`. Returns whether it was removed, and the previous
     /// value. Applied exactly once in any write mode.
+    #[doc(hidden)]
     pub async fn compare_and_delete(
         &self,
         key: impl Into<Bytes>,
@@ -120,6 +121,7 @@ impl Client {
     }
 
     /// Reads the value of a key together with its expiry.
+    #[doc(hidden)]
     pub async fn get_entry(&self, key: impl Into<Bytes>) -> Result<Option<Entry>> {
         let key = key.into();
         check_key(&key)?;
@@ -131,6 +133,7 @@ impl Client {
 
     /// Sets a value with the expiry of `entry`, if the key still has the value and the expiry of
     /// `entry`. Returns whether it was set. Applied exactly once in any write mode.
+    #[doc(hidden)]
     pub async fn replace_entry(&self, entry: Entry, value: impl Into<Bytes>) -> Result<bool> {
         let expires_at_ms = (entry.expires_at_ms > 0).then_some(entry.expires_at_ms);
         let compared_at_ms = expires_at_ms.map_or(u64::MAX, |at_ms| at_ms - 1);

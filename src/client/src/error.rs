@@ -1,5 +1,7 @@
 //! The errors of this crate, classified by what the caller can do about them.
 
+use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -7,7 +9,7 @@ use bytes::Bytes;
 /// Result type of this crate.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Why a call failed.
+/// Why a call failed. Most programs decide by [`Error::kind`]; the text is for people.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// An argument exceeds a limit or is not allowed. Nothing was sent.
@@ -97,6 +99,35 @@ pub enum Error {
     /// A server sent a response that violates the protocol, for example without a required field.
     #[error("malformed answer: {0}")]
     Malformed(String),
+    /// The program has ended its transaction with [`Error::abort`]. Nothing was applied.
+    #[error(transparent)]
+    Aborted(AbortCause),
+}
+
+type BoxedError = Box<dyn std::error::Error + Send + Sync>;
+
+/// The error that a program has passed to [`Error::abort`]. It equals only its own clones.
+#[derive(Clone, Debug)]
+pub struct AbortCause(Arc<BoxedError>);
+
+impl PartialEq for AbortCause {
+    fn eq(&self, other: &AbortCause) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for AbortCause {}
+
+impl fmt::Display for AbortCause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl std::error::Error for AbortCause {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        self.0.source()
+    }
 }
 
 /// Details of a write conflict.
@@ -115,6 +146,30 @@ pub struct Conflict {
     pub other_start_ts: u64,
     /// Commit timestamp of the other transaction.
     pub other_commit_ts: u64,
+}
+
+/// The kinds of errors. Only after [`ErrorKind::Undetermined`] may the call have written something.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// An argument is not allowed, or a key, value or transaction is too large.
+    InvalidInput,
+    /// A server has refused the request, for example because of an access rule.
+    Refused,
+    /// The cluster could not be reached, or did not serve the call in time. A retry may help.
+    Unavailable,
+    /// Another transaction was first. A new transaction that reads again may succeed.
+    Conflict,
+    /// A key that should be inserted exists already.
+    AlreadyExists,
+    /// The versions to read were garbage-collected, or lie before a recovery or a restore.
+    TooOld,
+    /// The write may or may not have been applied. Read before you write again.
+    Undetermined,
+    /// The program has ended its transaction with [`Error::abort`].
+    Aborted,
+    /// A server's response violates the protocol.
+    Protocol,
 }
 
 /// What the caller can do about an error.
@@ -139,28 +194,68 @@ fn rounded(budget: Duration) -> Duration {
 }
 
 impl Error {
+    /// Wraps an error of the program, or a text, so that the body of a transaction can return it.
+    ///
+    /// ```
+    /// use client::database::{Error, ErrorKind};
+    ///
+    /// let error = "many".parse::<u32>().map_err(Error::abort).unwrap_err();
+    /// assert_eq!(error.kind(), ErrorKind::Aborted);
+    /// assert!(error.downcast::<std::num::ParseIntError>().is_ok());
+    /// ```
+    pub fn abort(cause: impl Into<BoxedError>) -> Error {
+        Error::Aborted(AbortCause(Arc::new(cause.into())))
+    }
+
+    /// Takes out the error that was passed to [`Error::abort`]. Returns `self` if there is none, if
+    /// it is not an `E`, or if a clone of `self` shares it.
+    pub fn downcast<E: std::error::Error + 'static>(self) -> Result<E> {
+        let Error::Aborted(AbortCause(shared)) = self else { return Err(self) };
+        let cause = Arc::try_unwrap(shared).map_err(|shared| Error::Aborted(AbortCause(shared)))?;
+        cause.downcast().map(|own| *own).map_err(Error::abort)
+    }
+
+    pub(crate) fn invalid(field: &'static str, reason: impl ToString) -> Error {
+        Error::InvalidArgument { field, reason: reason.to_string() }
+    }
+
+    /// What has happened, as far as it matters for the caller's next step.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Error::InvalidArgument { .. } | Error::TooLarge { .. } => ErrorKind::InvalidInput,
+            Error::Refused(_) => ErrorKind::Refused,
+            Error::Unreachable(_) | Error::Timeout { .. } | Error::Locked { .. } => {
+                ErrorKind::Unavailable
+            }
+            Error::Conflict(_) | Error::Deadlock { .. } | Error::RolledBack(_) => {
+                ErrorKind::Conflict
+            }
+            Error::AlreadyExists { .. } => ErrorKind::AlreadyExists,
+            Error::TooOld(_) | Error::HistoryBreak(_) => ErrorKind::TooOld,
+            Error::Undetermined(_) => ErrorKind::Undetermined,
+            Error::Malformed(_) => ErrorKind::Protocol,
+            Error::Aborted(_) => ErrorKind::Aborted,
+        }
+    }
+
     /// The class of the error. The exit codes of the command line are derived from it.
     pub fn class(&self) -> Class {
-        match self {
-            Error::InvalidArgument { .. }
-            | Error::Refused(_)
-            | Error::TooLarge { .. }
-            | Error::TooOld(_)
-            | Error::HistoryBreak(_)
-            | Error::Malformed(_) => Class::Refused,
-            Error::Unreachable(_) => Class::Unreachable,
-            Error::Timeout { .. } | Error::Locked { .. } => Class::Unavailable,
-            Error::Conflict(_)
-            | Error::AlreadyExists { .. }
-            | Error::Deadlock { .. }
-            | Error::RolledBack(_) => Class::Conflict,
-            Error::Undetermined(_) => Class::Undetermined,
+        match self.kind() {
+            ErrorKind::Unavailable if matches!(self, Error::Unreachable(_)) => Class::Unreachable,
+            ErrorKind::Unavailable => Class::Unavailable,
+            ErrorKind::Conflict | ErrorKind::AlreadyExists => Class::Conflict,
+            ErrorKind::Undetermined => Class::Undetermined,
+            ErrorKind::InvalidInput
+            | ErrorKind::Refused
+            | ErrorKind::TooOld
+            | ErrorKind::Aborted
+            | ErrorKind::Protocol => Class::Refused,
         }
     }
 
     /// Whether a new transaction that repeats all reads and writes may succeed.
     pub fn is_conflict(&self) -> bool {
-        matches!(self, Error::Conflict(_) | Error::Deadlock { .. } | Error::RolledBack(_))
+        self.kind() == ErrorKind::Conflict
     }
 
     /// Whether a watch or a snapshot has ended because its keys were changed in a way that their
@@ -172,6 +267,6 @@ impl Error {
     /// Whether the same call may succeed if it is repeated. False for an undetermined write, which
     /// the caller has to check first.
     pub fn is_retryable(&self) -> bool {
-        matches!(self.class(), Class::Unreachable | Class::Unavailable)
+        self.kind() == ErrorKind::Unavailable
     }
 }

@@ -1,12 +1,11 @@
 //! The Rust client library of Flotilla.
 //!
-//! Start with [`Database`], whose documentation has a first program. It is a thin layer over
-//! [`Client`], which takes owned keys and has further calls for tools. What follows holds for both,
-//! and uses the names of `Client`.
+//! Start with [`Database`], whose documentation has a first program. [`Client`] has further calls
+//! for tools.
 //!
-//! **Raw keys and transactions** are separate data sets: [`Client::get`] and [`Client::put`] never
-//! see what a [`Transaction`] writes, nor the other way round. Transactions may span any regions.
-//! They are serializable, unless they ask for [snapshot isolation](Mode::SnapshotIsolation).
+//! **Raw keys and transactions** are separate data sets: [`Database::raw`] never sees what a
+//! [`Transaction`] writes, nor the other way round. Transactions may span any regions. They are
+//! serializable, unless they ask for [snapshot isolation](Mode::SnapshotIsolation).
 //!
 //! **Retries.** Every call is retried, depending on the kind of error, until its time budget
 //! ([`Settings::budget`], 10 seconds by default) is used up. A killed leader therefore costs time,
@@ -21,13 +20,13 @@
 //! pass it, for up to a day. A task on the client's runtime renews the barrier, so the runtime must
 //! not be blocked. Short reads cost no call.
 //!
-//! **Watches.** [`Client::watch`] delivers every committed change of a range, in commit order.
-//! [`Client::watch_raw`] follows the newest state of raw keys.
+//! **Watches.** [`Database::watch`] delivers every committed change of a range, in commit order.
+//! [`database::Raw::watch`] follows the newest state of raw keys.
 //!
 //! **Breaks in history.** After a recovery or a destroyed range, watches and snapshots from before
 //! it fail with an error that names it ([`Error::is_history_break`]).
 //!
-//! **Structure.** [`core`] makes all decisions and does no IO. `driver` carries them out through
+//! **Structure.** `core` makes all decisions and does no IO. `driver` carries them out through
 //! a transport: `connections`, over gRPC, or that of the simulator.
 
 #![warn(missing_docs)]
@@ -37,6 +36,7 @@ mod changed_ranges;
 mod client;
 mod clock;
 mod connections;
+#[doc(hidden)]
 pub mod core;
 pub mod database;
 #[doc(hidden)]
@@ -49,6 +49,7 @@ mod key_value;
 mod link;
 mod maintenance;
 mod previous_release;
+mod raw_calls;
 mod raw_changes;
 mod readers;
 mod scanner;
@@ -61,27 +62,28 @@ mod transaction;
 mod tso;
 mod watch;
 
+#[doc(inline)]
 pub use self::core::txn::resolve_locks::{ResolveLocksOptions, ResolveLocksReport, StuckLock};
+#[doc(inline)]
 pub use self::core::txn::watch::Change;
+#[doc(inline)]
 pub use self::core::{Mutation, Pair, Settings, WriteMode};
 pub use bytes::Bytes;
 pub use changed_ranges::ChangedRanges;
 pub use client::Client;
 pub use database::Database;
 pub use entries::{Entry, EntryScanner};
-pub use error::{Class, Conflict, Error, Result};
+pub use error::{AbortCause, Class, Conflict, Error, ErrorKind, Result};
 pub use key_range::KeyRange;
 pub use proto::flotillapb::RawCf;
 pub use proto::kvrpcpb::DiskFullOpt;
 pub use raw_changes::RawChanges;
 pub use readers::Barrier;
-pub use scanner::{ScanOptions, Scanner};
+pub use scanner::ScanOptions;
 pub use security::{Security, SecurityConfig, SecurityError};
 pub use status::{ClusterStatus, MemberStatus, RegionRow, StoreRow};
-pub use transaction::{
-    Mode, Snapshot, SpaceOutcome, Transaction, TransactionScanner, TxnFuture, TxnOptions,
-};
-pub use watch::{RawWatch, Watch, WriteSignal};
+pub use transaction::{Mode, Snapshot, SpaceOutcome, Transaction, TxnOptions};
+pub use watch::{Watch, WriteSignal};
 
 /// The README's program must compile.
 #[cfg(doctest)]

@@ -1,15 +1,14 @@
-//! Scans over raw keys, and the scan options, which transactions use too.
+//! The options of all scans, and the reading of one page of raw keys.
 
 use bytes::Bytes;
 
-use crate::client::{Client, check_bound};
 use crate::core::scan::{Next, Scan};
 use crate::core::{Instant, Page, Pair, Reply, Request, Settings};
 use crate::driver::{Driver, Transport};
 use crate::error::{Error, Result};
 use crate::key_range::KeyRange;
 
-/// Range and options of a scan.
+/// Range and options of a scan. A [`KeyRange`] converts into it, and so does each of Rust's ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScanOptions {
     /// First key of the range.
@@ -44,42 +43,6 @@ impl<R: Into<KeyRange>> From<R> for ScanOptions {
     fn from(range: R) -> ScanOptions {
         let KeyRange { start, end } = range.into();
         ScanOptions::range(start, end)
-    }
-}
-
-/// A running scan over raw keys. The time budget of the client applies to each page, not to the
-/// whole scan.
-#[derive(Debug)]
-pub struct Scanner {
-    client: Client,
-    options: ScanOptions,
-    scan: Scan,
-}
-
-impl Client {
-    /// Scans a range page by page. Each page is a linearizable read; the scan as a whole is not a
-    /// snapshot.
-    pub fn scan(&self, options: ScanOptions) -> Scanner {
-        Scanner { client: self.clone(), scan: options.clone().into_scan(), options }
-    }
-}
-
-impl Scanner {
-    /// Reads the next pairs in scan order; `None` at the end. The list is never empty.
-    pub async fn next_page(&mut self) -> Result<Option<Vec<Pair>>> {
-        check_bound(&self.options.start)?;
-        check_bound(&self.options.end)?;
-        let Client { driver, settings } = &self.client;
-        driver.scan_page(&mut self.scan, settings, driver.deadline(settings)).await
-    }
-
-    /// Reads all remaining pairs into memory.
-    pub async fn collect(&mut self) -> Result<Vec<Pair>> {
-        let mut all = Vec::new();
-        while let Some(pairs) = self.next_page().await? {
-            all.extend(pairs);
-        }
-        Ok(all)
     }
 }
 

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{
-    Client, DiskFullOpt, Pair, ScanOptions, Settings, Snapshot, TransactionScanner, TxnOptions,
-};
+use client::database::Scan;
+use client::{Client, DiskFullOpt, Pair, ScanOptions, Settings, Snapshot, TxnOptions};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use proto::flotillapb::HistoryBreaks;
@@ -125,7 +124,7 @@ impl Store for Cluster {
             }
             let mut pairs = append.pairs.into_iter();
             let (primary, value) = pairs.next().expect("a record has a summary");
-            txn.insert(self.keys.absolute(&primary), value).await?;
+            txn.insert_owned(self.keys.absolute(&primary), value).await?;
             let rows = pairs.map(|(key, value)| (key, Some(value))).collect();
             self.keys.commit(txn, rows, append.space).await
         })
@@ -212,7 +211,7 @@ impl Transaction for Running {
             let txn = self.txn.read().await;
             let txn = txn.as_ref().expect(NOT_COMMITTED);
             if let [key] = &keys[..] {
-                let value = txn.get(self.keys.absolute(key)).await?;
+                let value = txn.get_owned(self.keys.absolute(key)).await?;
                 return Ok(value.map(|value| (key.clone(), value)).into_iter().collect());
             }
             let keys = keys.iter().map(|key| self.keys.absolute(key)).collect();
@@ -256,7 +255,7 @@ impl Keys {
     async fn scan<'a>(
         &self,
         options: ScanOptions,
-        open: impl FnOnce(ScanOptions) -> TransactionScanner<'a>,
+        open: impl FnOnce(ScanOptions) -> Scan<'a>,
     ) -> Result<Page> {
         let start = self.absolute(&options.start);
         let end = self.absolute(&options.end);
@@ -284,12 +283,9 @@ impl Keys {
         let bytes =
             rows.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
         let mib = (bytes.sum::<usize>() + 256 * rows.len()) >> 20;
-        txn.set_budget(Settings::default().budget + Duration::from_secs(mib as u64));
+        txn.set_timeout(Settings::default().budget + Duration::from_secs(mib as u64));
         for (key, value) in rows {
-            match value {
-                Some(value) => txn.put(self.absolute(&key), value).await?,
-                None => txn.delete(self.absolute(&key)).await?,
-            }
+            txn.write(self.absolute(&key), value).await?;
         }
         let (option, wait) = match space {
             Space::Free => (DiskFullOpt::NotAllowedOnFull, LEADER_MOVE_WAIT),

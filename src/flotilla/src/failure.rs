@@ -19,7 +19,7 @@ use std::path::Path;
 
 pub(crate) use admin::text::key_argument;
 use bytes::Bytes;
-use client::{Class, Conflict, Error, database};
+use client::{Class, Conflict, Error};
 use input::settings::SettingsError;
 
 use crate::escape::{EscapeError, show};
@@ -43,7 +43,7 @@ pub(crate) enum Failure {
     #[error("the transaction has failed: {0}")]
     TransactionFailed(String),
     #[error("{}", explain(.0))]
-    Client(#[from] Error),
+    Client(#[source] Error),
     #[error("{0}")]
     Unhealthy(String),
     #[error("{context}: {error}")]
@@ -79,17 +79,10 @@ pub(crate) fn describe_value(current: Option<&[u8]>) -> String {
     }
 }
 
-impl From<database::Error> for Failure {
-    fn from(error: database::Error) -> Failure {
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
         // The body of a transaction returns its own failure inside an error of the library.
-        let error = match error.downcast::<Failure>() {
-            Ok(failure) => return failure,
-            Err(error) => error,
-        };
-        match error.downcast::<Error>() {
-            Ok(error) => Failure::Client(error),
-            Err(error) => Failure::Usage(error.to_string()),
-        }
+        error.downcast().unwrap_or_else(Failure::Client)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Where a verb reads: raw data, a snapshot, the open transaction, or a gateway.
 
 use bytes::Bytes;
-use client::database::{Error, KeyRange, KeyValue, Raw, Result, Snapshot, Transaction};
+use client::database::{KeyValue, Raw, Result, Snapshot, Transaction};
 use client::{Pair, ScanOptions};
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 
@@ -32,7 +32,7 @@ impl ReadSource<'_> {
             ReadSource::Raw(raw) => raw.get_many(keys).await.map(pairs),
             ReadSource::Snapshot(snapshot) => snapshot.get_many(keys).await.map(pairs),
             ReadSource::Transaction(transaction) => transaction.get_many(keys).await.map(pairs),
-            ReadSource::Etcd(etcd) => Ok(etcd.batch_get(keys).await?),
+            ReadSource::Etcd(etcd) => etcd.batch_get(keys).await,
         }
     }
 
@@ -45,22 +45,12 @@ impl ReadSource<'_> {
 
     /// Returns the pages of a scan.
     pub(crate) fn scan(&self, options: ScanOptions) -> BoxStream<'_, Result<Vec<Pair>>> {
-        let range = KeyRange { start: options.start.clone(), end: options.end.clone() };
-        let mut scan = match self {
-            ReadSource::Raw(raw) => raw.scan(range),
-            ReadSource::Snapshot(snapshot) => snapshot.scan(range),
-            ReadSource::Transaction(transaction) => transaction.scan(range),
-            ReadSource::Etcd(etcd) => return etcd.scan(options).map_err(Error::from).boxed(),
+        let scan = match self {
+            ReadSource::Raw(raw) => raw.scan(options),
+            ReadSource::Snapshot(snapshot) => snapshot.scan(options),
+            ReadSource::Transaction(transaction) => transaction.scan(options),
+            ReadSource::Etcd(etcd) => return etcd.scan(options).boxed(),
         };
-        if let Some(limit) = options.limit {
-            scan = scan.limit(usize::try_from(limit).unwrap_or(usize::MAX));
-        }
-        if options.reverse {
-            scan = scan.reverse();
-        }
-        if options.keys_only {
-            scan = scan.keys_only();
-        }
         scan.into_pages().map_ok(pairs).boxed()
     }
 }

@@ -6,12 +6,9 @@
 //! Tests: the examples here, `tests/library/database.rs` and `tests/processes/database.rs`.
 
 mod batch;
-mod error;
 mod raw;
 mod results;
 mod scan;
-mod snapshot;
-mod transaction;
 mod watch;
 
 use std::time::Duration;
@@ -19,19 +16,17 @@ use std::time::Duration;
 use security::{Security, SecurityConfig};
 
 pub use self::batch::Batch;
-pub use self::error::{Error, ErrorKind, Result};
 pub use self::raw::{Expiry, Raw, RawEntry, Swap};
 pub use self::results::Results;
 pub use self::scan::Scan;
-pub use self::snapshot::Snapshot;
-pub use self::transaction::Transaction;
 pub use self::watch::{Commits, RawChange};
 use crate::client::Client;
 use crate::core::Settings;
+pub use crate::error::{Error, ErrorKind, Result};
 pub use crate::key_range::KeyRange;
 pub use crate::key_value::KeyValue;
-pub use crate::transaction::Mode;
-use crate::transaction::{Attempts, note_waiting};
+use crate::transaction::{Attempts, TxnOptions, note_waiting};
+pub use crate::transaction::{Mode, Snapshot, Transaction};
 
 /// A connection to a cluster. Clones are cheap, share the connections, and may be used by many
 /// tasks at once.
@@ -58,7 +53,6 @@ use crate::transaction::{Attempts, note_waiting};
 /// ```
 #[derive(Clone, Debug)]
 pub struct Database {
-    client: Client,
     raw: Raw,
 }
 
@@ -118,24 +112,24 @@ impl Database {
     /// Returns a clone whose calls have another timeout.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Database {
-        let settings = Settings { budget: timeout, ..self.client.settings() };
-        Database::from(self.client.with_settings(settings))
+        let settings = Settings { budget: timeout, ..self.client().settings() };
+        Database::from(self.client().with_settings(settings))
     }
 
     /// The time that one call may take, with all its retries.
     pub fn timeout(&self) -> Duration {
-        self.client.settings().budget
+        self.client().settings().budget
     }
 
     /// The id of the cluster. Keep it with a saved [cursor](Commits::cursor), which has no meaning
     /// in another cluster.
     pub fn cluster_id(&self) -> u64 {
-        self.client.cluster_id()
+        self.client().cluster_id()
     }
 
     /// Gets a new timestamp of the cluster, for example to [watch](Database::watch) from now on.
     pub async fn timestamp(&self) -> Result<u64> {
-        Ok(self.client.timestamp().await?)
+        self.client().timestamp().await
     }
 
     /// The raw keys, which transactions do not see.
@@ -179,7 +173,7 @@ impl Database {
         self.transact_with(Mode::default(), body).await
     }
 
-    /// Like [`Database::transact`], in any [`Mode`].
+    /// Like [`Database::transact`], in any [`Mode`], or with all [`TxnOptions`].
     ///
     /// ```
     /// # #[tokio::main]
@@ -206,18 +200,20 @@ impl Database {
     /// ```
     pub async fn transact_with<T>(
         &self,
-        mode: Mode,
+        mode: impl Into<TxnOptions>,
         body: impl AsyncFnOnce(&mut Transaction) -> Result<T> + Clone,
     ) -> Result<T> {
         // With the bound `AsyncFnMut`, the compiler could not prove that this future is `Send` for
         // a closure that borrows.
-        let mut attempts = Attempts::bounded(&self.client);
+        let options = mode.into();
+        let mut attempts = Attempts::new(self.client());
         loop {
-            let mut txn = attempts.bound("the start of the transaction", self.begin(mode)).await?;
-            attempts.bound_calls(txn.inner_mut());
+            let beginning = self.client().begin(options);
+            let mut txn = attempts.bound("the start of the transaction", beginning).await?;
+            attempts.bound_calls(&mut txn);
             let attempt = attempts.bound("the body of the transaction", body.clone()(&mut txn));
             let outcome = note_waiting(Box::pin(attempt)).await;
-            if let Some(result) = attempts.end(txn.into_inner(), outcome).await {
+            if let Some(result) = attempts.end(txn, outcome).await {
                 return result;
             }
         }
@@ -226,20 +222,20 @@ impl Database {
     /// Begins a transaction that the caller commits, and repeats after a conflict.
     /// [`Database::transact`] does both by itself. `Mode::default()` is serializable.
     pub async fn begin(&self, mode: Mode) -> Result<Transaction> {
-        Transaction::begin(&self.client, mode).await
+        self.client().begin(mode.into()).await
     }
 
     /// Takes a snapshot that contains every transaction that was committed before this call.
     pub async fn snapshot(&self) -> Result<Snapshot> {
-        Ok(Snapshot::new(self.client.snapshot(self.client.timestamp().await?)))
+        Ok(self.client().snapshot(self.timestamp().await?))
     }
 
     /// Takes a snapshot of the past. The timestamp is that of a commit, of another snapshot, or a
     /// watch's cursor. Reads fail with [`ErrorKind::TooOld`] once its versions are collected, which
     /// by default is after ten minutes.
     pub async fn snapshot_at(&self, timestamp: u64) -> Result<Snapshot> {
-        self.client.check_not_ahead("timestamp", timestamp).await?;
-        Ok(Snapshot::new(self.client.snapshot(timestamp)))
+        self.client().check_not_ahead("timestamp", timestamp).await?;
+        Ok(self.client().snapshot(timestamp))
     }
 
     /// Delivers every change that is committed in a range after a timestamp, once and in commit
@@ -270,29 +266,29 @@ impl Database {
     /// # }
     /// ```
     pub fn watch(&self, range: impl Into<KeyRange>, after: u64) -> Results<'static, Commits> {
-        watch::commits(self.client.watch(range.into(), after))
+        watch::commits(self.client().watch(range.into(), after))
     }
 
     /// Waits until the transactions that have ended have also removed their locks. If a program
     /// exits without this call, nothing is lost, but the next reader has to remove those locks.
     /// Clones of this `Database` stay usable.
     pub async fn close(self) -> Result<()> {
-        let budget = self.client.settings().budget;
-        if self.client.wait_for_background_tasks(budget).await {
+        let budget = self.client().settings().budget;
+        if self.client().wait_for_background_tasks(budget).await {
             return Ok(());
         }
         let last = "some locks of finished transactions are left for other clients".to_owned();
-        Err(crate::Error::Timeout { budget, last }.into())
+        Err(Error::Timeout { budget, last })
     }
 
     /// The client below this type, for calls about regions, stores and garbage collection.
     pub fn client(&self) -> &Client {
-        &self.client
+        &self.raw.client
     }
 }
 
 impl From<Client> for Database {
     fn from(client: Client) -> Database {
-        Database { raw: Raw::new(client.clone()), client }
+        Database { raw: Raw::new(client) }
     }
 }

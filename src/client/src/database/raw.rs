@@ -5,15 +5,16 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 
 use super::batch::{Batch, Write};
-use super::error::{Error, Result};
 use super::results::Results;
-use super::scan::{Scan, Source};
+use super::scan::Scan;
 use super::watch::{self, RawChange};
 use crate::client::Client;
 use crate::core::Mutation;
 use crate::entries::Entry;
+use crate::error::{Error, Result};
 use crate::key_range::KeyRange;
 use crate::key_value::{KeyValue, all_owned, named, owned};
+use crate::scanner::ScanOptions;
 
 /// The raw keys of a cluster, which transactions do not see. Each key is linearizable, and a write
 /// that has to be retried takes effect once. A call with several keys is not atomic.
@@ -36,7 +37,7 @@ use crate::key_value::{KeyValue, all_owned, named, owned};
 /// ```
 #[derive(Clone, Debug)]
 pub struct Raw {
-    client: Client,
+    pub(super) client: Client,
     ttl: Option<Duration>,
 }
 
@@ -93,7 +94,7 @@ impl Raw {
 
     /// Reads the value of a key.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
-        Ok(self.client.get(owned(key)).await?)
+        self.client.get(owned(key)).await
     }
 
     /// Reads several keys, and returns those that exist, in the order of `keys`.
@@ -120,8 +121,8 @@ impl Raw {
     }
 
     /// Scans a range. Each page is read at one moment, but the whole scan is not a snapshot.
-    pub fn scan(&self, range: impl Into<KeyRange>) -> Scan<'static> {
-        Scan::new(Source::Raw(self.client.clone()), range.into())
+    pub fn scan(&self, range: impl Into<ScanOptions>) -> Scan<'static> {
+        self.client.scan(range.into())
     }
 
     /// Sets the value of a key.
@@ -139,7 +140,7 @@ impl Raw {
     ) -> impl Future<Output = Result<()>> + Send {
         let puts = pairs.into_iter().map(|(key, value)| put_of(owned(key), owned(value), self.ttl));
         let puts: Result<Vec<Mutation>> = puts.collect();
-        async { Ok(self.client.write(puts?).await?) }
+        async { self.client.write(puts?).await }
     }
 
     /// Applies the puts and deletions of a batch. If only some were applied, the error is
@@ -152,7 +153,7 @@ impl Raw {
                 Write::Delete { key } => Mutation::Delete { key },
             });
         }
-        Ok(self.client.write(mutations).await?)
+        self.client.write(mutations).await
     }
 
     /// Sets the value of a key if the key does not exist.
@@ -177,7 +178,7 @@ impl Raw {
     /// A compare-and-swap that keeps the expiry. It sets the value if the key still has the value
     /// and the expiry of `entry`, and returns whether it has done so.
     pub async fn replace(&self, entry: RawEntry, value: impl AsRef<[u8]>) -> Result<bool> {
-        Ok(self.client.replace_entry(entry.0, owned(value)).await?)
+        self.client.replace_entry(entry.0, owned(value)).await
     }
 
     /// Removes a key if its current value is `expected`.
@@ -193,12 +194,12 @@ impl Raw {
 
     /// Appends to a value, and returns its new length in bytes. A missing key counts as empty.
     pub async fn append(&self, key: impl AsRef<[u8]>, suffix: impl AsRef<[u8]>) -> Result<u64> {
-        Ok(self.client.append(owned(key), owned(suffix)).await?)
+        self.client.append(owned(key), owned(suffix)).await
     }
 
     /// Removes a key. It is no error if the key does not exist.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<()> {
-        Ok(self.client.delete(owned(key)).await?)
+        self.client.delete(owned(key)).await
     }
 
     /// Removes several keys.
@@ -207,13 +208,13 @@ impl Raw {
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> impl Future<Output = Result<()>> + Send {
         let keys = all_owned(keys);
-        async { Ok(self.client.batch_delete(keys).await?) }
+        async { self.client.batch_delete(keys).await }
     }
 
     /// Removes all keys of a range.
     pub async fn delete_range(&self, range: impl Into<KeyRange>) -> Result<()> {
         let KeyRange { start, end } = range.into();
-        Ok(self.client.delete_range(start, end).await?)
+        self.client.delete_range(start, end).await
     }
 
     /// Follows up to 10,000 keys. The first item has all pairs of the range, and each later one the

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use futures::stream::{BoxStream, Stream, StreamExt};
 
-use super::error::Result;
+use crate::error::Result;
 
 /// A [`Stream`] of results. It needs no pinning, and [`Results::next`] needs no other crate.
 #[must_use = "nothing is read until the stream is polled"]

@@ -3,15 +3,15 @@
 use futures::future::BoxFuture;
 use futures::stream::{self, TryStreamExt};
 
-use super::error::Error;
 use super::results::Results;
-use crate::client::Client;
-use crate::key_range::KeyRange;
+use crate::client::{Client, check_bound};
+use crate::core::{self, Pair};
+use crate::error::Result;
 use crate::key_value::{KeyValue, named};
-use crate::scanner::{ScanOptions, Scanner};
+use crate::scanner::ScanOptions;
 use crate::transaction::{Snapshot, Transaction, TransactionScanner};
 
-/// A scan that has not begun. Await it to get all pairs at once, or turn it into a stream, which
+/// A scan of a range. Await it to get all pairs at once, or turn it into a stream, which
 /// keeps one page in memory. The timeout applies to each page.
 ///
 /// ```
@@ -34,37 +34,64 @@ use crate::transaction::{Snapshot, Transaction, TransactionScanner};
 #[derive(Debug)]
 #[must_use = "nothing is read until the scan is awaited, or its stream is polled"]
 pub struct Scan<'a> {
-    source: Source<'a>,
     options: ScanOptions,
+    pages: Pages<'a>,
 }
 
+/// Where the pages come from, and how far they were read.
 #[derive(Debug)]
-pub(super) enum Source<'a> {
-    Raw(Client),
-    Snapshot(&'a Snapshot),
-    Transaction(&'a Transaction),
+enum Pages<'a> {
+    Raw(Client, core::scan::Scan),
+    Transactional(TransactionScanner<'a>),
+}
+
+impl Client {
+    /// Scans raw keys.
+    #[doc(hidden)]
+    pub fn scan(&self, options: ScanOptions) -> Scan<'static> {
+        Scan { pages: Pages::Raw(self.clone(), options.clone().into_scan()), options }
+    }
+}
+
+impl Snapshot {
+    /// Scans a [range](crate::KeyRange).
+    pub fn scan(&self, range: impl Into<ScanOptions>) -> Scan<'_> {
+        let options = range.into();
+        Scan { pages: Pages::Transactional(self.scanner(&options)), options }
+    }
+}
+
+impl Transaction {
+    /// Scans a [range](crate::KeyRange). The transaction's own writes are included.
+    pub fn scan(&self, range: impl Into<ScanOptions>) -> Scan<'_> {
+        let options = range.into();
+        Scan { pages: Pages::Transactional(self.scanner(&options)), options }
+    }
 }
 
 impl<'a> Scan<'a> {
-    pub(super) fn new(source: Source<'a>, range: KeyRange) -> Scan<'a> {
-        Scan { source, options: range.into() }
-    }
-
     /// Ends the scan after this many pairs.
-    pub fn limit(mut self, pairs: usize) -> Scan<'a> {
-        self.options.limit = Some(pairs as u64);
-        self
+    pub fn limit(self, pairs: usize) -> Scan<'a> {
+        self.with(|options| options.limit = Some(pairs as u64))
     }
 
     /// Scans the same range from its last key to its first.
-    pub fn reverse(mut self) -> Scan<'a> {
-        self.options.reverse = true;
-        self
+    pub fn reverse(self) -> Scan<'a> {
+        self.with(|options| options.reverse = true)
     }
 
     /// Leaves the values out.
-    pub fn keys_only(mut self) -> Scan<'a> {
-        self.options.keys_only = true;
+    pub fn keys_only(self) -> Scan<'a> {
+        self.with(|options| options.keys_only = true)
+    }
+
+    /// Begins again with other options.
+    fn with(mut self, change: impl FnOnce(&mut ScanOptions)) -> Scan<'a> {
+        change(&mut self.options);
+        match &mut self.pages {
+            Pages::Raw(_, scan) => *scan = self.options.clone().into_scan(),
+            Pages::Transactional(scanner) => scanner.restart(&self.options),
+        }
         self
     }
 
@@ -76,33 +103,56 @@ impl<'a> Scan<'a> {
 
     /// Returns the pairs as the stores send them. No page is empty. The stream ends after an error.
     pub fn into_pages(self) -> Results<'a, Vec<KeyValue>> {
-        match self.source {
-            Source::Raw(client) => raw_pages(client.scan(self.options)),
-            Source::Snapshot(snapshot) => transactional_pages(snapshot.scan(self.options)),
-            Source::Transaction(txn) => transactional_pages(txn.scan(self.options)),
+        Results::new(stream::try_unfold(self, |mut scan| async move {
+            let page = scan.next_page().await?;
+            Ok(page.map(|pairs| (named(pairs), scan)))
+        }))
+    }
+}
+
+/// The calls for servers and tools, which work with plain pairs.
+#[doc(hidden)]
+impl Scan<'_> {
+    /// Lets a scan of transactional keys ask for this many pairs at once, where its first page
+    /// would have 256. That saves round trips if the caller will read them all.
+    pub fn expect_pairs(&mut self, pairs: u32) {
+        if let Pages::Transactional(scanner) = &mut self.pages {
+            scanner.cursor.set_page_pairs(pairs);
         }
+    }
+
+    /// Reads the next pairs in scan order; `None` at the end. The list is never empty.
+    pub fn next_page(&mut self) -> BoxFuture<'_, Result<Option<Vec<Pair>>>> {
+        Box::pin(async move {
+            let ScanOptions { start, end, .. } = &self.options;
+            check_bound(start).and(check_bound(end))?;
+            if !end.is_empty() && start >= end {
+                return Ok(None);
+            }
+            match &mut self.pages {
+                Pages::Raw(Client { driver, settings }, scan) => {
+                    driver.scan_page(scan, settings, driver.deadline(settings)).await
+                }
+                Pages::Transactional(scanner) => scanner.next_page().await,
+            }
+        })
+    }
+
+    /// Reads all remaining pairs into memory.
+    pub async fn collect(&mut self) -> Result<Vec<Pair>> {
+        let mut all = Vec::new();
+        while let Some(pairs) = self.next_page().await? {
+            all.extend(pairs);
+        }
+        Ok(all)
     }
 }
 
 impl<'a> IntoFuture for Scan<'a> {
-    type Output = Result<Vec<KeyValue>, Error>;
+    type Output = Result<Vec<KeyValue>>;
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.into_pages().try_concat())
     }
-}
-
-fn raw_pages(scanner: Scanner) -> Results<'static, Vec<KeyValue>> {
-    Results::new(stream::try_unfold(scanner, |mut scanner| async move {
-        let page = scanner.next_page().await?;
-        Ok(page.map(|pairs| (named(pairs), scanner)))
-    }))
-}
-
-fn transactional_pages(scanner: TransactionScanner<'_>) -> Results<'_, Vec<KeyValue>> {
-    Results::new(stream::try_unfold(scanner, |mut scanner| async move {
-        let page = scanner.next_page().await?;
-        Ok(page.map(|pairs| (named(pairs), scanner)))
-    }))
 }

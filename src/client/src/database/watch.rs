@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use futures::stream;
 
-use super::error::Result;
 use super::results::Results;
 use crate::core::txn::watch::Change;
+use crate::error::{Error, Result};
 use crate::watch::{RawWatch, Watch};
 
 /// The next commits of a [watch](super::Database::watch).
@@ -51,10 +51,7 @@ fn named_changes(changes: Vec<(Bytes, Option<Bytes>)>) -> Vec<RawChange> {
 }
 
 /// Returns the next item of a stream, and the watch if it can go on.
-fn deliver<T, W>(result: crate::Result<T>, watch: W) -> (Result<T>, Option<W>) {
-    match result {
-        Ok(item) => (Ok(item), Some(watch)),
-        Err(error) if error.is_retryable() => (Err(error.into()), Some(watch)),
-        Err(error) => (Err(error.into()), None),
-    }
+fn deliver<T, W>(result: Result<T>, watch: W) -> (Result<T>, Option<W>) {
+    let can_go_on = result.as_ref().err().is_none_or(Error::is_retryable);
+    (result, can_go_on.then_some(watch))
 }

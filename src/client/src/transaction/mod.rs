@@ -1,4 +1,4 @@
-//! Transactions: the public API. The decisions are made in [`crate::core::txn`].
+//! Transactions: the public API. The decisions are made in `core::txn`.
 //!
 //! Reads see the state at the start of the transaction, and take no locks. The commit validates
 //! them, unless the [`Mode`] is snapshot isolation. A pessimistic transaction locks each key when
@@ -37,16 +37,18 @@ use crate::core::txn::commit::{Commit, Plan};
 use crate::core::txn::{Command, Execution, ReadSet};
 use crate::core::{Instant, Pair};
 use crate::error::{Error, Result};
+use crate::key_value::{KeyValue, all_owned, named, owned};
 use crate::readers::ReaderKind;
 use crate::scanner::ScanOptions;
 
-pub use attempts::TxnFuture;
 pub(crate) use attempts::{Attempts, note_waiting};
 pub use full_disk::SpaceOutcome;
 pub use options::{Mode, TxnOptions};
-pub use snapshot::{Snapshot, TransactionScanner};
+pub use snapshot::Snapshot;
+pub(crate) use snapshot::TransactionScanner;
 
-/// A running transaction. End it with [`Transaction::commit`] or [`Transaction::rollback`].
+/// A running transaction. It reads the state at its start together with its own writes, which
+/// others see only after the commit.
 #[derive(Debug)]
 #[must_use = "a transaction that is dropped is rolled back"]
 pub struct Transaction {
@@ -78,6 +80,7 @@ pub struct Transaction {
 
 impl Client {
     /// Begins a transaction. It sees everything that was committed before this call.
+    #[doc(hidden)]
     pub async fn begin(&self, options: TxnOptions) -> Result<Transaction> {
         Ok(self.begin_at(self.timestamp().await?, options))
     }
@@ -139,19 +142,15 @@ impl Transaction {
         self.options.mode != Mode::SnapshotIsolation
     }
 
-    /// Sets the time budget of the following calls, which is that of the client at first.
-    pub fn set_budget(&mut self, budget: Duration) {
-        self.snapshot.set_budget(budget);
+    /// Sets the timeout of the following calls. Within [`transact`](crate::Database::transact),
+    /// they also end with the timeout of that call.
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.snapshot.set_timeout(timeout);
     }
 
     /// Number of keys that were written or locked.
-    pub fn len(&self) -> usize {
+    pub fn key_count(&self) -> usize {
         self.buffer.len()
-    }
-
-    /// Whether no key was written or locked.
-    pub fn is_empty(&self) -> bool {
-        self.buffer.is_empty()
     }
 
     /// Lets the commit succeed although the transaction has read across a break in history. The
@@ -181,15 +180,20 @@ impl Transaction {
 
     /// Reads a key: the transaction's own write, or the value that it has locked, or else the value
     /// at its start.
-    pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>> {
-        let key = key.into();
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
+        self.get_owned(owned(key)).await
+    }
+
+    /// Like [`Transaction::get`], without copying the key.
+    #[doc(hidden)]
+    pub async fn get_owned(&self, key: Bytes) -> Result<Option<Bytes>> {
         if let Some(own) = self.buffer.get(&key) {
             return Ok(own);
         }
         if self.locked.contains(&key) {
             return Ok(self.read_locked(vec![key]).await?.pop().map(|(_, value)| value));
         }
-        let value = self.snapshot.get(key.clone()).await?;
+        let value = self.snapshot.get_owned(key.clone()).await?;
         self.note_reads(&[key]);
         Ok(value)
     }
@@ -200,7 +204,17 @@ impl Transaction {
         Box::pin(async move { snapshot.batch_get(keys).await })
     }
 
-    /// Reads several keys. Returns those that exist, in the order of `keys`.
+    /// Reads several keys, and returns those that exist, in the order of `keys`.
+    pub fn get_many(
+        &self,
+        keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> impl Future<Output = Result<Vec<KeyValue>>> + Send {
+        let keys = all_owned(keys);
+        async { self.batch_get(keys).await.map(named) }
+    }
+
+    /// Like [`Transaction::get_many`], without copying the keys.
+    #[doc(hidden)]
     pub async fn batch_get(&self, keys: Vec<Bytes>) -> Result<Vec<Pair>> {
         let (own, others): (Vec<Bytes>, Vec<Bytes>) =
             keys.iter().cloned().partition(|key| self.buffer.get(key).is_some());
@@ -219,8 +233,7 @@ impl Transaction {
         Ok(keys.into_iter().filter_map(|key| found.get(&key).cloned().map(|v| (key, v))).collect())
     }
 
-    /// Scans a range. The transaction's own writes are included.
-    pub fn scan(&self, options: ScanOptions) -> TransactionScanner<'_> {
+    pub(crate) fn scanner(&self, options: &ScanOptions) -> TransactionScanner<'_> {
         TransactionScanner::new(&self.snapshot, Some(self), options)
     }
 
@@ -228,13 +241,23 @@ impl Transaction {
     /// key until this one ends, and the result is the latest value, which may be newer than the
     /// snapshot. If the key was read before and has changed, the call fails with a conflict. In the
     /// other modes the commit fails if another transaction has written the key.
-    pub async fn get_for_update(&mut self, key: impl Into<Bytes>) -> Result<Option<Bytes>> {
-        let pairs = self.batch_get_for_update(vec![key.into()]).await?;
+    pub async fn get_for_update(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
+        let pairs = self.batch_get_for_update(vec![owned(key)]).await?;
         Ok(pairs.into_iter().next().map(|(_, value)| value))
     }
 
     /// Like [`Transaction::get_for_update`], for several keys. Returns those that exist, in the
     /// order of `keys`.
+    pub fn get_many_for_update(
+        &mut self,
+        keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> impl Future<Output = Result<Vec<KeyValue>>> + Send {
+        let keys = all_owned(keys);
+        async { self.batch_get_for_update(keys).await.map(named) }
+    }
+
+    /// Like [`Transaction::get_many_for_update`], without copying the keys.
+    #[doc(hidden)]
     pub async fn batch_get_for_update(&mut self, keys: Vec<Bytes>) -> Result<Vec<Pair>> {
         keys.iter().try_for_each(|key| check_key(key))?;
         let mut values = match self.options.mode {
@@ -264,20 +287,36 @@ impl Transaction {
     }
 
     /// Sets the value of a key.
-    pub async fn put(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<()> {
-        let key = key.into();
-        let value = value.into();
-        check_key(&key).and_then(|()| check_value(&value))?;
+    pub async fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
+        self.write(owned(key), Some(owned(value))).await
+    }
+
+    /// Removes a key. It is no error if the key does not exist.
+    pub async fn delete(&mut self, key: impl AsRef<[u8]>) -> Result<()> {
+        self.write(owned(key), None).await
+    }
+
+    /// Sets a value without copying it, or with `None` removes the key.
+    #[doc(hidden)]
+    pub async fn write(&mut self, key: Bytes, value: Option<Bytes>) -> Result<()> {
+        check_key(&key).and(value.as_deref().map_or(Ok(()), check_value))?;
         self.lock_if_pessimistic(std::slice::from_ref(&key)).await?;
-        self.buffer.put(key, value)
+        match value {
+            Some(value) => self.buffer.put(key, value),
+            None => self.buffer.delete(key),
+        }
     }
 
     /// Sets the value of a key that must not exist. Otherwise the error is
     /// [`Error::AlreadyExists`]: returned here in a pessimistic transaction, and by the commit in
     /// an optimistic one.
-    pub async fn insert(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<()> {
-        let key = key.into();
-        let value = value.into();
+    pub async fn insert(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
+        self.insert_owned(owned(key), owned(value)).await
+    }
+
+    /// Like [`Transaction::insert`], without copying the pair.
+    #[doc(hidden)]
+    pub async fn insert_owned(&mut self, key: Bytes, value: Bytes) -> Result<()> {
         check_key(&key).and_then(|()| check_value(&value))?;
         if self.options.mode != Mode::Pessimistic {
             if self.is_serializable() {
@@ -289,20 +328,12 @@ impl Transaction {
         // An existing key stays locked too, because the transaction may go on and depend on it.
         let existing = match self.buffer.get(&key) {
             Some(own) => own,
-            None => self.get_for_update(key.clone()).await?,
+            None => self.get_for_update(&key).await?,
         };
         if existing.is_some() {
             return Err(Error::AlreadyExists { key });
         }
         self.buffer.put(key, value)
-    }
-
-    /// Removes a key. It is no error if the key does not exist.
-    pub async fn delete(&mut self, key: impl Into<Bytes>) -> Result<()> {
-        let key = key.into();
-        check_key(&key)?;
-        self.lock_if_pessimistic(std::slice::from_ref(&key)).await?;
-        self.buffer.delete(key)
     }
 
     async fn lock_if_pessimistic(&mut self, keys: &[Bytes]) -> Result<()> {

@@ -37,6 +37,12 @@ impl Default for TxnOptions {
     }
 }
 
+impl From<Mode> for TxnOptions {
+    fn from(mode: Mode) -> TxnOptions {
+        TxnOptions { mode, ..TxnOptions::default() }
+    }
+}
+
 impl TxnOptions {
     /// Options for a serializable transaction that takes no locks before its commit.
     pub fn optimistic() -> TxnOptions {
@@ -45,12 +51,12 @@ impl TxnOptions {
 
     /// Options for a serializable transaction that locks each key when it writes it.
     pub fn pessimistic() -> TxnOptions {
-        TxnOptions { mode: Mode::Pessimistic, ..TxnOptions::default() }
+        Mode::Pessimistic.into()
     }
 
     /// Options for a transaction whose reads are not validated, which allows write skew.
     pub fn snapshot_isolation() -> TxnOptions {
-        TxnOptions { mode: Mode::SnapshotIsolation, ..TxnOptions::default() }
+        Mode::SnapshotIsolation.into()
     }
 
     /// Turns async commit and one-phase commit off, so that every commit has two phases.

@@ -10,18 +10,19 @@ use proto::keys::successor;
 use proto::kvrpcpb::ScanRequest;
 
 use super::Transaction;
-use crate::client::{Client, check_bound, check_key};
+use crate::client::{Client, check_key};
 use crate::core::breaks::check_snapshot;
 use crate::core::txn::cursor::Cursor;
 use crate::core::txn::{Answer, Command, Execution};
 use crate::core::{Instant, Pair, Reply, Request};
 use crate::error::{Error, Result};
+use crate::key_value::{KeyValue, all_owned, named, owned};
 use crate::readers::{Barrier, Reader, ReaderKind};
 use crate::scanner::ScanOptions;
 
 /// Reads transactional data at one timestamp. Reads see all transactions that committed up to it,
 /// and wait for those that may still do so. Until the last clone is dropped, garbage collection
-/// does not pass it; see the [crate's documentation](crate).
+/// does not pass it, for up to a day.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     client: Client,
@@ -36,6 +37,7 @@ pub struct Snapshot {
 impl Client {
     /// A snapshot at a timestamp. Reads fail with [`Error::TooOld`] if it is below the cluster's
     /// safe point, and with [`Error::HistoryBreak`] after a recovery or destruction of their keys.
+    #[doc(hidden)]
     pub fn snapshot(&self, timestamp: u64) -> Snapshot {
         self.snapshot_for(ReaderKind::Snapshot, timestamp)
     }
@@ -87,9 +89,9 @@ impl Snapshot {
         self.checks_breaks = false;
     }
 
-    /// Sets the time budget of the following reads.
-    pub fn set_budget(&mut self, budget: Duration) {
-        self.client.settings.budget = budget;
+    /// Sets the timeout of the following reads.
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.client.settings.budget = timeout;
     }
 
     /// Returns a clone that reads at a later timestamp.
@@ -116,8 +118,11 @@ impl Snapshot {
     }
 
     /// Reads the value of a key.
-    pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>> {
-        let key = key.into();
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
+        self.get_owned(owned(key)).await
+    }
+
+    pub(super) async fn get_owned(&self, key: Bytes) -> Result<Option<Bytes>> {
         check_key(&key)?;
         let Client { driver, settings } = &self.client;
         let deadline = self.deadline();
@@ -141,7 +146,17 @@ impl Snapshot {
         }
     }
 
-    /// Reads several keys. Returns those that exist, in the order of `keys`.
+    /// Reads several keys, and returns those that exist, in the order of `keys`.
+    pub fn get_many(
+        &self,
+        keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> impl Future<Output = Result<Vec<KeyValue>>> + Send {
+        let keys = all_owned(keys);
+        async { self.batch_get(keys).await.map(named) }
+    }
+
+    /// Like [`Snapshot::get_many`], without copying the keys.
+    #[doc(hidden)]
     pub async fn batch_get(&self, keys: Vec<Bytes>) -> Result<Vec<Pair>> {
         keys.iter().try_for_each(|key| check_key(key))?;
         if keys.is_empty() {
@@ -166,8 +181,7 @@ impl Snapshot {
         Ok(keys.into_iter().filter_map(|key| found.get(&key).cloned().map(|v| (key, v))).collect())
     }
 
-    /// Scans a range.
-    pub fn scan(&self, options: ScanOptions) -> TransactionScanner<'_> {
+    pub(crate) fn scanner(&self, options: &ScanOptions) -> TransactionScanner<'_> {
         TransactionScanner::new(self, None, options)
     }
 
@@ -229,12 +243,12 @@ impl Snapshot {
 /// A running scan of a transaction or snapshot. The time budget of the client applies to each page,
 /// not to the whole scan.
 #[derive(Debug)]
-pub struct TransactionScanner<'a> {
+pub(crate) struct TransactionScanner<'a> {
     snapshot: &'a Snapshot,
     /// The transaction whose writes are merged in, and which notes the range as read.
     transaction: Option<&'a Transaction>,
     options: ScanOptions,
-    cursor: Cursor,
+    pub(crate) cursor: Cursor,
     remaining: u64,
 }
 
@@ -242,25 +256,21 @@ impl<'a> TransactionScanner<'a> {
     pub(super) fn new(
         snapshot: &'a Snapshot,
         transaction: Option<&'a Transaction>,
-        options: ScanOptions,
+        options: &ScanOptions,
     ) -> TransactionScanner<'a> {
         let ScanOptions { start, end, limit, reverse, keys_only } = options.clone();
         let cursor = Cursor::new(start, end, snapshot.timestamp());
         let cursor = cursor.reverse(reverse).keys_only(keys_only);
         let remaining = limit.unwrap_or(u64::MAX);
-        TransactionScanner { snapshot, transaction, options, cursor, remaining }
+        TransactionScanner { snapshot, transaction, options: options.clone(), cursor, remaining }
     }
 
-    /// Asks for this many pairs at once, where the first page would have 256. That saves round
-    /// trips if the caller will read them all. A store cuts each page at about 4 MiB.
-    pub fn expect_pairs(&mut self, pairs: u32) {
-        self.cursor.set_page_pairs(pairs);
+    pub(crate) fn restart(&mut self, options: &ScanOptions) {
+        *self = TransactionScanner::new(self.snapshot, self.transaction, options);
     }
 
     /// Reads the next pairs in scan order; `None` at the end. The list is never empty.
-    pub async fn next_page(&mut self) -> Result<Option<Vec<Pair>>> {
-        check_bound(&self.options.start)?;
-        check_bound(&self.options.end)?;
+    pub(crate) async fn next_page(&mut self) -> Result<Option<Vec<Pair>>> {
         while self.remaining > 0
             && let Some(command) = self.cursor.page(self.remaining)
         {
@@ -295,15 +305,6 @@ impl<'a> TransactionScanner<'a> {
         Ok(None)
     }
 
-    /// Reads all remaining pairs into memory.
-    pub async fn collect(&mut self) -> Result<Vec<Pair>> {
-        let mut all = Vec::new();
-        while let Some(pairs) = self.next_page().await? {
-            all.extend(pairs);
-        }
-        Ok(all)
-    }
-
     /// Reads a single pair that is too large for the response of a scan: the key with a scan, then
     /// the value with a get.
     async fn large_pair(&self, page: ScanRequest, reason: String) -> Result<Page> {
@@ -311,7 +312,7 @@ impl<'a> TransactionScanner<'a> {
         let Page { request, pairs, is_complete } = page_of(self.snapshot.read(keys).await?)?;
         let Some((key, _)) = pairs.into_iter().next() else { return Err(Error::Refused(reason)) };
         // All reads are at the same timestamp, so the key must exist.
-        match self.snapshot.get(key.clone()).await? {
+        match self.snapshot.get_owned(key.clone()).await? {
             Some(value) => Ok(Page { request, pairs: vec![(key, value)], is_complete }),
             None => Err(Error::Malformed("a key that a scan returned does not exist".to_owned())),
         }

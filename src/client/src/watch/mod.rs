@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 
-pub use self::raw::RawWatch;
+pub(crate) use self::raw::RawWatch;
 use self::round::Rounds;
 pub use self::signal::WriteSignal;
 use self::wakeups::Wakeups;
@@ -35,21 +35,7 @@ type EndedRound = (Rounds, (Feed, Result<Vec<Change>>));
 impl Client {
     /// Watches transactional data for the commits above the timestamp `after`, which is that of a
     /// snapshot, from [`Client::timestamp`], or the [`Watch::cursor`] of an earlier watch.
-    ///
-    /// ```no_run
-    /// # async fn example(client: client::Client) -> Result<(), client::Error> {
-    /// use client::{ScanOptions, KeyRange};
-    ///
-    /// let now = client.timestamp().await?;
-    /// let state = client.snapshot(now).scan(ScanOptions::prefix("config/")).collect().await?;
-    /// let mut watch = client.watch(KeyRange::prefix("config/"), now);
-    /// loop {
-    ///     for change in watch.next().await? {
-    ///         println!("{:?} is {:?} now", change.key, change.value);
-    ///     }
-    /// }
-    /// # }
-    /// ```
+    /// [`crate::Database::watch`] offers it as a stream.
     pub fn watch(&self, range: KeyRange, after: u64) -> Watch {
         let now = self.driver.now();
         Watch {

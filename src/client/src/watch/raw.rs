@@ -26,7 +26,7 @@ const EXPIRY_WAIT_MIN: Duration = Duration::from_millis(500);
 
 impl Client {
     /// Watches the newest state of up to 10,000 raw keys with up to 64 MiB.
-    pub fn watch_raw(&self, range: KeyRange) -> RawWatch {
+    pub(crate) fn watch_raw(&self, range: KeyRange) -> RawWatch {
         let wakeups = Wakeups::new(self, &range, true);
         let now = self.driver.now();
         RawWatch { client: self.clone(), range, wakeups, state: None, next_scan: Some((now, now)) }
@@ -34,7 +34,7 @@ impl Client {
 }
 
 /// Delivers the newest values of raw keys. It may skip values in between, but never the last one.
-pub struct RawWatch {
+pub(crate) struct RawWatch {
     client: Client,
     range: KeyRange,
     wakeups: Wakeups,
@@ -42,12 +42,6 @@ pub struct RawWatch {
     state: Option<BTreeMap<Bytes, Bytes>>,
     /// The earliest and the latest time of the next scan; `None` while a scan is due.
     next_scan: Option<(Instant, Instant)>,
-}
-
-impl std::fmt::Debug for RawWatch {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("RawWatch").field("range", &self.range).finish_non_exhaustive()
-    }
 }
 
 impl RawWatch {
@@ -58,7 +52,7 @@ impl RawWatch {
     /// # Errors
     /// After a [retryable](Error::is_retryable) error the next call goes on. A range that has grown
     /// too large is [`Error::Refused`].
-    pub async fn next(&mut self) -> Result<Vec<(Bytes, Option<Bytes>)>> {
+    pub(crate) async fn next(&mut self) -> Result<Vec<(Bytes, Option<Bytes>)>> {
         loop {
             if let Some((earliest, latest)) = self.next_scan {
                 self.wakeups.wait(earliest, latest).await;

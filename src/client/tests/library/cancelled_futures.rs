@@ -1,14 +1,13 @@
 //! Futures that are dropped before their end: every transaction ends, and no lock is left behind.
-//! The tests also check what `Client::run` and `Client::wait_for_background_tasks` report.
+//! The tests also check what `Database::transact` and `Client::wait_for_background_tasks` report.
 
 use std::future::poll_fn;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, Error, Settings, TxnOptions};
+use client::{Client, Database, Error, Settings, TxnOptions};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
@@ -170,23 +169,21 @@ async fn an_undetermined_commit_is_not_repeated_after_a_handled_deadlock() {
     let client = cluster.client(settings()).await;
     let mut rival = client.begin(TxnOptions::pessimistic()).await.expect("it begins");
     rival.put("a", "rival").await.expect("nobody else locks the key");
-    let rival = Arc::new(Mutex::new(Some(rival)));
+    let rival = Mutex::new(Some(rival));
     let runs = AtomicU32::new(0);
-    let outcome = client.run(TxnOptions::pessimistic(), |txn| {
+    let db = Database::from(client);
+    let outcome = db.transact_with(TxnOptions::pessimistic(), async |txn| {
         runs.fetch_add(1, Ordering::SeqCst);
-        let cluster = cluster.clone();
         let rival = rival.lock().take();
-        Box::pin(async move {
-            txn.put("b", "body").await?;
-            if let Some(mut rival) = rival {
-                tokio::spawn(async move { rival.put("b", "rival").await });
-                cluster.lock_wait().await;
-                let refused = txn.put("a", "body").await;
-                assert!(matches!(refused, Err(Error::Deadlock { .. })), "{refused:?}");
-                cluster.hide_next_commit();
-            }
-            Ok::<_, Error>(())
-        })
+        txn.put("b", "body").await?;
+        if let Some(mut rival) = rival {
+            tokio::spawn(async move { rival.put("b", "rival").await });
+            cluster.lock_wait().await;
+            let refused = txn.put("a", "body").await;
+            assert!(matches!(refused, Err(Error::Deadlock { .. })), "{refused:?}");
+            cluster.hide_next_commit();
+        }
+        Ok(())
     });
     let outcome = outcome.await;
     assert!(matches!(outcome, Err(Error::Undetermined(_))), "{outcome:?}");

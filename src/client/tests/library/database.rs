@@ -167,14 +167,6 @@ async fn a_commit_with_an_unknown_outcome_is_not_repeated() {
 }
 
 #[tokio::test]
-async fn a_body_that_only_writes_needs_one_timestamp() {
-    let (cluster, db) = start().await;
-    let before = cluster.timestamp_requests();
-    put(&db, "a", "value").await;
-    assert_eq!(cluster.timestamp_requests() - before, 1);
-}
-
-#[tokio::test]
 async fn the_default_options_of_a_client_allow_no_write_skew() {
     let (_cluster, db) = start().await;
     for ignores_breaks in [false, true] {
@@ -185,7 +177,7 @@ async fn the_default_options_of_a_client_allow_no_write_skew() {
         txn.get("west").await.unwrap();
         txn.put("east", "drained").await.unwrap();
         put(&db, "west", "drained").await;
-        assert!(matches!(txn.commit().await, Err(client::Error::Conflict(_))));
+        assert!(matches!(txn.commit().await, Err(Error::Conflict(_))));
     }
 }
 

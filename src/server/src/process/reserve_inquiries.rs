@@ -98,7 +98,7 @@ async fn deleted_bytes(client: &Client, start_ts: TimeStamp, locks: Vec<LockInfo
     let snapshot = client.snapshot(start_ts.get().saturating_sub(1));
     let mut bytes = 0;
     for lock in locks {
-        let Ok(value) = snapshot.get(lock.key.clone()).await else { break };
+        let Ok(value) = snapshot.get(&lock.key).await else { break };
         bytes += value.map_or(0, |value| (lock.key.len() + value.len()) as u64);
         if bytes >= MEASURED_BYTES_MAX {
             break;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, Error, ScanOptions, Settings, TxnOptions};
+use client::{Client, Database, Error, ScanOptions, Settings, TxnOptions};
 use parking_lot::Mutex;
 use proto::flotillapb::add_operator_request::{Split, Wish as OperatorRequest};
 
@@ -38,25 +38,20 @@ async fn open_accounts(client: &Client) {
 
 /// Moves money between accounts, retrying each transaction until it commits.
 async fn transfers(client: Client, seed: u64, options: TxnOptions) {
+    let db = Database::from(client);
     for round in 0..15 {
         let from = account((seed + round) % ACCOUNTS);
         let to = account((seed * 3 + round * 7 + 1) % ACCOUNTS);
         if from == to {
             continue;
         }
-        let moved: Result<(), Error> = client
-            .run(options, |txn| {
-                let from = from.clone();
-                let to = to.clone();
-                Box::pin(async move {
-                    let source = txn.get_for_update(from.clone()).await?.expect("it was opened");
-                    let target = txn.get_for_update(to.clone()).await?.expect("it was opened");
-                    txn.put(from, (balance(&source) - 1).to_string()).await?;
-                    txn.put(to, (balance(&target) + 1).to_string()).await
-                })
-            })
-            .await;
-        moved.unwrap();
+        let moved = db.transact_with(options, async |txn| {
+            let source = txn.get_for_update(&from).await?.expect("it was opened");
+            let target = txn.get_for_update(&to).await?.expect("it was opened");
+            txn.put(&from, (balance(&source) - 1).to_string()).await?;
+            txn.put(&to, (balance(&target) + 1).to_string()).await
+        });
+        moved.await.unwrap();
     }
 }
 
@@ -179,15 +174,13 @@ async fn both_transactions_of_a_deadlock_commit_in_the_end() {
     let cluster = Cluster::start(1).await;
     let client = connect(&cluster).await;
     let cross = async |first: &'static str, second: &'static str| -> Result<(), Error> {
-        client
-            .run(TxnOptions::pessimistic(), move |txn| {
-                Box::pin(async move {
-                    txn.put(first, "x").await?;
-                    tokio::time::sleep(Duration::from_millis(50)).await;
-                    txn.put(second, "y").await
-                })
-            })
-            .await
+        let db = Database::from(client.clone());
+        db.transact_with(TxnOptions::pessimistic(), async |txn| {
+            txn.put(first, "x").await?;
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            txn.put(second, "y").await
+        })
+        .await
     };
     let (one, other) = tokio::join!(cross("a", "b"), cross("b", "a"));
     one.unwrap();

@@ -1,11 +1,14 @@
 //! Drivers for Flotilla and the echo that use the client library.
 
 use bytes::Bytes;
-use client::{Client, KeyRange, Mode, Mutation, Pair, ScanOptions, Snapshot, TxnOptions};
+use client::{
+    Client, Database, KeyRange, Mode, Mutation, Pair, ScanOptions, Snapshot, Transaction,
+    TxnOptions,
+};
 use futures::{StreamExt, stream};
 
 use super::{Change, Changes, Driver, SCAN_ROWS};
-use crate::error::Result;
+use crate::error::{Error, Result};
 
 #[tonic::async_trait]
 impl Driver for Client {
@@ -53,6 +56,14 @@ impl Transactions {
     async fn snapshot(&self) -> Result<Snapshot> {
         Ok(self.client.snapshot(self.client.timestamp().await?))
     }
+
+    async fn transact(
+        &self,
+        body: impl AsyncFnOnce(&mut Transaction) -> client::Result<()> + Clone,
+    ) -> Result {
+        let outcome = Database::from(self.client.clone()).transact_with(self.options, body).await;
+        outcome.map_err(|error| error.downcast().unwrap_or_else(Error::Client))
+    }
 }
 
 #[tonic::async_trait]
@@ -70,16 +81,13 @@ impl Driver for Transactions {
     }
 
     async fn write(&self, pairs: Vec<Pair>) -> Result {
-        let transaction = self.client.run(self.options, |txn| {
-            let pairs = pairs.clone();
-            Box::pin(async move {
-                for (key, value) in pairs {
-                    txn.put(key, value).await?;
-                }
-                Ok(())
-            })
-        });
-        transaction.await
+        self.transact(async |txn| {
+            for (key, value) in &pairs {
+                txn.write(key.clone(), Some(value.clone())).await?;
+            }
+            Ok(())
+        })
+        .await
     }
 
     async fn first_rows(&self, start: Bytes, end: Bytes, limit: u64) -> Result<Vec<Pair>> {
@@ -88,16 +96,13 @@ impl Driver for Transactions {
     }
 
     async fn delete(&self, keys: Vec<Bytes>) -> Result {
-        let transaction = self.client.run(self.options, |txn| {
-            let keys = keys.clone();
-            Box::pin(async move {
-                for key in keys {
-                    txn.delete(key).await?;
-                }
-                Ok(())
-            })
-        });
-        transaction.await
+        self.transact(async |txn| {
+            for key in &keys {
+                txn.write(key.clone(), None).await?;
+            }
+            Ok(())
+        })
+        .await
     }
 
     async fn watch(&self, range: KeyRange) -> Result<Changes> {
@@ -113,20 +118,17 @@ impl Driver for Transactions {
     }
 
     async fn update(&self, keys: Vec<Bytes>, change: Change) -> Result {
-        let transaction = self.client.run(self.options, |txn| {
-            let keys = keys.clone();
-            Box::pin(async move {
-                let found = match txn.mode() {
-                    Mode::Pessimistic => txn.batch_get_for_update(keys.clone()).await?,
-                    _ => txn.batch_get(keys.clone()).await?,
-                };
-                for key in keys {
-                    let old = found.iter().find(|pair| pair.0 == key).map(|pair| &pair.1);
-                    txn.put(key, change(old)?).await?;
-                }
-                Ok(())
-            })
-        });
-        transaction.await
+        self.transact(async |txn| {
+            let found = match txn.mode() {
+                Mode::Pessimistic => txn.batch_get_for_update(keys.clone()).await?,
+                _ => txn.batch_get(keys.clone()).await?,
+            };
+            for key in &keys {
+                let old = found.iter().find(|pair| pair.0 == key).map(|pair| &pair.1);
+                txn.write(key.clone(), Some(change(old).map_err(client::Error::abort)?)).await?;
+            }
+            Ok(())
+        })
+        .await
     }
 }

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use client::{
     Barrier, Change, Client, Entry, EntryScanner, RawCf, RawChanges, ScanOptions, Settings,
-    TransactionScanner, TxnOptions,
+    TxnOptions,
 };
 use futures::FutureExt;
 use proto::flotillapb::{
@@ -123,7 +123,7 @@ impl Cluster for Connection {
     async fn commit(&self, entries: &[Entry]) -> client::Result<()> {
         let mut txn = self.client.begin(TxnOptions::snapshot_isolation()).await?;
         for entry in entries {
-            txn.put(entry.key.clone(), entry.value.clone()).await?;
+            txn.write(entry.key.clone(), Some(entry.value.clone())).await?;
         }
         txn.commit().await.map(drop)
     }
@@ -135,7 +135,7 @@ impl Cluster for Connection {
     async fn commit_deletion(&self, keys: &[Bytes]) -> client::Result<()> {
         let mut txn = self.client.begin(TxnOptions::snapshot_isolation()).await?;
         for key in keys {
-            txn.delete(key.clone()).await?;
+            txn.delete(key).await?;
         }
         txn.commit().await.map(drop)
     }
@@ -176,7 +176,7 @@ impl Pages for EntryScanner {
 }
 
 #[async_trait(?Send)]
-impl Pages for TransactionScanner<'_> {
+impl Pages for client::database::Scan<'_> {
     async fn next(&mut self) -> client::Result<Option<Vec<Entry>>> {
         let entry = |(key, value)| Entry { key, value, expires_at_ms: 0 };
         Ok(self.next_page().await?.map(|pairs| pairs.into_iter().map(entry).collect()))
