@@ -13,7 +13,7 @@ use crate::connections::{Connections, Driver};
 use crate::core::txn::physical_ms;
 use crate::core::{Settings, WriteMode};
 use crate::error::{Error, Result};
-use crate::scheduler::Scheduler;
+use crate::scheduler::{Scheduler, SchedulerError};
 
 /// The calls for tools: regions, stores, history and garbage collection. Programs read and write
 /// through a [`crate::Database`], which converts from a client.
@@ -77,7 +77,7 @@ impl Client {
 
     /// Gets the descriptions of all stores that have not been removed.
     pub async fn stores(&self) -> Result<Vec<proto::metapb::Store>> {
-        self.driver.transport.scheduler.stores().await.map_err(Error::Unreachable)
+        self.driver.transport.scheduler.stores().await.map_err(SchedulerError::into_unreachable)
     }
 
     /// Gets a timestamp from the scheduler. It is unique in the cluster and higher than any that
@@ -132,17 +132,27 @@ impl Client {
 
     /// Looks up a region and its leader by id at the scheduler.
     pub async fn region(&self, id: RegionId) -> Result<Option<(Region, Option<Peer>)>> {
-        self.driver.transport.scheduler.region_by_id(id).await.map_err(Error::Unreachable)
+        self.driver
+            .transport
+            .scheduler
+            .region_by_id(id)
+            .await
+            .map_err(SchedulerError::into_unreachable)
     }
 
     /// Gets all regions and their leaders from the scheduler, in key order.
     pub async fn regions(&self) -> Result<Vec<(Region, Option<Peer>)>> {
-        self.driver.transport.scheduler.all_regions().await.map_err(Error::Unreachable)
+        self.driver
+            .transport
+            .scheduler
+            .all_regions()
+            .await
+            .map_err(SchedulerError::into_unreachable)
     }
 
     /// Gets the description of a store, with its address, from the scheduler.
     pub async fn store(&self, id: StoreId) -> Result<Option<proto::metapb::Store>> {
-        self.driver.transport.scheduler.store(id).await.map_err(Error::Unreachable)
+        self.driver.transport.scheduler.store(id).await.map_err(SchedulerError::into_unreachable)
     }
 }
 

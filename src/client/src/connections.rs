@@ -14,7 +14,7 @@ use crate::driver::{NoResponse, RegionAndLeader, Transport};
 use crate::error::Error;
 use crate::link::{LinkResult, Pending};
 use crate::readers::Readers;
-use crate::scheduler::Scheduler;
+use crate::scheduler::{Scheduler, SchedulerError};
 use crate::stores::Stores;
 use crate::tso::Tso;
 
@@ -97,11 +97,14 @@ impl Transport for Connections {
     }
 
     async fn region(&self, route_key: &RouteKey) -> Result<Option<RegionAndLeader>, String> {
-        self.scheduler.region(route_key).await
+        self.scheduler.region(route_key).await.map_err(SchedulerError::into_reason)
     }
 
     async fn regions(&self, wanted: &LookupRange) -> Result<Vec<RegionAndLeader>, String> {
-        self.scheduler.regions(wanted, REGIONS_PER_LOOKUP).await
+        self.scheduler
+            .regions(wanted, REGIONS_PER_LOOKUP)
+            .await
+            .map_err(SchedulerError::into_reason)
     }
 
     async fn allocate_ids(&self, count: u32) -> Result<Vec<u64>, String> {
@@ -109,7 +112,7 @@ impl Transport for Connections {
         if answers.iter().any(Result::is_ok) {
             return Ok(answers.into_iter().flatten().collect());
         }
-        answers.into_iter().collect()
+        answers.into_iter().map(|answer| answer.map_err(SchedulerError::into_reason)).collect()
     }
 
     fn timestamp(&self, budget: Duration) -> impl Future<Output = Result<u64, Error>> + Send {

@@ -12,8 +12,7 @@ use proto::scheduler_calls::SchedulerCall;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::readers::{CALL_TIMEOUT, operation_error};
-use crate::scheduler::{CallError, Scheduler};
+use crate::scheduler::{Retry, Scheduler, SchedulerError};
 
 impl Scheduler {
     /// Makes the call of [`Client::history`] with the request's own header, within `budget`.
@@ -21,14 +20,14 @@ impl Scheduler {
         &self,
         request: HistoryRequest,
         budget: Duration,
-    ) -> BoxFuture<'_, std::result::Result<HistoryResponse, CallError>> {
+    ) -> BoxFuture<'_, std::result::Result<HistoryResponse, SchedulerError>> {
         Box::pin(async move {
             let request = &request;
             let rpc = |channel| async move {
                 let request = VersionReport::own(None).attach_to(request.clone());
                 HistoryRequest::send(request, channel).await.map(previous_release::read_history)
             };
-            self.call_within(budget, CALL_TIMEOUT, rpc).await
+            self.send(Retry::Within(budget), rpc).await
         })
     }
 }
@@ -44,7 +43,7 @@ impl Client {
             .scheduler
             .history(request, self.settings.budget)
             .await
-            .map_err(operation_error)
+            .map_err(Error::from)
     }
 
     /// The breaks in history, at least as of the last timestamp that this client or one of its

@@ -15,23 +15,18 @@ use parking_lot::Mutex;
 use proto::barriers::{READER_PREFIX, RENEWED_TTL_SECONDS};
 use proto::flotillapb::gc_request::{Change, SetBarrier};
 use proto::flotillapb::{GcRequest, GcResponse};
-use proto::scheduler_calls::rpc;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tonic::Code;
 
-use crate::error::{Error, Result};
-use crate::link::describe;
-use crate::scheduler::{CallError, Scheduler};
+use crate::error::Result;
+use crate::scheduler::{Retry, Scheduler};
 
 /// The age from which a reader is long. Together with [`CHECK_INTERVAL`] it must stay below the
 /// shortest life time of versions, one second.
 const LONG: Duration = Duration::from_millis(400);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const RENEW_INTERVAL: Duration = Duration::from_secs(5);
-/// Time limit of one attempt at one scheduler, which may have to sync a change.
-pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReaderKind {
@@ -252,21 +247,8 @@ impl Barrier {
 
 /// Asks for the state of garbage collection, and for a change if there is one.
 async fn gc(scheduler: &Scheduler, change: Option<Change>, budget: Duration) -> Result<GcResponse> {
-    let call = rpc(GcRequest { change, ..Default::default() }, scheduler.header());
-    scheduler.call_within(budget, CALL_TIMEOUT, call).await.map_err(operation_error)
-}
-
-/// The error of a call to the scheduler's service `Operations`.
-pub(crate) fn operation_error(error: CallError) -> Error {
-    match error {
-        CallError::Refused(error) => Error::Refused(error.message),
-        CallError::Status(_, status)
-            if matches!(status.code(), Code::PermissionDenied | Code::Unimplemented) =>
-        {
-            Error::Refused(describe(&status))
-        }
-        error => Error::Unreachable(error.to_string()),
-    }
+    let request = GcRequest { change, ..Default::default() };
+    Ok(scheduler.call_with(Retry::Within(budget), request).await?)
 }
 
 #[cfg(test)]

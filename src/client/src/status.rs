@@ -16,6 +16,7 @@ use security::Security;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::link::{RESPONSE_BYTES_MAX, connect, describe};
+use crate::scheduler::SchedulerError;
 use crate::scheduler::requests::unreachable_reason;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -169,8 +170,13 @@ impl ClusterStatus {
 impl Client {
     /// Collects the status of the cluster from the scheduler and all stores.
     pub async fn status(&self) -> Result<ClusterStatus> {
-        let regions =
-            self.driver.transport.scheduler.all_regions().await.map_err(Error::Unreachable)?;
+        let regions = self
+            .driver
+            .transport
+            .scheduler
+            .all_regions()
+            .await
+            .map_err(SchedulerError::into_unreachable)?;
         self.status_with_regions(regions).await
     }
 
@@ -182,7 +188,7 @@ impl Client {
     ) -> Result<ClusterStatus> {
         let scheduler = &self.driver.transport.scheduler;
         let members = self.members().await?;
-        let stores = scheduler.stores().await.map_err(Error::Unreachable)?;
+        let stores = scheduler.stores().await.map_err(SchedulerError::into_unreachable)?;
         let cluster_id = scheduler.cluster_id();
         let ask = |store| store_row(store, cluster_id, &scheduler.security);
         let stores = join_all(stores.into_iter().map(ask)).await;
@@ -194,7 +200,7 @@ impl Client {
     /// Gets the status of one store.
     pub async fn store_status(&self, id: StoreId) -> Result<StoreStatusResponse> {
         let scheduler = &self.driver.transport.scheduler;
-        let store = scheduler.store(id).await.map_err(Error::Unreachable)?;
+        let store = scheduler.store(id).await.map_err(SchedulerError::into_unreachable)?;
         let store = store.ok_or_else(|| Error::Refused(format!("there is no store {id}")))?;
         let row = store_row(store, scheduler.cluster_id(), &scheduler.security).await;
         row.answer.map_err(Error::Unreachable)
@@ -202,8 +208,13 @@ impl Client {
 
     /// Gets the status of all scheduler members.
     pub async fn members(&self) -> Result<Vec<MemberStatus>> {
-        let GetMembersResponse { members, leader, .. } =
-            self.driver.transport.scheduler.member_list().await.map_err(Error::Unreachable)?;
+        let GetMembersResponse { members, leader, .. } = self
+            .driver
+            .transport
+            .scheduler
+            .member_list()
+            .await
+            .map_err(SchedulerError::into_unreachable)?;
         let leader_id = leader.map(|leader| leader.member_id);
         let ask = async |member: Member| MemberStatus {
             leads: leader_id == Some(member.member_id),

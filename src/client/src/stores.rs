@@ -19,7 +19,7 @@ use crate::core::wire::{decode, encode_for};
 use crate::core::{Attempt, StoreRequest};
 use crate::driver::NoResponse;
 use crate::link::{Link, LinkResult, Pending};
-use crate::scheduler::Scheduler;
+use crate::scheduler::{Scheduler, SchedulerError};
 
 /// How long to wait for the scheduler if an address of the store is already known.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(250);
@@ -169,7 +169,7 @@ impl Stores {
 
 /// Gets the addresses of all stores. Stores that were removed from the cluster are dropped.
 async fn get_addresses(scheduler: &Scheduler, known: &Entries) -> Result<(), String> {
-    let stores = scheduler.stores().await?;
+    let stores = scheduler.stores().await.map_err(SchedulerError::into_reason)?;
     let mut all = known.lock();
     let mut old = std::mem::take(&mut *all);
     for store in stores {

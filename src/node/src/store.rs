@@ -2,7 +2,7 @@
 
 use futures::future::BoxFuture;
 use security::{Security, SecurityConfig};
-use server::{RunError, SchedulerError};
+use server::RunError;
 use settings::{Declared, Setting, Table};
 use slog::Logger;
 
@@ -61,7 +61,7 @@ pub async fn run(
 /// The error with which a store ends. A supervisor must not restart one on an older copy.
 pub(crate) fn error_of(error: RunError) -> Error {
     match error {
-        RunError::Scheduler(SchedulerError::OlderCopy(_)) => Error::Invalid(error.to_string()),
+        RunError::OlderCopy(_) => Error::Invalid(error.to_string()),
         error => Error::failed(error),
     }
 }

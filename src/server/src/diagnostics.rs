@@ -121,7 +121,11 @@ impl DiagnosticsService {
         }
         if let Some(scheduler) = &self.info.scheduler {
             let help = "Calls of this store that the scheduler did not answer.";
-            all.push(Metric::counter("scheduler_unanswered", help, scheduler.failed_calls()));
+            all.push(Metric::counter(
+                "scheduler_unanswered",
+                help,
+                scheduler.members.failed_calls(),
+            ));
         }
         if let Some(store) = store {
             all.extend(store_loop_counters(store));

@@ -45,4 +45,3 @@ pub use process::standalone::run_standalone_on;
 pub use process::store::{run_store_in_node, run_store_on, run_store_with_routes};
 pub use process::{Hooks, OnReady, Ready, RunError};
 pub use process::{standalone::run_standalone, store::run_store};
-pub use scheduler_client::SchedulerError;

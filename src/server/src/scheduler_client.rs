@@ -1,4 +1,4 @@
-//! Calls from a store to the scheduler: ids, first regions, store addresses, split ids, timestamps.
+//! The requests that only stores send to the scheduler: registration, heartbeats, splits and more.
 //!
 //! Each call is one attempt at the scheduler's leader; callers decide how long to try. A slow call
 //! for a timestamp also asks a member that has become the leader meanwhile.
@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use admission::ConnectionKind;
 use bytes::Bytes;
-use client::scheduler::{CallError, HasHeader, Rpc, Scheduler, get_members};
+pub(crate) use client::scheduler::SchedulerError;
+use client::scheduler::{Retry, Scheduler, get_members};
 use futures::{TryStreamExt, stream};
 use proto::cluster_version::VersionReport;
 use proto::flotillapb::{
@@ -22,64 +23,29 @@ use proto::limits::LOGICAL_BITS;
 use proto::metapb;
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{
-    AllocIdRequest, AskBatchSplitRequest, ErrorType, GetAllStoresRequest, GetMembersResponse,
-    GetRegionRequest, GetRegionResponse, GetStoreRequest, GetStoreResponse, PutStoreRequest,
-    ReportBatchSplitRequest, RequestHeader, SplitId, StoreHeartbeatRequest, StoreHeartbeatResponse,
-    StoreStats, Timestamp, TsoRequest,
+    AskBatchSplitRequest, ErrorType, GetMembersResponse, GetRegionRequest, GetRegionResponse,
+    GetStoreRequest, PutStoreRequest, ReportBatchSplitRequest, RequestHeader, SplitId,
+    StoreHeartbeatRequest, StoreHeartbeatResponse, StoreStats, Timestamp, TsoRequest,
 };
-use proto::scheduler_calls::{SchedulerCall, rpc};
+use proto::scheduler_calls::SchedulerCall;
 use security::{Security, host_port};
 use tokio::runtime::Handle;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 use tonic::{Request, Response, Status};
 use transport::{Resolve, ResolveError, ResolveFuture};
 use txn::TimeStamp;
 
+use crate::config::ConfigError;
+
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY: Retry = Retry::Never(CALL_TIMEOUT);
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
-
-#[derive(Debug, thiserror::Error)]
-pub enum SchedulerError {
-    /// The setting names no endpoint, or something that is not an address.
-    #[error("setting `schedulers`: {0}")]
-    Endpoint(String),
-    /// The call failed in transport.
-    #[error("scheduler at {endpoint}: {reason}")]
-    Unreachable { endpoint: String, reason: String },
-    #[error("the scheduler refuses: {0}")]
-    Refused(String),
-    /// The store is no member any more.
-    #[error("the scheduler refuses: {0}")]
-    Removed(String),
-    /// The data directory is an older copy, which must not take part.
-    #[error(
-        "{0}. Its data were kept. Start the server with its latest directory; or move this one \
-         away, and start it with an empty one, so that it joins as a new store. A node needs \
-         --join and the address of a running node for that"
-    )]
-    OlderCopy(String),
-    /// Another store is registered under this store's address.
-    #[error("the scheduler refuses: {0}")]
-    AddressTaken(String),
-    /// A scheduler that was restored from a backup does not know a store that joined after it.
-    #[error("the scheduler refuses: {0}")]
-    NotRegistered(String),
-}
-
-impl SchedulerError {
-    /// Whether the same call may succeed later.
-    pub fn is_transient(&self) -> bool {
-        matches!(self, SchedulerError::Unreachable { .. })
-    }
-}
 
 pub(crate) struct SchedulerClient {
     pub(crate) members: Scheduler,
     /// Connections to other stores use these settings too.
     pub(crate) security: Security,
     store_id: StoreId,
-    /// The number of consecutive failed calls.
-    failed_calls: AtomicU64,
     /// The highest id that was allocated for a split of this store.
     split_id_max: AtomicU64,
 }
@@ -89,20 +55,20 @@ impl SchedulerClient {
     pub(crate) fn new(
         addresses: &[String],
         security: &Security,
-    ) -> Result<SchedulerClient, SchedulerError> {
+    ) -> Result<SchedulerClient, ConfigError> {
+        let invalid = |reason| ConfigError { field: "schedulers", reason };
         for address in addresses {
             let parsed = Endpoint::from_shared(format!("http://{}", host_port(address)));
-            parsed.map_err(|error| SchedulerError::Endpoint(format!("{address:?}: {error}")))?;
+            parsed.map_err(|error| invalid(format!("has no address in {address:?}: {error}")))?;
         }
         let configure =
             |endpoint| ConnectionKind::Server.mark(endpoint).keep_alive_while_idle(true);
         let members = Scheduler::new(addresses, security, configure)
-            .map_err(|_| SchedulerError::Endpoint("at least one is needed".to_owned()))?;
+            .map_err(|_| invalid("must have at least one address".to_owned()))?;
         Ok(SchedulerClient {
-            members,
+            members: members.with_retry(RETRY),
             security: security.clone(),
             store_id: StoreId::default(),
-            failed_calls: AtomicU64::new(0),
             split_id_max: AtomicU64::new(0),
         })
     }
@@ -115,19 +81,14 @@ impl SchedulerClient {
 
     /// Whether the last call succeeded.
     pub(crate) fn is_reachable(&self) -> bool {
-        self.failed_calls() == 0
-    }
-
-    /// The number of consecutive failed calls.
-    pub(crate) fn failed_calls(&self) -> u64 {
-        self.failed_calls.load(Ordering::Relaxed)
+        self.members.failed_calls() == 0
     }
 
     pub(crate) async fn cluster_id(&self) -> Result<u64, SchedulerError> {
-        let response = self.call(get_members).await?;
+        let response = self.members.send(RETRY, get_members).await?;
         self.learn(&response);
         match response.header.unwrap_or_default().cluster_id {
-            0 => Err(SchedulerError::Refused("its cluster has no id".to_owned())),
+            0 => Err(refused("its cluster has no id")),
             id => Ok(id),
         }
     }
@@ -146,24 +107,17 @@ impl SchedulerClient {
         addresses
     }
 
-    pub(crate) async fn alloc_id(&self) -> Result<u64, SchedulerError> {
-        match self.send(AllocIdRequest::default()).await?.id {
-            0 => Err(SchedulerError::Refused("it allocated the id 0".to_owned())),
-            id => Ok(id),
-        }
-    }
-
     /// Registers this store.
     pub(crate) async fn put_store(&self, store: metapb::Store) -> Result<(), SchedulerError> {
         let request = PutStoreRequest { store: Some(store), ..Default::default() };
-        self.send(request).await.map(drop)
+        self.members.call(request).await.map(drop)
     }
 
     /// The initial regions that have a peer on this store, if they are planned yet.
     pub(crate) async fn initial_regions(&self) -> Result<InitialRegionsResponse, SchedulerError> {
         let store_id = self.store_id.get();
         let request = InitialRegionsRequest { store_id, ..Default::default() };
-        self.send(request).await
+        self.members.call(request).await
     }
 
     /// Whether this store may start from a data directory that knows these starts.
@@ -173,7 +127,7 @@ impl SchedulerClient {
     ) -> Result<CheckDirectoryResponse, SchedulerError> {
         let store_id = self.store_id.get();
         let request = CheckDirectoryRequest { store_id, incarnations, ..Default::default() };
-        self.send(request).await
+        self.members.call(request).await
     }
 
     /// Reports this store's checkpoint and version, and returns the current checkpoint.
@@ -188,24 +142,21 @@ impl SchedulerClient {
             report: Some(report),
             version: None,
         };
-        let rpc = |channel| ExchangeCheckpointRequest::send(version.attach_to(request), channel);
-        let checkpoint = self.call(rpc).await?.checkpoint;
-        checkpoint.ok_or_else(|| SchedulerError::Refused("it sent no checkpoint".to_owned()))
-    }
-
-    async fn get_store(&self, id: StoreId) -> Result<GetStoreResponse, SchedulerError> {
-        let request = GetStoreRequest { store_id: id.get(), ..Default::default() };
-        self.send(request).await
+        let rpc =
+            |channel| ExchangeCheckpointRequest::send(version.attach_to(request.clone()), channel);
+        let checkpoint = self.members.send(RETRY, rpc).await?.checkpoint;
+        checkpoint.ok_or_else(|| refused("it sent no checkpoint"))
     }
 
     /// Whether the last heartbeat of a store has reported any region.
     pub(crate) async fn has_regions(&self, id: StoreId) -> Result<bool, SchedulerError> {
-        Ok(self.get_store(id).await?.stats.is_some_and(|stats| stats.region_count > 0))
+        let request = GetStoreRequest { store_id: id.get(), ..Default::default() };
+        Ok(self.members.call(request).await?.stats.is_some_and(|stats| stats.region_count > 0))
     }
 
     pub(crate) async fn store(&self, id: StoreId) -> Result<metapb::Store, SchedulerError> {
-        let store = self.get_store(id).await?.store.map(metapb::Store::with_known_address);
-        store.ok_or_else(|| SchedulerError::Refused(format!("store {id} is unknown")))
+        let store = self.members.store(id).await?;
+        store.ok_or_else(|| refused(format!("store {id} is unknown")))
     }
 
     /// The address at which other stores reach a store.
@@ -225,20 +176,13 @@ impl SchedulerClient {
         }
     }
 
-    /// All stores but tombstones.
-    pub(crate) async fn stores(&self) -> Result<Vec<metapb::Store>, SchedulerError> {
-        let request = GetAllStoresRequest { exclude_tombstone_stores: true, ..Default::default() };
-        let response = self.send(request).await?;
-        Ok(response.stores.into_iter().map(metapb::Store::with_known_address).collect())
-    }
-
     /// Sends a store heartbeat.
     pub(crate) async fn heartbeat(
         &self,
         stats: StoreStats,
     ) -> Result<StoreHeartbeatResponse, SchedulerError> {
         let request = StoreHeartbeatRequest { stats: Some(stats), ..Default::default() };
-        self.send(request).await
+        self.members.call(request).await
     }
 
     /// Allocates ids for the new regions of a split of `region` at `keys`.
@@ -254,7 +198,7 @@ impl SchedulerClient {
             any_boundary,
             ..Default::default()
         };
-        let response = self.send(request).await?;
+        let response = self.members.call(request).await?;
         let peer_ids = response.ids.iter().flat_map(|split| &split.new_peer_ids);
         self.split_id_max.fetch_max(peer_ids.copied().max().unwrap_or(0), Ordering::Relaxed);
         Ok(response.ids)
@@ -266,7 +210,7 @@ impl SchedulerClient {
         regions: Vec<metapb::Region>,
     ) -> Result<(), SchedulerError> {
         let request = ReportBatchSplitRequest { regions, ..Default::default() };
-        self.send(request).await.map(drop)
+        self.members.call(request).await.map(drop)
     }
 
     /// Looks up the region that contains a key, and its leader.
@@ -275,7 +219,7 @@ impl SchedulerClient {
         region_key: Bytes,
     ) -> Result<GetRegionResponse, SchedulerError> {
         let request = GetRegionRequest { region_key, ..Default::default() };
-        self.send(request).await
+        self.members.call(request).await
     }
 
     /// A timestamp greater than all allocated before this call.
@@ -291,11 +235,10 @@ impl SchedulerClient {
                 .ok_or_else(|| Status::unavailable("the stream ended without a timestamp"))
         };
         // The first timestamps of a new leader are checked with this call, while clients wait.
-        let outcome = self.members.call_hedged(CALL_TIMEOUT, rpc).await;
-        let timestamp = self.count_failure(outcome)?.timestamp.unwrap_or_default();
-        compose_timestamp(&timestamp).ok_or_else(|| {
-            SchedulerError::Refused(format!("it returned an invalid timestamp: {timestamp:?}"))
-        })
+        let outcome = self.members.send(Retry::AtNewLeader(CALL_TIMEOUT), rpc).await;
+        let timestamp = outcome?.timestamp.unwrap_or_default();
+        compose_timestamp(&timestamp)
+            .ok_or_else(|| refused(format!("it returned an invalid timestamp: {timestamp:?}")))
     }
 
     /// Changes the state of garbage collection, and returns it.
@@ -303,55 +246,31 @@ impl SchedulerClient {
         &self,
         change: gc_request::Change,
     ) -> Result<GcResponse, SchedulerError> {
-        self.send(GcRequest { change: Some(change), ..Default::default() }).await
+        self.members.call(GcRequest { change: Some(change), ..Default::default() }).await
     }
 
     /// The state of garbage collection, and the last safe point that an operator has asked for.
     pub(crate) async fn gc_state(&self) -> Result<(GcResponse, u64), SchedulerError> {
         let request = GcRequest { header: self.header(), ..Default::default() };
-        let mut requested = None;
-        let slot = &mut requested;
-        let rpc = |channel| async move {
-            let response = GcRequest::send(Request::new(request), channel).await?;
+        let requested = AtomicU64::new(0);
+        let rpc = |channel| async {
+            let response = GcRequest::send(Request::new(request.clone()), channel).await?;
             let value = response.metadata().get(proto::REQUESTED_SAFE_POINT_KEY);
-            *slot = value.and_then(|value| value.to_str().ok()?.parse().ok());
+            let value = value.and_then(|value| value.to_str().ok()?.parse().ok());
+            requested.store(value.unwrap_or(0), Ordering::Relaxed);
             Ok(response)
         };
-        let response = self.call(rpc).await?;
-        Ok((response, requested.unwrap_or(0)))
+        let response = self.members.send(RETRY, rpc).await?;
+        Ok((response, requested.into_inner()))
     }
 
     /// Opens or closes a break in history.
     pub(crate) async fn report_break(&self, request: HistoryRequest) -> Result<(), SchedulerError> {
-        self.send(request).await.map(drop)
+        self.members.call(request).await.map(drop)
     }
 
     pub(crate) fn header(&self) -> Option<RequestHeader> {
         self.members.header()
-    }
-
-    async fn send<Q: SchedulerCall<Response: HasHeader>>(
-        &self,
-        request: Q,
-    ) -> Result<Q::Response, SchedulerError> {
-        self.call(rpc(request, self.header())).await
-    }
-
-    async fn call<R: HasHeader, F: Rpc<R>>(
-        &self,
-        rpc: impl FnOnce(Channel) -> F,
-    ) -> Result<R, SchedulerError> {
-        self.count_failure(self.members.call_leader(CALL_TIMEOUT, rpc).await)
-    }
-
-    fn count_failure<R>(&self, outcome: Result<R, CallError>) -> Result<R, SchedulerError> {
-        let outcome = outcome.map_err(scheduler_error);
-        if outcome.as_ref().is_err_and(SchedulerError::is_transient) {
-            self.failed_calls.fetch_add(1, Ordering::Relaxed);
-        } else {
-            self.failed_calls.store(0, Ordering::Relaxed);
-        }
-        outcome
     }
 }
 
@@ -372,12 +291,8 @@ impl Resolve for StoreResolver {
     }
 }
 
-/// Describes a scheduler of another cluster.
-fn foreign_cluster(ours: u64, theirs: u64) -> String {
-    format!(
-        "it serves cluster {theirs}, not {ours}: check its data directory and the setting \
-         `schedulers`; if its data are lost, run `flotilla scheduler recover`"
-    )
+fn refused(reason: impl Into<String>) -> SchedulerError {
+    SchedulerError::refused(ErrorType::Unknown, reason)
 }
 
 fn compose_timestamp(timestamp: &Timestamp) -> Option<TimeStamp> {
@@ -389,25 +304,6 @@ fn compose_timestamp(timestamp: &Timestamp) -> Option<TimeStamp> {
         return None;
     }
     Some(TimeStamp::compose(physical_ms, logical))
-}
-
-/// Only a refusal by the store's own cluster is final.
-fn scheduler_error(error: CallError) -> SchedulerError {
-    let unreachable = |endpoint, reason| SchedulerError::Unreachable { endpoint, reason };
-    match error {
-        CallError::Refused(error) => match error.r#type() {
-            ErrorType::DuplicatedEntry => SchedulerError::AddressTaken(error.message),
-            ErrorType::EntryNotFound => SchedulerError::NotRegistered(error.message),
-            ErrorType::StoreTombstone => SchedulerError::Removed(error.message),
-            _ => SchedulerError::Refused(error.message),
-        },
-        CallError::Unreachable(at, reason) => unreachable(at, reason),
-        CallError::Status(at, status) => {
-            unreachable(at, format!("{}: {}", status.code(), status.message()))
-        }
-        CallError::OtherCluster(at, theirs, ours) => unreachable(at, foreign_cluster(ours, theirs)),
-        CallError::NoMember(reason) => unreachable("any address".to_owned(), reason),
-    }
 }
 
 #[cfg(test)]
@@ -441,25 +337,12 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_store_registers_again() {
-        let error = proto::pdpb::Error {
-            r#type: ErrorType::EntryNotFound.into(),
-            message: "store 5 is not registered".to_owned(),
-            ..Default::default()
-        };
-        let error = scheduler_error(CallError::Refused(error));
-        assert!(matches!(error, SchedulerError::NotRegistered(_)));
-    }
-
-    #[test]
     fn an_empty_list_and_an_invalid_address_are_rejected() {
-        let refusal = |addresses: &[String]| {
-            let created = SchedulerClient::new(addresses, &Security::default());
-            created.err().expect("a refusal").to_string()
+        let reason = |addresses: &[String]| {
+            SchedulerClient::new(addresses, &Security::default()).err().unwrap().reason
         };
-        assert_eq!(refusal(&[]), "setting `schedulers`: at least one is needed");
-        let invalid = refusal(&["not valid".to_owned()]);
-        assert!(invalid.starts_with("setting `schedulers`: \"not valid\""), "{invalid}");
+        assert_eq!(reason(&[]), "must have at least one address");
+        assert!(reason(&["not valid".to_owned()]).contains("\"not valid\": "));
     }
 
     #[test]

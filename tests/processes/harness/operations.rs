@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use client::Client;
-use client::scheduler::HasHeader;
 use proto::flotillapb::add_operator_request::Wish as OperatorRequest;
 use proto::flotillapb::change_store_request::Change;
 use proto::flotillapb::operations_client::OperationsClient;
@@ -14,6 +13,7 @@ use proto::flotillapb::{
 };
 use proto::metapb::Region;
 use proto::pdpb::RequestHeader;
+use proto::scheduler_calls::HasHeader;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 

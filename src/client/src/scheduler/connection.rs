@@ -1,41 +1,20 @@
-//! One call to one member of the scheduler, and why it may fail.
+//! One call to one member of the scheduler.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use proto::flotillapb;
-use proto::internalpb;
-use proto::pdpb::{self, ResponseHeader};
+use proto::pdpb::ResponseHeader;
+use proto::scheduler_calls::HasHeader;
 use security::{Security, host_port};
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Response, Status, Streaming};
+use tonic::{Response, Status};
 
+use super::error::SchedulerError;
 use crate::clock::Clock;
 use crate::core::silence::Silence;
-use crate::link::{describe, endpoint, root_cause};
-
-/// Why a call to the scheduler failed. The first field of `Unreachable`, `Status` and
-/// `OtherCluster` is the member's address.
-#[derive(Debug, thiserror::Error)]
-pub enum CallError {
-    /// There is no connection, or no response in time.
-    #[error("{0}: {1}")]
-    Unreachable(String, String),
-    /// The call ended with a gRPC status.
-    #[error("{}: {}", .0, describe(.1))]
-    Status(String, Status),
-    /// The member serves another cluster. Holds its address, its cluster id and the expected one.
-    #[error("{0}: it serves cluster {1}, not {2}")]
-    OtherCluster(String, u64, u64),
-    /// The header of the response has an error.
-    #[error("{}", .0.message)]
-    Refused(pdpb::Error),
-    /// All members have failed, or none leads.
-    #[error("{0}")]
-    NoMember(String),
-}
+use crate::link::{endpoint, root_cause};
 
 /// A connection to one member, made at its first use and on the runtime of that caller.
 #[derive(Debug)]
@@ -103,8 +82,8 @@ impl Connection {
         cluster_id: u64,
         limit: Duration,
         rpc: impl FnOnce(Channel) -> F,
-    ) -> Result<R, CallError> {
-        let unreachable = |reason| CallError::Unreachable(self.address.clone(), reason);
+    ) -> Result<R, SchedulerError> {
+        let unreachable = |reason| SchedulerError::Unreachable(self.address.clone(), reason);
         let channel = self.channel().await.map_err(unreachable)?;
         let status = match timeout(limit, Box::pin(rpc(channel))).await {
             Ok(Ok(response)) => {
@@ -117,19 +96,19 @@ impl Connection {
         let cause = timeout(limit, self.security.diagnose(&self.address, &status)).await;
         Err(match cause {
             Ok(Some(cause)) => unreachable(cause),
-            _ => CallError::Status(self.address.clone(), status),
+            _ => SchedulerError::Status(self.address.clone(), status),
         })
     }
 
     /// Checks the cluster id before the error: a refusal by another cluster, such as a scheduler
     /// that was started with an empty directory, says nothing about the request.
-    fn check<R: HasHeader>(&self, ours: u64, response: R) -> Result<R, CallError> {
+    fn check<R: HasHeader>(&self, ours: u64, response: R) -> Result<R, SchedulerError> {
         match response.header() {
             Some(header) if ours != 0 && ![0, ours].contains(&header.cluster_id) => {
-                Err(CallError::OtherCluster(self.address.clone(), header.cluster_id, ours))
+                Err(SchedulerError::OtherCluster(self.address.clone(), header.cluster_id, ours))
             }
             Some(ResponseHeader { error: Some(error), .. }) => {
-                Err(CallError::Refused(error.clone()))
+                Err(SchedulerError::Refused(error.clone()))
             }
             _ => Ok(response),
         }
@@ -140,41 +119,3 @@ impl Connection {
 pub trait Rpc<R>: Future<Output = Result<Response<R>, Status>> {}
 
 impl<R, F: Future<Output = Result<Response<R>, Status>>> Rpc<R> for F {}
-
-/// A response of the scheduler.
-pub trait HasHeader {
-    /// The header, with the cluster id and possibly an error.
-    fn header(&self) -> Option<&ResponseHeader>;
-}
-
-/// The two halves of a stream that was just opened.
-impl<S, R> HasHeader for (S, Streaming<R>) {
-    fn header(&self) -> Option<&ResponseHeader> {
-        None
-    }
-}
-
-macro_rules! has_header {
-    ($package:ident: $($response:ident),+) => {
-        $(impl HasHeader for $package::$response {
-            fn header(&self) -> Option<&ResponseHeader> {
-                self.header.as_ref()
-            }
-        })+
-    };
-}
-
-has_header! {
-    pdpb: AllocIdResponse, AskBatchSplitResponse, GetAllStoresResponse, GetClusterInfoResponse,
-    GetGcSafePointResponse, GetMembersResponse, GetRegionResponse, GetStoreResponse, PutStoreResponse,
-    IsBootstrappedResponse, ReportBatchSplitResponse, ScanRegionsResponse, StoreHeartbeatResponse,
-    TsoResponse
-}
-has_header! {
-    flotillapb: AddOperatorResponse, BalanceResponse, CancelOperatorResponse, ChangeStoreResponse,
-    CheckDirectoryResponse, ConfigResponse, ExchangeCheckpointResponse, GcResponse,
-    HistoryResponse,
-    InitialRegionsResponse, ListOperatorsResponse, ListRegionsResponse, ListStoresResponse,
-    RecoverSchedulerResponse, RemoveMemberResponse
-}
-has_header! { internalpb: ClusterOpening, Machines, NodeOrders, UpgradeStatus }

@@ -12,7 +12,7 @@ use proto::pdpb::GetMembersResponse;
 use security::{Security, host_port};
 use tonic::transport::Endpoint;
 
-use super::{CallError, Connection, Scheduler, get_members};
+use super::{Connection, Scheduler, SchedulerError, get_members};
 
 /// A wrong guess means that the client runs on a member's machine, so the answer is quick.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
@@ -25,7 +25,7 @@ impl Scheduler {
         security: &'a Security,
         configure: fn(Endpoint) -> Endpoint,
         timeout: Duration,
-    ) -> BoxFuture<'a, Result<(Scheduler, GetMembersResponse), CallError>> {
+    ) -> BoxFuture<'a, Result<(Scheduler, GetMembersResponse), SchedulerError>> {
         Box::pin(async move {
             let direct = Scheduler::new(addresses, security, configure)?;
             let members = direct.members(timeout).await?;

@@ -1,51 +1,65 @@
 //! The client of the scheduler, for this library, for stores and for the command line. It learns
 //! the members, finds their leader, reconnects and checks the cluster id.
 //!
-//! The calls themselves are declared in [`proto::scheduler_calls`].
+//! The calls are declared in [`proto::scheduler_calls`]. [`Scheduler::call`] sends each of them,
+//! and fails with a [`SchedulerError`].
 //!
 //! A member that is not the leader forwards a request or answers `UNAVAILABLE`. An error in the
-//! header of a response is final. Callers choose how to retry:
-//!
-//! | call | attempts | used by |
-//! |---|---|---|
-//! | [`Scheduler::call_leader`] | one, at the last known leader | stores |
-//! | [`Scheduler::call_hedged`] | that one, and one at its successor | stores, for timestamps |
-//! | [`Scheduler::call_any`] | each member; again if a leader is then found | this library |
-//! | [`Scheduler::call_within`] | the current leader, until a budget is used | the command line |
-//!
-//! `timeout` is always that of one attempt at one member. An attempt ends earlier if its member is
-//! silent and another one leads.
+//! header of a response is final. Callers choose how to [`Retry`]. An attempt ends before its
+//! timeout if its member is silent and another one leads.
 
 mod connection;
 mod endpoints;
+mod error;
 mod forwarded_port;
 pub(crate) mod requests;
 mod search;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{GetMembersRequest, GetMembersResponse, RequestHeader};
+use proto::scheduler_calls::{HasHeader, SchedulerCall, rpc};
 use security::Security;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
 
-pub use self::connection::{CallError, Connection, HasHeader, Rpc};
+pub use self::connection::{Connection, Rpc};
 use self::endpoints::Endpoints;
+pub use self::error::SchedulerError;
 
 /// Timeout of this library's requests, and of the search for the leader.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between two attempts to find a member that returns timestamps.
 pub const TIMESTAMP_RETRY_PAUSE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE: Duration = Duration::from_millis(150);
+/// Timeout of one attempt of [`Retry::Within`]. The scheduler may have to sync a change.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Which attempts a call makes.
+#[derive(Clone, Copy, Debug)]
+pub enum Retry {
+    /// One at the last known leader, with this timeout. Stores repeat their calls by themselves.
+    Never(Duration),
+    /// That one, and another if a new leader has been found meanwhile. So a leader that hangs does
+    /// not cost the whole timeout.
+    AtNewLeader(Duration),
+    /// One at each member, each with this timeout. This is for the look-ups of this library.
+    AtEachMember(Duration),
+    /// At the current leader, until this time has passed. This is for the command line.
+    Within(Duration),
+}
 
 /// The members of one scheduler.
 #[derive(Debug)]
 pub struct Scheduler {
     header: RequestHeader,
+    retry: Retry,
+    failed_calls: AtomicU64,
     /// The TLS settings, which the connections to stores use too.
     pub(crate) security: Security,
     endpoints: Mutex<Endpoints>,
@@ -64,12 +78,14 @@ impl Scheduler {
         addresses: &[String],
         security: &Security,
         configure: fn(Endpoint) -> Endpoint,
-    ) -> Result<Scheduler, CallError> {
-        let none = || CallError::NoMember("no endpoint given".to_owned());
+    ) -> Result<Scheduler, SchedulerError> {
+        let none = || SchedulerError::NoMember("no endpoint given".to_owned());
         let first = Connection::new(addresses.first().ok_or_else(none)?, security, configure);
         let endpoints = Mutex::new(Endpoints::new(first, addresses));
         Ok(Scheduler {
             header: RequestHeader::default(),
+            retry: Retry::AtEachMember(REQUEST_TIMEOUT),
+            failed_calls: AtomicU64::new(0),
             security: security.clone(),
             endpoints,
             search: Default::default(),
@@ -81,6 +97,16 @@ impl Scheduler {
     /// Sets the header of requests. From now on a member of another cluster counts as failed.
     pub fn identified(self, cluster_id: u64, sender_id: u64) -> Scheduler {
         Scheduler { header: RequestHeader { cluster_id, sender_id }, ..self }
+    }
+
+    /// Sets how [`Scheduler::call`] retries. By default it tries each member.
+    pub fn with_retry(self, retry: Retry) -> Scheduler {
+        Scheduler { retry, ..self }
+    }
+
+    /// The number of consecutive calls that got no answer.
+    pub fn failed_calls(&self) -> u64 {
+        self.failed_calls.load(Ordering::Relaxed)
     }
 
     /// The cluster's id; 0 before [`Scheduler::identified`].
@@ -104,8 +130,8 @@ impl Scheduler {
     }
 
     /// Learns the members and their leader from the first member that responds.
-    pub async fn members(&self, timeout: Duration) -> Result<GetMembersResponse, CallError> {
-        let is_final = |error: &CallError| matches!(error, CallError::Refused(_));
+    pub async fn members(&self, timeout: Duration) -> Result<GetMembersResponse, SchedulerError> {
+        let is_final = |error: &SchedulerError| !error.is_transient();
         security::await_any_name(&self.addresses()).await;
         let (_, members) = self.try_each(timeout, is_final, &get_members).await?;
         self.endpoints.lock().learn(&members);
@@ -126,37 +152,69 @@ impl Scheduler {
         self.endpoints.lock().report_failure(connection);
     }
 
-    /// Makes one attempt at [`Scheduler::leader`].
+    /// Sends a request, whose header is set here.
+    pub async fn call<Q: SchedulerCall>(&self, request: Q) -> Result<Q::Response, SchedulerError> {
+        self.call_with(self.retry, request).await
+    }
+
+    /// Like [`Scheduler::call`], with other attempts.
+    pub async fn call_with<Q: SchedulerCall>(
+        &self,
+        retry: Retry,
+        request: Q,
+    ) -> Result<Q::Response, SchedulerError> {
+        self.send(retry, rpc(request, self.header())).await
+    }
+
+    /// Makes any call of a generated client, such as one with metadata.
+    pub async fn send<R: HasHeader, F: Rpc<R>>(
+        &self,
+        retry: Retry,
+        rpc: impl Fn(Channel) -> F,
+    ) -> Result<R, SchedulerError> {
+        let outcome = match retry {
+            Retry::Never(timeout) => self.call_leader(timeout, &rpc).await,
+            Retry::AtNewLeader(timeout) => self.call_hedged(timeout, &rpc).await,
+            Retry::AtEachMember(timeout) => self.call_any(timeout, &rpc).await,
+            Retry::Within(budget) => self.call_within(budget, CHANGE_TIMEOUT, &rpc).await,
+        };
+        if outcome.as_ref().is_err_and(SchedulerError::is_transient) {
+            self.failed_calls.fetch_add(1, Ordering::Relaxed);
+        } else {
+            self.failed_calls.store(0, Ordering::Relaxed);
+        }
+        outcome
+    }
+
+    /// Makes one attempt at [`Scheduler::leader`], which [`Scheduler::failed_calls`] ignores.
     pub async fn call_leader<R: HasHeader, F: Rpc<R>>(
         &self,
         timeout: Duration,
         rpc: impl FnOnce(Channel) -> F,
-    ) -> Result<R, CallError> {
+    ) -> Result<R, SchedulerError> {
         let leader = self.leader().await;
         self.attempt(&leader, timeout, rpc).await
     }
 
-    /// Like [`Scheduler::call_leader`], but calls again if another member has become the leader
-    /// meanwhile. So a leader that hangs does not cost the whole timeout.
-    pub async fn call_hedged<R: HasHeader, F: Rpc<R>>(
+    async fn call_hedged<R: HasHeader, F: Rpc<R>>(
         &self,
         timeout: Duration,
-        rpc: impl Fn(Channel) -> F,
-    ) -> Result<R, CallError> {
+        rpc: &impl Fn(Channel) -> F,
+    ) -> Result<R, SchedulerError> {
         let asked = self.leader().await;
-        match self.attempt(&asked, timeout, &rpc).await {
-            Err(_) if self.has_left(&asked) => self.call_leader(timeout, &rpc).await,
+        match self.attempt(&asked, timeout, rpc).await {
+            Err(_) if self.has_left(&asked) => self.call_leader(timeout, rpc).await,
             outcome => outcome,
         }
     }
 
     /// Tries all members, beginning with the one that responded last, and once more if a leader is
     /// then found: it may be a new member.
-    pub async fn call_any<R: HasHeader, F: Rpc<R>>(
+    async fn call_any<R: HasHeader, F: Rpc<R>>(
         &self,
         timeout: Duration,
-        rpc: impl Fn(Channel) -> F,
-    ) -> Result<R, CallError> {
+        rpc: &impl Fn(Channel) -> F,
+    ) -> Result<R, SchedulerError> {
         let (_, response) = self.first_response(timeout, rpc).await?;
         Ok(response)
     }
@@ -166,43 +224,40 @@ impl Scheduler {
     async fn first_response<R: HasHeader, F: Rpc<R>>(
         &self,
         timeout: Duration,
-        rpc: impl Fn(Channel) -> F,
-    ) -> Result<(Arc<Connection>, R), CallError> {
-        let is_final = |error: &CallError| match error {
-            CallError::Refused(_) => true,
-            error => {
-                has_code(error, &[Code::InvalidArgument, Code::NotFound, Code::PermissionDenied])
-            }
+        rpc: &impl Fn(Channel) -> F,
+    ) -> Result<(Arc<Connection>, R), SchedulerError> {
+        let is_final = |error: &SchedulerError| {
+            !error.is_transient()
+                || error.has_code(&[Code::InvalidArgument, Code::NotFound, Code::PermissionDenied])
         };
-        let failures = match self.try_each(timeout, is_final, &rpc).await {
-            Err(failures @ CallError::NoMember(_)) => failures,
+        let failures = match self.try_each(timeout, is_final, rpc).await {
+            Err(failures @ SchedulerError::NoMember(_)) => failures,
             outcome => return outcome,
         };
         if !self.find_leader().await {
             return Err(failures);
         }
-        self.try_each(timeout, is_final, &rpc).await
+        self.try_each(timeout, is_final, rpc).await
     }
 
     /// Asks who leads and calls that member. While there is none or it does not respond, this is
     /// repeated until `budget` has passed.
-    pub async fn call_within<R: HasHeader, F: Rpc<R>>(
+    async fn call_within<R: HasHeader, F: Rpc<R>>(
         &self,
         budget: Duration,
         timeout: Duration,
-        rpc: impl Fn(Channel) -> F,
-    ) -> Result<R, CallError> {
-        let is_final = |error: &CallError| {
-            matches!(error, CallError::Refused(_))
-                || has_code(error, &[Code::Unimplemented, Code::PermissionDenied])
+        rpc: &impl Fn(Channel) -> F,
+    ) -> Result<R, SchedulerError> {
+        let is_final = |error: &SchedulerError| {
+            !error.is_transient() || error.has_code(&[Code::Unimplemented, Code::PermissionDenied])
         };
         let started = Instant::now();
         loop {
             let attempt = async {
                 let members = self.members(timeout).await?;
                 let leader = self.endpoints.lock().switch_to_leader(&members);
-                let none = || CallError::NoMember("the schedulers have no leader".to_owned());
-                self.attempt(&leader.ok_or_else(none)?, timeout, &rpc).await
+                let none = || SchedulerError::NoMember("the schedulers have no leader".to_owned());
+                self.attempt(&leader.ok_or_else(none)?, timeout, rpc).await
             };
             match attempt.await {
                 Err(error) if !is_final(&error) && started.elapsed() + RETRY_PAUSE < budget => {}
@@ -216,9 +271,9 @@ impl Scheduler {
     async fn try_each<R: HasHeader, F: Rpc<R>>(
         &self,
         timeout: Duration,
-        is_final: fn(&CallError) -> bool,
+        is_final: fn(&SchedulerError) -> bool,
         rpc: &impl Fn(Channel) -> F,
-    ) -> Result<(Arc<Connection>, R), CallError> {
+    ) -> Result<(Arc<Connection>, R), SchedulerError> {
         let mut failures = Vec::new();
         let mut tried = Vec::new();
         // The order changes when a leader is found meanwhile.
@@ -235,7 +290,7 @@ impl Scheduler {
                 }
             }
         }
-        Err(CallError::NoMember(failures.join("; ")))
+        Err(SchedulerError::NoMember(failures.join("; ")))
     }
 
     async fn attempt<R: HasHeader, F: Rpc<R>>(
@@ -243,16 +298,16 @@ impl Scheduler {
         member: &Arc<Connection>,
         timeout: Duration,
         rpc: impl FnOnce(Channel) -> F,
-    ) -> Result<R, CallError> {
+    ) -> Result<R, SchedulerError> {
         let outcome = tokio::select! {
             biased;
             outcome = member.call(self.cluster_id(), timeout, rpc) => outcome,
             () = self.until_replaced(member) => {
                 let reason = "no answer, and another member leads".to_owned();
-                Err(CallError::Unreachable(member.address.clone(), reason))
+                Err(SchedulerError::Unreachable(member.address.clone(), reason))
             }
         };
-        if !matches!(outcome, Ok(_) | Err(CallError::Refused(_))) {
+        if !matches!(outcome, Ok(_) | Err(SchedulerError::Refused(_))) {
             self.report_failure(member);
         }
         outcome
@@ -262,10 +317,6 @@ impl Scheduler {
 /// The call that asks a member for all members and their leader.
 pub async fn get_members(channel: Channel) -> Result<Response<GetMembersResponse>, Status> {
     PdClient::new(channel).get_members(GetMembersRequest::default()).await
-}
-
-fn has_code(error: &CallError, codes: &[Code]) -> bool {
-    matches!(error, CallError::Status(_, status) if codes.contains(&status.code()))
 }
 
 #[cfg(test)]

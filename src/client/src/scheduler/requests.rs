@@ -1,5 +1,5 @@
-//! What this library asks of the scheduler. Retries beyond those of [`Scheduler::call_any`] are up
-//! to the caller and its time budget.
+//! The look-ups of regions, stores, ids and members. Retries beyond those of [`Scheduler::call`]
+//! are up to the caller and its time budget.
 //!
 //! The requests that every call may need return boxed futures. An `async fn` would be compiled
 //! again in each crate that makes a call.
@@ -16,20 +16,20 @@ use proto::ids::{RegionId, StoreId};
 use proto::metapb::{Region, Store};
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{
-    AllocIdRequest, GetAllStoresRequest, GetClusterInfoRequest, GetMembersResponse,
+    AllocIdRequest, ErrorType, GetAllStoresRequest, GetClusterInfoRequest, GetMembersResponse,
     GetRegionByIdRequest, GetRegionRequest, GetStoreRequest, ScanRegionsRequest, TsoRequest,
     TsoResponse,
 };
-use proto::scheduler_calls::{SchedulerCall, rpc};
+use proto::scheduler_calls::SchedulerCall;
 use security::Security;
 use tonic::transport::Channel;
 use tonic::{Request, Streaming};
 
-use super::{CallError, Connection, HasHeader, REQUEST_TIMEOUT, Rpc, Scheduler, get_members};
+use super::{Connection, REQUEST_TIMEOUT, Scheduler, SchedulerError, get_members};
 use crate::core::{LookupRange, RouteKey};
 use crate::driver::RegionAndLeader;
 use crate::error::Error;
-use crate::link::{RESPONSE_BYTES_MAX, describe};
+use crate::link::RESPONSE_BYTES_MAX;
 
 /// Interval of asking for new members. It is shorter than the time for which the scheduler keeps
 /// its members after one has joined.
@@ -55,12 +55,8 @@ impl Scheduler {
         endpoints: &[String],
         security: &Security,
     ) -> Result<Scheduler, Error> {
-        let failed = |error| match error {
-            CallError::Refused(error) => Error::Refused(error.message),
-            error => Error::Unreachable(error.to_string()),
-        };
         let reached = Scheduler::reach(endpoints, security, |endpoint| endpoint, REQUEST_TIMEOUT);
-        let (scheduler, members) = reached.await.map_err(failed)?;
+        let (scheduler, members) = reached.await?;
         match members.header {
             Some(header) => Ok(scheduler.identified(header.cluster_id, 0)),
             None => Err(Error::Malformed("GetMembers without a header".to_owned())),
@@ -71,7 +67,7 @@ impl Scheduler {
     pub(crate) fn region<'a>(
         &'a self,
         route_key: &'a RouteKey,
-    ) -> BoxFuture<'a, Result<Option<RegionAndLeader>, String>> {
+    ) -> BoxFuture<'a, Result<Option<RegionAndLeader>, SchedulerError>> {
         Box::pin(async move {
             match route_key {
                 RouteKey::At(key) => self.region_at(key.clone(), false).await,
@@ -93,16 +89,18 @@ impl Scheduler {
         &self,
         key: Bytes,
         previous: bool,
-    ) -> Result<Option<RegionAndLeader>, String> {
+    ) -> Result<Option<RegionAndLeader>, SchedulerError> {
         let request =
             GetRegionRequest { header: self.header(), region_key: key, ..Default::default() };
         let response = if previous {
             // Two methods take this request, so the table has only the first.
             let request = &request;
-            self.call(|channel| async move { pd(channel).get_prev_region(request.clone()).await })
-                .await?
+            self.send(self.retry, |channel| async move {
+                pd(channel).get_prev_region(request.clone()).await
+            })
+            .await?
         } else {
-            self.send(request).await?
+            self.call(request).await?
         };
         Ok(response.region.map(|region| (region, response.leader)))
     }
@@ -111,9 +109,9 @@ impl Scheduler {
     pub(crate) async fn region_by_id(
         &self,
         id: RegionId,
-    ) -> Result<Option<RegionAndLeader>, String> {
+    ) -> Result<Option<RegionAndLeader>, SchedulerError> {
         let request = GetRegionByIdRequest { region_id: id.get(), ..Default::default() };
-        let response = self.send(request).await?;
+        let response = self.call(request).await?;
         Ok(response.region.map(|region| (region, response.leader)))
     }
 
@@ -122,7 +120,7 @@ impl Scheduler {
         &self,
         id: RegionId,
         version: u64,
-    ) -> Result<Option<Region>, String> {
+    ) -> Result<Option<Region>, SchedulerError> {
         let header = self.header();
         let rpc = |channel| {
             let message = GetRegionByIdRequest { header, region_id: id.get(), need_buckets: false };
@@ -130,42 +128,42 @@ impl Scheduler {
             request.metadata_mut().insert(REGION_VERSION_KEY, version.into());
             GetRegionByIdRequest::send(request, channel)
         };
-        Ok(self.call(rpc).await?.region)
+        Ok(self.send(self.retry, rpc).await?.region)
     }
 
     /// Allocates an id that is unique in the cluster.
-    pub(crate) fn alloc_id(&self) -> BoxFuture<'_, Result<u64, String>> {
+    pub fn alloc_id(&self) -> BoxFuture<'_, Result<u64, SchedulerError>> {
         Box::pin(async move {
-            match self.send(AllocIdRequest::default()).await?.id {
-                0 => Err("the scheduler returned id 0".to_owned()),
+            match self.call(AllocIdRequest::default()).await?.id {
+                0 => Err(SchedulerError::refused(ErrorType::Unknown, "it allocated the id 0")),
                 id => Ok(id),
             }
         })
     }
 
     /// Opens a stream for timestamps.
-    pub(crate) async fn timestamps(&self) -> Result<TimestampStream, CallError> {
+    pub(crate) async fn timestamps(&self) -> Result<TimestampStream, SchedulerError> {
         let rpc = |channel| async move {
             let (requests, sent) = mpsc::unbounded();
             Ok(pd(channel).tso(sent).await?.map(|responses| (requests, responses)))
         };
-        let (member, (requests, responses)) = self.first_response(REQUEST_TIMEOUT, rpc).await?;
+        let (member, (requests, responses)) = self.first_response(REQUEST_TIMEOUT, &rpc).await?;
         Ok(TimestampStream { member, requests, responses })
     }
 
     /// The description of a store.
-    pub(crate) async fn store(&self, id: StoreId) -> Result<Option<Store>, String> {
+    pub async fn store(&self, id: StoreId) -> Result<Option<Store>, SchedulerError> {
         let request = GetStoreRequest { store_id: id.get(), ..Default::default() };
-        let response = self.send(request).await?;
+        let response = self.call(request).await?;
         Ok(response.store.map(Store::with_known_address))
     }
 
     /// All stores that have not been removed.
-    pub(crate) fn stores(&self) -> BoxFuture<'_, Result<Vec<Store>, String>> {
+    pub fn stores(&self) -> BoxFuture<'_, Result<Vec<Store>, SchedulerError>> {
         Box::pin(async move {
             let request =
                 GetAllStoresRequest { exclude_tombstone_stores: true, ..Default::default() };
-            let response = self.send(request).await?;
+            let response = self.call(request).await?;
             Ok(response.stores.into_iter().map(Store::with_known_address).collect())
         })
     }
@@ -175,7 +173,7 @@ impl Scheduler {
         &'a self,
         wanted: &'a LookupRange,
         limit: u32,
-    ) -> BoxFuture<'a, Result<Vec<RegionAndLeader>, String>> {
+    ) -> BoxFuture<'a, Result<Vec<RegionAndLeader>, SchedulerError>> {
         Box::pin(async move {
             let request = ScanRegionsRequest {
                 start_key: wanted.from.clone(),
@@ -183,13 +181,13 @@ impl Scheduler {
                 end_key: wanted.to.clone(),
                 ..Default::default()
             };
-            let found = self.send(request).await?.regions.into_iter();
+            let found = self.call(request).await?.regions.into_iter();
             Ok(found.filter_map(|one| Some((one.region?, one.leader))).collect())
         })
     }
 
     /// All regions with their leaders, in key order.
-    pub(crate) async fn all_regions(&self) -> Result<Vec<RegionAndLeader>, String> {
+    pub(crate) async fn all_regions(&self) -> Result<Vec<RegionAndLeader>, SchedulerError> {
         let mut all: Vec<RegionAndLeader> = Vec::new();
         let mut wanted = LookupRange { from: Bytes::new(), to: Bytes::new() };
         loop {
@@ -205,8 +203,8 @@ impl Scheduler {
     }
 
     /// The members and their leader.
-    pub(crate) async fn member_list(&self) -> Result<GetMembersResponse, String> {
-        self.call(get_members).await
+    pub(crate) async fn member_list(&self) -> Result<GetMembersResponse, SchedulerError> {
+        self.send(self.retry, get_members).await
     }
 
     /// Learns new members until the client is dropped. A client may need no scheduler for so long
@@ -222,24 +220,6 @@ impl Scheduler {
                 scheduler.prefer_leader(&members).await;
             }
         }
-    }
-
-    async fn send<Q: SchedulerCall<Response: HasHeader>>(
-        &self,
-        request: Q,
-    ) -> Result<Q::Response, String> {
-        self.call(rpc(request, self.header())).await
-    }
-
-    async fn call<R: HasHeader, F: Rpc<R>>(&self, rpc: impl Fn(Channel) -> F) -> Result<R, String> {
-        self.call_any(REQUEST_TIMEOUT, rpc).await.map_err(|error| match error {
-            CallError::Refused(error) if error.message.is_empty() => {
-                format!("{:?}", error.r#type())
-            }
-            CallError::Refused(error) => error.message,
-            CallError::Status(_, status) => describe(&status),
-            error => format!("scheduler: {error}"),
-        })
     }
 }
 

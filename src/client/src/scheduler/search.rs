@@ -14,7 +14,7 @@ use security::host_port;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{CallError, Connection, REQUEST_TIMEOUT, Scheduler, get_members};
+use super::{Connection, REQUEST_TIMEOUT, Scheduler, SchedulerError, get_members};
 
 /// While one member is silent, the others are asked at this interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const UNREACHED_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A member, and what it has said about the members.
-type Answer = (Arc<Connection>, Result<GetMembersResponse, CallError>);
+type Answer = (Arc<Connection>, Result<GetMembersResponse, SchedulerError>);
 
 /// The best member that a search has reached.
 enum Found {

@@ -182,7 +182,8 @@ async fn after_a_failure_one_search_finds_a_leader_that_was_not_configured() {
     let members = Members::start(3).await;
     members.set_leader(2);
     let scheduler = lazy(&[members.address(0)], CLUSTER);
-    scheduler.call_leader(TIMEOUT, alloc_id).await.expect_err("there is one attempt");
+    let error = scheduler.call_leader(TIMEOUT, alloc_id).await.expect_err("there is one attempt");
+    assert!(error.has_code(&[Code::Unavailable]), "{error}");
     assert!(scheduler.leader().now_or_never().is_none(), "this search is cancelled");
     let ids = join_all((0..20).map(|_| scheduler.call_leader(TIMEOUT, alloc_id))).await;
     assert!(ids.iter().all(Result::is_ok), "{ids:?}");
@@ -196,7 +197,7 @@ async fn a_hedged_call_does_not_wait_for_a_leader_that_hangs() {
     let (_never_accepting, hanging) = listen().await;
     let scheduler = lazy(&[hanging.clone(), members.address(1)], CLUSTER);
     scheduler.endpoints.lock().switch_to(&hanging);
-    assert_eq!(scheduler.call_hedged(TIMEOUT, alloc_id).await.unwrap().id, 1);
+    assert_eq!(scheduler.call_hedged(TIMEOUT, &alloc_id).await.unwrap().id, 1);
 }
 
 #[tokio::test]
@@ -282,9 +283,12 @@ async fn nothing_is_taken_from_another_cluster() {
     let members = Members::start(3).await;
     let scheduler = lazy(&[members.address(0)], CLUSTER + 1);
     let error = scheduler.call_leader(TIMEOUT, alloc_id).await.unwrap_err();
-    assert!(matches!(error, CallError::OtherCluster(_, CLUSTER, _)), "{error}");
-    scheduler.call_any(TIMEOUT, alloc_id).await.unwrap_err();
-    scheduler.members(TIMEOUT).await.unwrap_err();
+    assert!(matches!(error, SchedulerError::OtherCluster(_, CLUSTER, _)), "{error}");
+    let of_call = scheduler.call_any(TIMEOUT, &alloc_id).await.unwrap_err();
+    for of_all in [of_call, scheduler.members(TIMEOUT).await.unwrap_err()] {
+        assert!(matches!(of_all, SchedulerError::NoMember(_)), "{of_all}");
+        assert_eq!(of_all.to_string(), error.to_string());
+    }
     assert_eq!(scheduler.addresses(), [members.address(0)]);
 }
 
@@ -296,13 +300,14 @@ async fn a_call_with_a_budget_follows_the_leader_and_ends_at_a_denial() {
         members.set_leader(2);
         alloc_id(channel)
     };
-    assert_eq!(scheduler.call_within(TIMEOUT, TIMEOUT, deposing).await.unwrap().id, 1);
+    assert_eq!(scheduler.call_within(TIMEOUT, TIMEOUT, &deposing).await.unwrap().id, 1);
     let attempts = Mutex::new(0);
     let denied = |_| {
         *attempts.lock() += 1;
         ready(Err::<Response<AllocIdResponse>, _>(Status::permission_denied("")))
     };
-    scheduler.call_within(TIMEOUT, TIMEOUT, denied).await.unwrap_err();
+    let error = scheduler.call_within(TIMEOUT, TIMEOUT, &denied).await.unwrap_err();
+    assert!(error.has_code(&[Code::PermissionDenied]), "{error}");
     assert_eq!(*attempts.lock(), 1);
 }
 

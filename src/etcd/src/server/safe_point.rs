@@ -3,10 +3,8 @@
 //! A node lists all gateways as members, and that client then asks them in turn. It ends all its
 //! transactions if it cannot read the safe point, so a restricted client may read it too.
 
-use client::scheduler::REQUEST_TIMEOUT;
 use proto::SAFE_POINT_KEY;
 use proto::pdpb::GetGcSafePointRequest;
-use proto::scheduler_calls::rpc;
 use tonic::{Response, Status};
 
 use super::service::Service;
@@ -18,9 +16,7 @@ pub(super) fn is_read_by(request: &RangeRequest) -> bool {
 
 impl Service {
     pub(super) async fn read_safe_point(&self) -> Result<Response<RangeResponse>, Status> {
-        let scheduler = self.client.scheduler();
-        let call = rpc(GetGcSafePointRequest::default(), scheduler.header());
-        let answer = scheduler.call_any(REQUEST_TIMEOUT, call).await;
+        let answer = self.client.scheduler().call(GetGcSafePointRequest::default()).await;
         let safe_point = answer.map_err(|error| Status::unavailable(error.to_string()))?.safe_point;
         let pair = KeyValue {
             key: SAFE_POINT_KEY.into(),

@@ -40,7 +40,7 @@ use std::sync::{Arc, LazyLock};
 use admission::Schema;
 use futures::FutureExt;
 use futures::future::{BoxFuture, maybe_done};
-use server::{NodePort, Ready, RunError, SchedulerError};
+use server::{NodePort, Ready};
 use slog::{Logger, info, o, warn};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -163,9 +163,7 @@ async fn run_store(
         Box::new(move |ready: &Ready| node.store.send_modify(|store| *store = Some(ready.clone())));
     match server::run_store_in_node(config, port, replicas, on_ready, stop, log).await {
         // A node that was removed must not be restarted by a supervisor.
-        Err(error @ RunError::Scheduler(SchedulerError::Removed(_))) => {
-            Err(Error::Invalid(error.to_string()))
-        }
+        Err(error) if error.is_removed() => Err(Error::Invalid(error.to_string())),
         outcome => outcome.map_err(crate::store::error_of),
     }
 }

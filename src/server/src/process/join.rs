@@ -27,6 +27,7 @@ use proto::flotillapb::StoreIdent;
 use proto::flotillapb::check_directory_response::Verdict;
 use proto::ids::StoreId;
 use proto::metapb;
+use proto::pdpb::ErrorType;
 use raftstore::keys::Key;
 use raftstore::store::IdentError;
 use raftstore::worker::Router;
@@ -146,12 +147,12 @@ async fn create_store(
 /// cases: if stores 1 to N have preferred ids, the scheduler then allocates none of these to
 /// another store.
 async fn new_id(scheduler: &SchedulerClient, config: &Config) -> Result<StoreId, SchedulerError> {
-    let allocated = StoreId::new(scheduler.alloc_id().await?);
+    let allocated = StoreId::new(scheduler.members.alloc_id().await?);
     let Some(preferred) = config.preferred_id else { return Ok(allocated) };
     let preferred = StoreId::new(preferred.get());
     match scheduler.store(preferred).await {
         Ok(_) => Ok(allocated),
-        Err(SchedulerError::NotRegistered(_)) => Ok(preferred),
+        Err(error) if error.refusal() == Some(ErrorType::EntryNotFound) => Ok(preferred),
         Err(error) => Err(error),
     }
 }
@@ -199,13 +200,15 @@ async fn check_directory(
                 Ok(Verdict::Start) => return accept_restored_peers(engine, scheduler, id).await,
                 Ok(Verdict::Wait) => checked.reason,
                 Ok(Verdict::End) if is_removed(scheduler, id).await => {
-                    return Err(SchedulerError::Removed(checked.reason).into());
+                    return Err(
+                        SchedulerError::refused(ErrorType::StoreTombstone, checked.reason).into()
+                    );
                 }
-                Ok(Verdict::End) => return Err(SchedulerError::OlderCopy(checked.reason).into()),
+                Ok(Verdict::End) => return Err(RunError::OlderCopy(checked.reason)),
                 Err(_) => {
                     let reason =
                         format!("this data directory is an older copy of the one of store {id}");
-                    return Err(SchedulerError::OlderCopy(reason).into());
+                    return Err(RunError::OlderCopy(reason));
                 }
             },
             // The scheduler is down. But a store that was once told to wait keeps waiting.
@@ -225,7 +228,7 @@ async fn check_directory(
 async fn is_removed(scheduler: &SchedulerClient, id: StoreId) -> bool {
     match scheduler.store(id).await {
         Ok(store) => store.state() == metapb::StoreState::Tombstone,
-        Err(error) => matches!(error, SchedulerError::Removed(_)),
+        Err(error) => error.refusal() == Some(ErrorType::StoreTombstone),
     }
 }
 
@@ -310,12 +313,14 @@ async fn register(
     let mut attempts = 0_u32;
     loop {
         match retry(log, || scheduler.put_store(store.clone())).await {
-            Err(RunError::Scheduler(SchedulerError::AddressTaken(reason))) => {
+            Err(RunError::Scheduler(reason))
+                if reason.refusal() == Some(ErrorType::DuplicatedEntry) =>
+            {
                 if attempts.is_multiple_of(ATTEMPTS_PER_LOG_LINE) {
                     slog::warn!(log, "waiting for the address: another store is registered \
                         under it. A node replaces that by itself. Otherwise, if its data are lost, \
                         run: flotilla store replace <other> --with <this>";
-                        "address" => &store.address, "this" => store.id, "reason" => reason);
+                        "address" => &store.address, "this" => store.id, "reason" => %reason);
                 }
                 attempts = attempts.wrapping_add(1);
                 tokio::time::sleep(RETRY_PAUSE).await;

@@ -108,7 +108,14 @@ pub enum RunError {
     /// The data or the cluster does not match this store.
     #[error("{0}")]
     Refused(String),
-    /// The scheduler rejected this store, or the setting `schedulers` is invalid.
+    /// The data directory is an older copy, which must not take part.
+    #[error(
+        "{0}. Its data were kept. Start the server with its latest directory; or move this one \
+         away, and start it with an empty one, so that it joins as a new store. A node needs \
+         --join and the address of a running node for that"
+    )]
+    OlderCopy(String),
+    /// The scheduler rejected this store.
     #[error(transparent)]
     Scheduler(#[from] SchedulerError),
     #[error("cannot listen on {addr}: {error}")]
@@ -119,6 +126,14 @@ pub enum RunError {
     /// The store stopped because of an internal failure.
     #[error("the store has stopped: {0}")]
     Stopped(String),
+}
+
+impl RunError {
+    /// Whether the store is no member of its cluster any more.
+    pub fn is_removed(&self) -> bool {
+        let RunError::Scheduler(error) = self else { return false };
+        error.refusal() == Some(proto::pdpb::ErrorType::StoreTombstone)
+    }
 }
 
 fn no_thread(error: std::io::Error) -> RunError {

@@ -18,7 +18,7 @@ use raftstore::{NewRegion, StoreMsg};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::scheduler_client::{SchedulerClient, SchedulerError};
+use crate::scheduler_client::SchedulerClient;
 
 /// Maximum number of queued requests.
 const QUEUED_MAX: usize = 4096;
@@ -158,7 +158,7 @@ async fn get_region(
     let RegionQuery { region, peer: _ } = request;
     match scheduler.region_by_key(region.start_key.clone()).await {
         Ok(found) => Some(StoreMsg::RegionFound { asked: region.id.into(), holder: found.region? }),
-        Err(error @ SchedulerError::Unreachable { .. }) => {
+        Err(error) if error.is_transient() => {
             slog::debug!(log, "cannot look up which region holds a key"; "reason" => %error);
             None
         }

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use proto::flotillapb::RecoveryPlan;
 use proto::flotillapb::deadlock_server::DeadlockServer;
 use proto::metapb;
+use proto::pdpb::ErrorType;
 use raftstore::snapshot::{ReceiveLimits, SnapshotFiles};
 use raftstore::worker::{Clock, Router, StoreParts, Worker, WorkerOptions};
 use raftstore::{Store, StoreMsg};
@@ -49,7 +50,7 @@ use crate::kv::txn::deadlock_detection::{
 use crate::kv::txn::scheduler_timestamps::SchedulerOracle;
 use crate::local_replicas::LocalReplicas;
 use crate::readiness::empty_start;
-use crate::scheduler_client::{SchedulerClient, SchedulerError};
+use crate::scheduler_client::SchedulerClient;
 
 /// Runs the store in `config.data_dir` until `shutdown` resolves or the store fails.
 pub async fn run_store(
@@ -418,11 +419,13 @@ impl Node {
                 return error;
             }
             self.report_ready(on_ready).await;
-            match heartbeats(&self.stats, &self.scheduler, period, &self.log).await {
-                SchedulerError::AddressTaken(reason) | SchedulerError::NotRegistered(reason) => {
-                    slog::warn!(self.log, "registering again"; "reason" => reason);
+            let refusal = heartbeats(&self.stats, &self.scheduler, period, &self.log).await;
+            match refusal.refusal() {
+                // Another store has this address, or a restored scheduler does not know this one.
+                Some(ErrorType::DuplicatedEntry | ErrorType::EntryNotFound) => {
+                    slog::warn!(self.log, "registering again"; "reason" => %refusal);
                 }
-                refusal => return refusal.into(),
+                _ => return refusal.into(),
             }
         }
     }

@@ -48,7 +48,7 @@ impl StoreAddresses {
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             interval.tick().await;
-            let Ok(stores) = scheduler.stores().await else { continue };
+            let Ok(stores) = scheduler.members.stores().await else { continue };
             let addresses = addresses_of(stores);
             self.transport.learn_addresses(addresses.clone());
             if addresses == written {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use metrics::Distribution;
 use proto::metapb::{Impairment, NodeState};
-use proto::pdpb::{DiskConditions, StoreActivity, StoreStats, TimeInterval, Timings};
+use proto::pdpb::{DiskConditions, ErrorType, StoreActivity, StoreStats, TimeInterval, Timings};
 use raftstore::worker::Router;
 use raftstore::{RegionFilter, RegionStatus};
 use tokio::time::Instant;
@@ -95,7 +95,7 @@ pub(super) async fn heartbeats(
             Ok(response) if response.state() == NodeState::Removed => {
                 let reason = "this store was removed from the cluster permanently; to join again, \
                     it needs an empty data directory";
-                return SchedulerError::Removed(reason.to_owned());
+                return SchedulerError::refused(ErrorType::StoreTombstone, reason);
             }
             Ok(_) => {
                 last_sent = now;

@@ -16,11 +16,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use admission::{Readiness, until_first_success};
-use client::scheduler::CallError;
+use client::scheduler::{Retry, SchedulerError};
 use client::{Client, Settings};
 use proto::flotillapb::{ListRegionsRequest, ListStoresRequest, RegionView, StoreLife};
-use proto::pdpb::RequestHeader;
-use proto::scheduler_calls::rpc;
 
 use self::copies::Survey;
 use crate::diagnostics::{DiagnosticsService, Start};
@@ -31,7 +29,7 @@ const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The regions that one call lists.
 const PAGE_REGIONS: u32 = 4096;
 /// Time for the scheduler to list regions or stores.
-const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+const LIST: Retry = Retry::Never(Duration::from_secs(5));
 
 pub(crate) fn readiness(diagnostics: &DiagnosticsService) -> Readiness {
     let surveyed = diagnostics.clone();
@@ -69,14 +67,18 @@ async fn survey(scheduler: &SchedulerClient) -> Result<Survey, Box<dyn Error + S
     let settings = Settings { budget: SCHEDULER_TIMEOUT, ..Settings::default() };
     let addresses = scheduler.members.addresses();
     let client = Client::connect_with(&addresses, settings, &scheduler.security).await?;
-    let header = scheduler.header();
 
-    let list_stores = rpc(ListStoresRequest::default(), header);
-    let listed = client.scheduler().call_leader(LIST_TIMEOUT, list_stores).await?;
+    // A scheduler of another cluster must not answer for this one.
+    if client.cluster_id() != scheduler.members.cluster_id() {
+        return Err(format!("the schedulers serve cluster {}", client.cluster_id()).into());
+    }
+
+    let list_stores = ListStoresRequest::default();
+    let listed = client.scheduler().call_with(LIST, list_stores).await?;
     let mut stores = listed.stores;
     let mut lacking = BTreeMap::new();
     if stores.iter().any(|view| view.lacking_copies_count > 0) {
-        let views = regions_lacking_copies(&client, header).await?.into_iter();
+        let views = regions_lacking_copies(&client).await?.into_iter();
         lacking.extend(views.filter_map(|view| Some((view.region?.id, view.placement))));
     }
 
@@ -87,15 +89,11 @@ async fn survey(scheduler: &SchedulerClient) -> Result<Survey, Box<dyn Error + S
     Ok(Survey { status: client.status().await?, lacking, staying, is_second_copy_due })
 }
 
-async fn regions_lacking_copies(
-    client: &Client,
-    header: Option<RequestHeader>,
-) -> Result<Vec<RegionView>, CallError> {
+async fn regions_lacking_copies(client: &Client) -> Result<Vec<RegionView>, SchedulerError> {
     let mut request = ListRegionsRequest { limit: PAGE_REGIONS, ..Default::default() };
     let mut lacking = Vec::new();
     loop {
-        let list = rpc(request.clone(), header);
-        let page = client.scheduler().call_leader(LIST_TIMEOUT, list).await?.regions;
+        let page = client.scheduler().call_with(LIST, request.clone()).await?.regions;
         let next_key = page.last().and_then(|view| Some(view.region.as_ref()?.end_key.clone()));
         lacking.extend(page.into_iter().filter(|view| view.lacks_copies));
         match next_key.filter(|key| *key > request.start_key) {

@@ -1,6 +1,6 @@
 //! The errors of administration, told apart by codes and never by their messages.
 
-use client::scheduler::CallError;
+use client::scheduler::SchedulerError;
 use proto::errorpb::Cause;
 use proto::pdpb::{self, ErrorType};
 use tonic::Code;
@@ -59,17 +59,17 @@ impl Error {
     }
 }
 
-impl From<CallError> for Error {
-    fn from(error: CallError) -> Error {
+impl From<SchedulerError> for Error {
+    fn from(error: SchedulerError) -> Error {
         match error {
-            CallError::Refused(refusal) => Error::from_refusal(refusal),
-            CallError::Status(address, status) if status.code() == Code::Unimplemented => {
+            SchedulerError::Refused(refusal) => Error::from_refusal(refusal),
+            SchedulerError::Status(address, status) if status.code() == Code::Unimplemented => {
                 Error::refused(format!(
                     "the scheduler at {address} lacks a call: {}",
                     describe(&status)
                 ))
             }
-            CallError::Status(_, status) if status.code() == Code::PermissionDenied => {
+            SchedulerError::Status(_, status) if status.code() == Code::PermissionDenied => {
                 Error::PermissionDenied(describe(&status))
             }
             error => client::Error::Unreachable(error.to_string()).into(),
@@ -104,9 +104,9 @@ mod tests {
             for (kind, cause, expected) in cases {
                 let refusal =
                     pdpb::Error { r#type: kind.into(), message: text(), cause: cause.into() };
-                assert_eq!(Error::from(CallError::Refused(refusal)), expected);
+                assert_eq!(Error::from(SchedulerError::Refused(refusal)), expected);
             }
-            let denied = CallError::Status(String::new(), Status::permission_denied(message));
+            let denied = SchedulerError::Status(String::new(), Status::permission_denied(message));
             assert_eq!(Error::from(denied), Error::PermissionDenied(text()));
         }
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::scheduler::{CallError, HasHeader, Rpc, Scheduler};
+use client::scheduler::{Retry, Rpc, Scheduler, SchedulerError};
 use proto::flotillapb::add_operator_request::Wish as OperatorRequest;
 use proto::flotillapb::change_store_request::Change as StoreChange;
 use proto::flotillapb::gc_request::Change;
@@ -18,7 +18,7 @@ use proto::flotillapb::{
 };
 use proto::metapb::Region;
 use proto::pdpb::{AskBatchSplitRequest, GetMembersResponse, RequestHeader, SplitId};
-use proto::scheduler_calls::{SchedulerCall, rpc};
+use proto::scheduler_calls::{HasHeader, SchedulerCall, rpc};
 use security::Security;
 use tonic::transport::{Channel, Endpoint};
 
@@ -108,10 +108,7 @@ impl Admin {
 
     /// Sends a request to the leader, and sets its header. Retries while there is no leader or it
     /// does not answer.
-    pub async fn call<Q: SchedulerCall<Response: HasHeader>>(
-        &self,
-        request: Q,
-    ) -> Result<Q::Response, Error> {
+    pub async fn call<Q: SchedulerCall>(&self, request: Q) -> Result<Q::Response, Error> {
         Ok(self.call_leader(rpc(request, self.header())).await?)
     }
 
@@ -119,8 +116,8 @@ impl Admin {
     pub(crate) async fn call_leader<R: HasHeader, F: Rpc<R>>(
         &self,
         rpc: impl Fn(Channel) -> F,
-    ) -> Result<R, CallError> {
-        self.scheduler.call_within(self.timeout, CALL_TIMEOUT, rpc).await
+    ) -> Result<R, SchedulerError> {
+        self.scheduler.send(Retry::Within(self.timeout), rpc).await
     }
 
     /// Changes the settings in `set`, and returns all settings.

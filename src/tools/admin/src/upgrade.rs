@@ -1,6 +1,6 @@
 //! Shows and finishes an upgrade, and tells whether a cluster is too old for a rolling one.
 
-use client::scheduler::CallError;
+use client::scheduler::SchedulerError;
 use proto::cluster_version::PREVIOUS_RELEASE;
 use proto::internalpb::upgrade_client::UpgradeClient;
 use proto::internalpb::{UpgradeRequest, UpgradeStatus};
@@ -19,7 +19,7 @@ enum Call {
     Finish,
 }
 
-async fn ask(admin: &Admin, call: Call) -> Result<UpgradeStatus, CallError> {
+async fn ask(admin: &Admin, call: Call) -> Result<UpgradeStatus, SchedulerError> {
     let rpc = |channel| async move {
         let request = UpgradeRequest { header: admin.header() };
         let mut client = UpgradeClient::new(channel);
@@ -64,7 +64,7 @@ pub async fn mixing(admin: &Admin) -> Result<Mixing, Error> {
         return Ok(Mixing::Undecided);
     }
     let status = match ask(admin, Call::Status).await {
-        Err(CallError::Status(address, status)) if status.code() == Code::Unimplemented => {
+        Err(SchedulerError::Status(address, status)) if status.code() == Code::Unimplemented => {
             let reason = format!("the scheduler at {address} is older than that");
             return Ok(Mixing::Refused(TooOldToMix(reason)));
         }

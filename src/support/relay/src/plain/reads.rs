@@ -1,5 +1,6 @@
 //! The plain calls that read. One that spans regions is no snapshot.
 
+use client::scheduler::SchedulerError;
 use client::{Pair, ScanOptions};
 use proto::kvrpcpb::{
     KeyRange, KvPair, RawBatchGetRequest, RawBatchGetResponse, RawBatchScanRequest,
@@ -95,7 +96,7 @@ pub(super) async fn scan_known_region(
     let version = context.region_epoch.unwrap_or_default().version;
     let client = execution.client(Some(context), &request.cf).await?;
     let known = client.scheduler().region_at_version(id.into(), version).await;
-    let Some(region) = known.map_err(client::Error::Unreachable)? else {
+    let Some(region) = known.map_err(SchedulerError::into_unreachable)? else {
         return Err(Stop::Refused(Status::failed_precondition(format!(
             "this client knows region {id} at version {version}, whose range the scheduler does \
              not know any more: connect again"
