@@ -1,5 +1,6 @@
 //! Sets of keys, which are kept as ranges.
 
+use crate::keys::successor;
 use crate::kvrpcpb::KeyRange;
 use bytes::Bytes;
 use rangemap::RangeSet;
@@ -36,6 +37,16 @@ impl KeySet {
         self.0.is_empty()
     }
 
+    /// The number of ranges, which neither overlap nor touch.
+    pub fn range_count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Whether the set has a key.
+    pub fn contains(&self, key: &Bytes) -> bool {
+        self.0.contains(&Bound::Key(key.clone()))
+    }
+
     /// Whether the set has any key of a range.
     pub fn overlaps(&self, start: &[u8], end: &[u8]) -> bool {
         bounds(start, end).is_some_and(|range| self.0.overlaps(&range))
@@ -44,6 +55,20 @@ impl KeySet {
     /// Adds the keys of a range.
     pub fn insert(&mut self, start: &[u8], end: &[u8]) {
         self.0.extend(bounds(start, end));
+    }
+
+    /// Adds one key. Both bounds share one copy of it.
+    pub fn insert_key(&mut self, key: &[u8]) {
+        let end = successor(key);
+        self.0.insert(Bound::Key(end.slice(..key.len()))..Bound::Key(end));
+    }
+
+    /// Removes a key if it is a range by itself, so that no range is split.
+    pub fn remove_lone_key(&mut self, key: &Bytes) {
+        let lone = Bound::Key(key.clone())..Bound::Key(successor(key));
+        if self.0.get(&lone.start) == Some(&lone) {
+            self.0.remove(lone);
+        }
     }
 
     /// Removes the keys of a range.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use client::ScanOptions;
 use engine::{Cf, Engine, KeyRange, Snapshot};
 use parking_lot::Mutex;
+use proto::key_set::KeySet;
 use raftstore::keys::txn_range;
 use raftstore::recovery::intact_regions;
 use txn::mvcc::{MvccReader, ReadView, TxnRecord};
@@ -45,16 +46,13 @@ fn encoded_range(start: &[u8], end: &[u8]) -> KeyRange {
     KeyRange::new(proto::codec::encode(start), proto::codec::encode(end))
 }
 
-/// `parts` are sorted, and `wanted` has an end.
+/// Whether the parts have all keys of `wanted`, which has an end.
 fn covers(parts: impl Iterator<Item = KeyRange>, wanted: &KeyRange) -> bool {
-    let mut first_missing = wanted.lower.clone();
+    let mut missing = KeySet::of_range(&wanted.lower, wanted.upper.as_deref().unwrap_or_default());
     for part in parts {
-        if part.contains(&first_missing) {
-            let Some(end) = part.upper else { return true };
-            first_missing = end;
-        }
+        missing.remove(&part.lower, part.upper.as_deref().unwrap_or_default());
     }
-    !wanted.contains(&first_missing)
+    missing.is_empty()
 }
 
 /// The newest committed values of a range of keys.

@@ -124,7 +124,8 @@ mod tests {
         assert!(error.is_history_break());
         assert!(error.to_string().contains("a restore at 1970-01-01T00:00:00Z"), "{error}");
         assert!(check_watch(&record(Cause::Restore, 20, "a"), 21, b"", b"").is_ok());
-        assert!(check_watch(&record(Cause::Restore, 0, "a"), 21, b"", b"").is_err());
+        let unfinished = check_watch(&record(Cause::Restore, 0, "a"), 21, b"", b"").unwrap_err();
+        assert!(unfinished.is_history_break(), "{unfinished}");
     }
 
     #[test]

@@ -144,14 +144,14 @@ async fn a_new_leader_is_found() {
     let mut members = Members::start(3).await;
     members.set_leader(1);
     let scheduler = members.connect(0).await;
-    assert_eq!(scheduler.alloc_id().await, Ok(1));
+    assert_eq!(scheduler.alloc_id().await.unwrap(), 1);
     assert_eq!(scheduler.addresses()[0], members.address(1), "asked first from now on");
     members.set_leader(2);
-    assert_eq!(scheduler.alloc_id().await, Ok(2));
+    assert_eq!(scheduler.alloc_id().await.unwrap(), 2);
     // A member that the client does not know yet.
     members.add().await;
     members.set_leader(3);
-    assert_eq!(scheduler.alloc_id().await, Ok(3));
+    assert_eq!(scheduler.alloc_id().await.unwrap(), 3);
     assert_eq!(scheduler.addresses()[0], members.address(3));
 }
 
@@ -159,13 +159,13 @@ async fn a_new_leader_is_found() {
 async fn requests_fail_only_until_there_is_a_new_leader() {
     let members = Members::start(3).await;
     let scheduler = members.connect(0).await;
-    assert_eq!(scheduler.alloc_id().await, Ok(1));
+    assert_eq!(scheduler.alloc_id().await.unwrap(), 1);
     members.kill(0);
     members.state.lock().leader = usize::MAX;
     let error = scheduler.alloc_id().await.expect_err("there is no leader");
-    assert!(error.contains("another member is the leader"), "{error}");
+    assert!(error.to_string().contains("another member is the leader"), "{error}");
     members.set_leader(2);
-    assert_eq!(scheduler.alloc_id().await, Ok(2));
+    assert_eq!(scheduler.alloc_id().await.unwrap(), 2);
 }
 
 fn lazy(addresses: &[String], cluster_id: u64) -> Scheduler {

@@ -173,8 +173,7 @@ impl Transaction {
 
     fn note_range(&self, start: &[u8], end: &[u8]) {
         if let Some(reads) = self.checked_reads() {
-            // The copies do not keep a whole response in memory.
-            reads.lock().add_range(Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
+            reads.lock().add_range(start, end);
         }
     }
 

@@ -10,7 +10,6 @@ mod wakeups;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::BoxFuture;
 

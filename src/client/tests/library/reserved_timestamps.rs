@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use client::{Client, Result, Settings, TxnOptions};
+use client::{Client, Error, Result, Settings, TxnOptions};
 
 use crate::grpc_cluster::GrpcCluster;
 
@@ -41,7 +41,8 @@ async fn an_insertion_and_its_read_need_no_scheduler() -> Result<()> {
 
     let commit_ts = insert(&client, "a", block.start, bound).await?;
     assert!(commit_ts >= bound, "{commit_ts} is below {bound}");
-    insert(&client, "a", block.start + 1, commit_ts).await.expect_err("the key exists");
+    let second = insert(&client, "a", block.start + 1, commit_ts).await;
+    assert_eq!(second, Err(Error::AlreadyExists { key: "a".into() }));
     let newest = client.newest_versions().get("a").await?;
     assert_eq!(newest, Some(block.start.to_string().into()));
     assert_eq!(cluster.timestamp_requests(), requests);

@@ -47,7 +47,7 @@ impl Client {
             // Keys of one kind come and go under such a prefix, as the entries of the index do.
             let prefix = context.rng.pick(&Vec::from_iter(context.keys.all())).slice(..2);
             let cursor = Cursor::new(prefix.clone(), prefix_end(&prefix), start_ts);
-            current.unvalidated.add_range(prefix.clone(), prefix_end(&prefix));
+            current.unvalidated.add_range(&prefix, &prefix_end(&prefix));
             current.scanned = Some(prefix);
             return Some(self.next_page(cursor.reverse(context.rng.chance(500)), context));
         }

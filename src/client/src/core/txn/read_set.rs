@@ -1,11 +1,10 @@
 //! The keys and ranges that a transaction has read, whether it has found values there or not.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 
 use bytes::Bytes;
 use proto::flotillapb::HistoryBreaks;
-use proto::keys::successor;
+use proto::key_set::KeySet;
 
 use crate::core::breaks::check_snapshot;
 use crate::error::Result;
@@ -14,83 +13,60 @@ use crate::error::Result;
 /// memory and the requests of a validation, and can only cause more conflicts.
 const RANGES_MAX: usize = 16 << 10;
 
-/// A set of keys, as ranges `[start, end)`. An empty `end` is +inf.
+/// A set of keys with a bounded number of ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReadSet {
-    /// The end of each range by its start. The ranges neither overlap nor touch.
-    ranges: BTreeMap<Bytes, Bytes>,
+    keys: KeySet,
 }
 
 impl ReadSet {
     /// Adds one key.
     pub fn add_key(&mut self, key: &[u8]) {
-        let end = successor(key);
-        self.add_range(end.slice(..key.len()), end);
+        self.keys.insert_key(key);
+        self.limit_ranges();
     }
 
-    /// Adds the keys of `[start, end)`.
-    pub fn add_range(&mut self, mut start: Bytes, mut end: Bytes) {
-        if !end.is_empty() && start >= end {
+    /// Adds the keys of `[start, end)`. An empty `end` is +inf.
+    pub fn add_range(&mut self, start: &[u8], end: &[u8]) {
+        self.keys.insert(start, end);
+        self.limit_ranges();
+    }
+
+    fn limit_ranges(&mut self) {
+        if self.keys.range_count() <= RANGES_MAX {
             return;
         }
-        if let Some((earlier, earlier_end)) = self.ranges.range(..start.clone()).next_back()
-            && reaches(earlier_end, &start)
-        {
-            start = earlier.clone();
-        }
-        while let Some((later, later_end)) = self.ranges.range(start.clone()..).next()
-            && reaches(&end, later)
-        {
-            if !end.is_empty() && reaches(later_end, &end) {
-                end = later_end.clone();
-            }
-            self.ranges.remove(&later.clone());
-        }
-        self.ranges.insert(start, end);
-        if self.ranges.len() > RANGES_MAX {
-            self.join_neighbours();
-        }
-    }
-
-    fn join_neighbours(&mut self) {
-        let mut ranges = std::mem::take(&mut self.ranges).into_iter();
-        while let Some((start, end)) = ranges.next() {
-            let end = ranges.next().map_or(end, |(_, next_end)| next_end);
-            self.ranges.insert(start, end);
+        let ranges: Vec<_> = self.keys.ranges().collect();
+        for neighbours in ranges.chunks_exact(2) {
+            self.keys.insert(&neighbours[0].end_key, &neighbours[1].start_key);
         }
     }
 
     /// Whether nothing was read.
     pub fn is_empty(&self) -> bool {
-        self.ranges.is_empty()
+        self.keys.is_empty()
     }
 
     /// Whether a key was read.
     pub fn contains(&self, key: &Bytes) -> bool {
-        let mut earlier = self.ranges.range::<Bytes, _>((Bound::Unbounded, Bound::Included(key)));
-        earlier.next_back().is_some_and(|(_, end)| end.is_empty() || key < end)
+        self.keys.contains(key)
     }
 
     /// Takes a key out if it is a range by itself.
     pub fn remove_lone_key(&mut self, key: &Bytes) {
-        if self.ranges.get(key).is_some_and(|end| *end == successor(key)) {
-            self.ranges.remove(key);
-        }
+        self.keys.remove_lone_key(key);
     }
 
+    /// The end of each range by its start.
     pub(super) fn into_ranges(self) -> BTreeMap<Bytes, Bytes> {
-        self.ranges
+        self.keys.ranges().map(|range| (range.start_key, range.end_key)).collect()
     }
 
     /// Fails if a break may have changed what these keys had at `start_ts`.
     pub(crate) fn check_history(&self, breaks: &HistoryBreaks, start_ts: u64) -> Result<()> {
-        self.ranges.iter().try_for_each(|(start, end)| check_snapshot(breaks, start_ts, start, end))
+        let mut ranges = self.keys.ranges();
+        ranges.try_for_each(|read| check_snapshot(breaks, start_ts, &read.start_key, &read.end_key))
     }
-}
-
-/// Whether a range with this end includes or touches `key`, given that it begins before it.
-fn reaches(end: &Bytes, key: &Bytes) -> bool {
-    end.is_empty() || end >= key
 }
 
 #[cfg(test)]
@@ -100,7 +76,7 @@ mod tests {
     fn joined(added: &[(&'static str, &'static str)]) -> Vec<String> {
         let mut reads = ReadSet::default();
         for (start, end) in added {
-            reads.add_range(Bytes::from(*start), Bytes::from(*end));
+            reads.add_range(start.as_bytes(), end.as_bytes());
         }
         let show = |(start, end): (Bytes, Bytes)| {
             format!("{}-{}", start.escape_ascii(), end.escape_ascii())
@@ -120,8 +96,8 @@ mod tests {
     #[test]
     fn a_range_contains_its_start_and_not_its_end() {
         let mut reads = ReadSet::default();
-        reads.add_range("b".into(), "d".into());
-        reads.add_range("x".into(), Bytes::new());
+        reads.add_range(b"b", b"d");
+        reads.add_range(b"x", b"");
         let found = ["a", "b", "c", "d", "x", "z"].map(|key| reads.contains(&key.into()));
         assert_eq!(found, [false, true, true, false, true, true]);
     }

@@ -547,6 +547,6 @@ fn prewrites_are_not_completed_while_a_lock_is_still_being_resolved() {
         Command::ResolveLock { .. } => answered(Answer::ResolveLock(Default::default())),
         _ => Err(Error::Unreachable("no response".to_owned())),
     });
-    assert!(outcome.result.is_err());
+    assert_eq!(outcome.result.unwrap_err(), Error::Unreachable("no response".to_owned()));
     assert_eq!(prewrites, 2, "the failed transaction holds no lock");
 }
