@@ -23,7 +23,7 @@ fn every_export_is_loaded_unchanged() {
     for (export, load) in [
         ("export -o json", "load"),
         ("export -o csv", "load"),
-        ("export -o plain", "load"),
+        ("export -o plain", "load --format tsv"),
         ("rscan -o csv", "load"),
         ("export -o csv --no-header", "load -f csv --no-header --escapes on"),
         ("export -0", "load -0"),
@@ -42,6 +42,24 @@ fn every_export_is_loaded_unchanged() {
 }
 
 #[test]
+fn a_first_record_is_not_taken_for_a_header_or_a_delimiter() {
+    let playground = Playground::new(&["--stores", "1"]);
+    for record in ["id\tname\n", "sep=\t\n"] {
+        playground.feed("load --format tsv", record).ends(0);
+        for (export, load) in [
+            ("export -o plain", "load --format tsv"),
+            ("export -o csv --no-header", "load --delimiter , --no-header --escapes on"),
+        ] {
+            let exported = playground.run(export).ends(0).bytes.clone();
+            playground.run("del-range --all --yes").ends(0);
+            playground.feed(load, exported).ends(0);
+            playground.run("scan").is(0, record);
+        }
+        playground.run("del-range --all --yes").ends(0);
+    }
+}
+
+#[test]
 fn every_export_keeps_times_to_live() {
     let playground = Playground::new(&["--nodes", "1"]);
     playground.run("mput a 1 c ttl_seconds=5").ends(0);
@@ -53,7 +71,7 @@ fn every_export_keeps_times_to_live() {
         ("export -o csv --no-header", "load --delimiter , --no-header --escapes on"),
         ("export -o plain", "load --format tsv"),
         ("export -o plain -0", "load -0"),
-        ("export -o raw", "load --escapes off"),
+        ("export -o raw", "load --escapes off --no-header"),
     ] {
         let exported = playground.run(export).ends(0).bytes.clone();
         playground.run("del-range --all --yes").ends(0);

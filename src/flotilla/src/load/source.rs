@@ -1,10 +1,10 @@
 //! The input of `load`: its options, and the records of a file or of stdin.
 
 use std::fs::File;
-use std::io::{BufReader, Read};
+use std::io::Read;
 
 use input::records::{Escapes, InputFormat, OpenError, Options, Records};
-use input::text::TextReader;
+use input::text::decode;
 
 use super::placement::Preview;
 use super::progress::Progress;
@@ -24,7 +24,7 @@ pub(super) struct Args {
     #[arg(long, short, value_enum)]
     format: Option<InputFormat>,
     /// For csv and tsv: the first row below the title has names, not a record; --no-header says the
-    /// opposite [default: if it has the cells `key` and `value`]
+    /// opposite [default: if it has the cells `key` and `value`; a doubtful row is refused]
     #[arg(long)]
     header: bool,
     /// For csv: the character between cells [default: comma, semicolon, TAB or |, as in the first
@@ -88,7 +88,7 @@ impl Args {
         let options = self.options(global);
         let path = self.file.clone();
         let open = move || {
-            let reader = BufReader::new(TextReader::new(File::open(&path).ok()?));
+            let reader = decode(File::open(&path).ok()?);
             let records: RecordSource = Box::new(Records::open(reader, &path, options).ok()?);
             Some(records)
         };
@@ -100,7 +100,7 @@ impl Args {
         let options = self.options(global);
         let (input, length) = open(&self.file)?;
         let progress = Progress::for_input(length);
-        let reader = BufReader::new(TextReader::new(progress.reader(input)));
+        let reader = decode(progress.reader(input));
         let name = self.name().to_owned();
         let path = name.clone();
         let opening = tokio::task::spawn_blocking(move || Records::open(reader, &path, options));

@@ -357,9 +357,9 @@ impl<W: Write> Pairs<W> {
             }
             OutputFormat::Csv => {
                 let mut row: Vec<_> = cells().iter().map(|cell| csv_cell(cell)).collect();
-                // The quotes tell `load` that this is no repeated header.
-                if row == ["key", "value"] {
-                    row[0] = "\"key\"".to_owned();
+                // The quotes tell `load` that this is no header, and no choice of a delimiter.
+                if row == ["key", "value"] || row == ["sep=", ""] {
+                    row[0] = format!("\"{}\"", row[0]);
                 }
                 if self.count == 0 && self.output.header {
                     self.write_csv_header()?;

@@ -5,14 +5,14 @@ use std::io::BufReader;
 
 use input::records::json::insert_bytes;
 use input::records::{InputFormat, Options, Record, RecordError, Records};
-use input::text::TextReader;
+use input::text::decode;
 use proto::escape::show;
 
 use crate::random::Random;
 
 /// The records up to the first error that cannot be skipped.
 fn read(input: &[u8], format: InputFormat, read_bytes: usize) -> Vec<Result<Record, String>> {
-    let reader = BufReader::with_capacity(read_bytes, TextReader::new(input));
+    let reader = BufReader::with_capacity(read_bytes, decode(input));
     let mut results = Vec::new();
     let options = Options { format: Some(format), ..Options::default() };
     let records = match Records::open(reader, "-", options) {

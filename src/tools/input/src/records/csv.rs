@@ -1,27 +1,29 @@
 //! Reads CSV: that of `export -o csv`, of spreadsheets and of other programs.
 //!
-//! The first valid row decides the delimiter and the columns. It is a header if it names the
+//! The first valid row decides the columns. It is a header if it names the
 //! columns of the key and the value; without one, they are the first two. A title above it has been
 //! removed by [`super::header`].
 
 use std::io::{self, BufRead};
 
 use bytes::Bytes;
-use csv_core::{ReadFieldResult, Reader, ReaderBuilder, Terminator};
 use proto::escape;
 
-use super::lines::{LINE_BYTES_MAX, LineEnd, Lines, is_blank_row, without_mark};
+use super::lines::{Lines, is_blank_row};
 use super::record::{Notes, REPEATED_HEADER, TTL, excerpt, parse_ttl_cell};
+use super::rows::{Cells, Row, Rows};
 use super::whole_row::FieldNames;
 use super::{Escapes, NOT_UTF8, Options, Record, RecordError, looks_like_header};
 
 pub(super) const KEY: &str = "key";
 pub(super) const VALUE: &str = "value";
 
-pub(super) struct CsvReader {
-    /// `delimiter` and `escapes` are set once the input has decided them.
+pub(super) struct CsvReader<R> {
+    /// `escapes` is set once the input has decided it.
     options: Options,
-    parser: Option<RowParser>,
+    rows: Rows<R>,
+    /// The delimiters that the input may have, unless an option has set one. The first is used.
+    guesses: Vec<u8>,
     columns: Option<Columns>,
     /// The header as it is written. A record with the same cells is written with other quotes.
     header_line: Option<Vec<u8>>,
@@ -35,7 +37,7 @@ struct Columns {
     /// The number of cells in the first row.
     count: usize,
     /// The cells of the header; empty if there is none.
-    names: Row,
+    names: Cells,
     /// The header is the one that `export` writes.
     is_export: bool,
     /// With these, the value is the whole row.
@@ -53,44 +55,23 @@ pub(super) fn is_named(cell: &[u8], name: &str) -> bool {
     cell.trim_ascii().eq_ignore_ascii_case(name.as_bytes())
 }
 
-impl CsvReader {
-    pub(super) fn new(options: Options) -> CsvReader {
-        CsvReader { options, parser: None, columns: None, header_line: None }
+impl<R: BufRead> CsvReader<R> {
+    pub(super) fn new(lines: Lines<R>, mut guesses: Vec<u8>, options: Options) -> CsvReader<R> {
+        if options.delimiter.is_some() {
+            guesses.clear();
+        }
+        let delimiter = options.delimiter.or(guesses.first().copied()).unwrap_or(b',');
+        let rows = Rows::new(lines, delimiter);
+        CsvReader { options, rows, guesses, columns: None, header_line: None }
     }
 
-    pub(super) fn next(
-        &mut self,
-        lines: &mut Lines<impl BufRead>,
-        notes: &mut Notes,
-    ) -> Result<Option<Record>, RecordError> {
-        loop {
-            let mut text = Vec::new();
-            if !lines.read(&mut text)? {
-                return Ok(None);
-            }
-            notes.line = lines.count;
-            let content = without_mark(lines.content(&text));
-            if is_blank_row(content) {
-                continue;
+    pub(super) fn next(&mut self, notes: &mut Notes) -> Result<Option<Record>, RecordError> {
+        while let Some(Row { line, text, cells: mut row }) = self.rows.next()? {
+            notes.line = line;
+            if self.header_line.as_ref() == Some(&text) {
+                return Err(RecordError::Bad { line, reason: REPEATED_HEADER.into() });
             }
             let is_first = self.columns.is_none();
-            // Excel reads the delimiter from such a line.
-            if is_first && let [b's', b'e', b'p', b'=', delimiter] = content {
-                self.options.delimiter.get_or_insert(*delimiter);
-                continue;
-            }
-            if self.header_line.as_deref() == Some(content) {
-                return Err(RecordError::Bad { line: notes.line, reason: REPEATED_HEADER.into() });
-            }
-            let first_line = is_first.then(|| content.to_vec());
-            let mut guesses = Vec::new();
-            if self.options.delimiter.is_none() {
-                guesses = delimiters(content);
-            }
-            let delimiter = self.options.delimiter.or(guesses.first().copied()).unwrap_or(b',');
-            self.parser.take_if(|parser| parser.delimiter != delimiter);
-            let parser = self.parser.get_or_insert_with(|| RowParser::new(delimiter, lines.end));
-            let mut row = parser.parse(text, lines)?;
             let own_ttl = match &row[..] {
                 [_, _, last] if self.header_line.is_none() => parse_ttl_cell(last),
                 _ => None,
@@ -105,13 +86,12 @@ impl CsvReader {
                 Some(columns) => columns,
                 None => {
                     let columns = Columns::of_first_row(&row, &self.options, notes)?;
-                    note_delimiter(&guesses, notes);
-                    self.options.delimiter = Some(delimiter);
+                    note_delimiter(&self.guesses, notes);
                     self.columns.insert(columns)
                 }
             };
             if is_first && !columns.names.is_empty() {
-                self.header_line = first_line;
+                self.header_line = Some(text);
                 continue;
             }
             let is_guessed = columns.names.is_empty() && self.options.header.is_none();
@@ -124,6 +104,7 @@ impl CsvReader {
             record.ttl_seconds = own_ttl.unwrap_or(record.ttl_seconds);
             return Ok(Some(record));
         }
+        Ok(None)
     }
 }
 
@@ -137,7 +118,11 @@ fn note_delimiter(guesses: &[u8], notes: &mut Notes) {
 }
 
 impl Columns {
-    fn of_first_row(row: &Row, options: &Options, notes: &mut Notes) -> Result<Self, RecordError> {
+    fn of_first_row(
+        row: &Cells,
+        options: &Options,
+        notes: &mut Notes,
+    ) -> Result<Self, RecordError> {
         let line = notes.line;
         let find = |name: &str| row.iter().position(|cell| is_named(cell, name));
         // A column that an option names must exist.
@@ -171,7 +156,7 @@ impl Columns {
             });
         }
         if !is_header {
-            let names = Row::new();
+            let names = Cells::new();
             return Ok(Columns {
                 key: 0,
                 value: 1,
@@ -198,7 +183,7 @@ impl Columns {
     }
 
     fn of_whole_rows(
-        header: &Row,
+        header: &Cells,
         key: Option<usize>,
         notes: &mut Notes,
     ) -> Result<Self, RecordError> {
@@ -223,7 +208,7 @@ impl Columns {
 
     fn record(
         &self,
-        row: &Row,
+        row: &Cells,
         escapes: &mut Option<Escapes>,
         notes: &mut Notes,
     ) -> Result<Record, RecordError> {
@@ -268,7 +253,7 @@ impl Columns {
         Ok(Record { line, key, value, ttl_seconds })
     }
 
-    fn note_dropped(&self, row: &Row, notes: &mut Notes) {
+    fn note_dropped(&self, row: &Cells, notes: &mut Notes) {
         let is_used = |at: usize| at == self.key || at == self.value || Some(at) == self.ttl;
         if !row.iter().enumerate().any(|(at, cell)| !is_used(at) && !cell.is_empty()) {
             return;
@@ -289,88 +274,15 @@ impl Columns {
     }
 }
 
-fn too_few(row: &Row, needed: usize, line: u64) -> RecordError {
+fn too_few(row: &Cells, needed: usize, line: u64) -> RecordError {
     let reason = format!("key and value need {needed} cells, but the row has {}", row.len());
     RecordError::Bad { line, reason }
 }
 
-type Row = Vec<Vec<u8>>;
-
-/// Splits CSV into rows of cells, by RFC 4180 with any delimiter and line end.
-///
-/// `csv_core` accepts every input. Text after a closing quote and a quote that is never closed are
-/// refused here, because they change cells or join rows.
-struct RowParser {
-    delimiter: u8,
-    terminator: u8,
-    parser: Reader,
-}
-
-impl RowParser {
-    fn new(delimiter: u8, end: LineEnd) -> RowParser {
-        let (terminator, accepted) = match end {
-            LineEnd::Nul => (0, Terminator::Any(0)),
-            _ => (b'\n', Terminator::CRLF),
-        };
-        let parser = ReaderBuilder::new().delimiter(delimiter).terminator(accepted).build();
-        RowParser { delimiter, terminator, parser }
-    }
-
-    /// Parses the row that starts with `text`, the line read last. While a quote is open, it reads
-    /// more lines.
-    fn parse(
-        &mut self,
-        mut text: Vec<u8>,
-        lines: &mut Lines<impl BufRead>,
-    ) -> Result<Row, RecordError> {
-        let line = lines.count;
-        // These errors cannot be skipped, because the start of the next row is unknown.
-        let fatal = |reason: &str| RecordError::Io { line, error: io::Error::other(reason) };
-        self.parser.reset();
-        let mut row = Row::new();
-        let mut cell = Vec::new();
-        let mut output = [0; 1024];
-        let mut cell_start = 0;
-        let mut parsed = 0;
-        let mut has_stray_quote = false;
-        loop {
-            if text.len() >= LINE_BYTES_MAX || row.len() > usize::from(u16::MAX) {
-                return Err(fatal("the row is too long, or a quote is not closed"));
-            }
-            if parsed == text.len() {
-                if lines.content(&text).len() == text.len() {
-                    text.push(self.terminator);
-                } else if !lines.read(&mut text)? {
-                    return Err(fatal("a quote is not closed"));
-                }
-                continue;
-            }
-            let (result, read, written) = self.parser.read_field(&text[parsed..], &mut output);
-            parsed += read;
-            cell.extend_from_slice(&output[..written]);
-            let ReadFieldResult::Field { record_end } = result else { continue };
-            has_stray_quote |= !is_well_quoted(without_mark(&text[cell_start..parsed - 1]));
-            row.push(std::mem::take(&mut cell));
-            cell_start = parsed;
-            if record_end {
-                break;
-            }
-        }
-        let stray = "text follows a closing quote (a quote within quotes is written \"\")";
-        match has_stray_quote {
-            false => Ok(row),
-            true if lines.count > line => Err(fatal(&format!("a quote is not closed, or {stray}"))),
-            true => Err(RecordError::Bad { line, reason: stray.to_owned() }),
-        }
-    }
-}
-
-/// Whether a cell that starts with a quote also ends with one, and has only pairs between them.
-fn is_well_quoted(written: &[u8]) -> bool {
-    let Some(rest) = written.strip_prefix(b"\"") else { return true };
-    rest.strip_suffix(b"\"").is_some_and(|inside| {
-        inside.split(|byte| *byte != b'"').all(|quotes| quotes.len().is_multiple_of(2))
-    })
+/// The [`delimiters`] of the first line that has any.
+pub(super) fn first_delimiters(start: &[u8]) -> Vec<u8> {
+    let lines = start.split(|byte| b"\r\n\0".contains(byte)).filter(|line| !is_blank_row(line));
+    lines.map(delimiters).find(|found| !found.is_empty()).unwrap_or_default()
 }
 
 /// The usual delimiters that a line has outside of quotes, the most probable first: a TAB is rare

@@ -1,7 +1,8 @@
 //! Tests of CSV, and of the titles and headers of tables.
 
+use crate::records::lines::LINE_BYTES_MAX;
 use crate::records::tests::{assert_parts, ok, read};
-use crate::records::{Escapes, Options, RecordError, Records};
+use crate::records::{Escapes, InputFormat, Options, RecordError, Records};
 
 const HEADER: &str = "line 1: skipped as a header";
 
@@ -40,7 +41,7 @@ fn the_first_row_decides_the_delimiter() {
     check("key;value\na;1,5\n", &[("a", "1,5")], &[HEADER, "taken to be ';'"]);
     check("key\tvalue\na,b\t\"1\"\n", &[("a,b", "1")], &[HEADER, "taken to be '\\t'"]);
     check("key|value\na|1\n", &[("a", "1")], &[HEADER, "taken to be '|'"]);
-    check("\"a,b\";1,5\n", &[("a,b", "1,5")], &["as a record", "taken to be ';'"]);
+    check("\"1,b\";1,5\n", &[("1,b", "1,5")], &["as a record", "taken to be ';'"]);
     check("a|1,x;y\n", &[("a|1", "x;y")], &["as a record", "taken to be ','"]);
     check("sep=;\nkey;value\na;1\n", &[("a", "1")], &["line 2: skipped"]);
     let options = Options { delimiter: Some(b';'), header: Some(false), ..Options::default() };
@@ -52,7 +53,7 @@ fn a_header_names_the_columns_and_the_others_are_reported() {
     check("Value, KEY,ttl\n1,a,\n2,b,60\n", &[("a", "1"), ("b", "2")], &[HEADER, "3 \"ttl\""]);
     let first = "line 1: \"0\", \"w\" is loaded as a record";
     check("0,w\n1, x\n", &[("0", "w"), ("1", " x")], &[first, "line 2: spaces"]);
-    check("a,1,x,y\n", &[("a", "1")], &["as a record", "line 1: dropped: column 3, 4"]);
+    check("a1,1,x,y\n", &[("a1", "1")], &["as a record", "line 1: dropped: column 3, 4"]);
     check("key,value\n\"key\",value\n", &[("key", "value")], &[HEADER]);
     let header = Options { header: Some(true), ..Options::default() };
     check_with(header, "id,name\n1,x,,\n", &[("1", "x")], &[]);
@@ -116,6 +117,17 @@ fn rows_after_an_open_quote_are_never_loaded_or_skipped_as_one() {
 }
 
 #[test]
+fn the_length_of_a_row_is_limited() {
+    let lines = format!("{}\n", "x".repeat(1000)).repeat(LINE_BYTES_MAX / 1000);
+    for row in [format!("a,\"{lines}\""), format!("a,1{}", ",".repeat(1 << 16))] {
+        assert_parts(
+            &errors(format!("key,value\n{row}\n").as_bytes()),
+            &["2: the row is too long"],
+        );
+    }
+}
+
+#[test]
 fn a_title_above_the_header_is_skipped() {
     let titles = ["Users\n", "Users,,\n,,\nMarch,,\n\n", "\"Users, March\"\n", "# users, March\n"];
     for (title, path) in titles.iter().flat_map(|title| [(title, "a.csv"), (title, "-")]) {
@@ -148,7 +160,7 @@ fn a_row_that_may_be_a_header_is_refused_before_any_record() {
         ("a.csv", "key,2024\na,1\n", "line 1: \"key,2024\" may be a header"),
         ("a.csv", "Users,\nkey,name\na,1\n", "line 2: \"key,name\" may be a header"),
         ("a.csv", "Saved,2024\nkey,value\na,1\n", "but line 1 above it looks like a record"),
-        ("a.csv", "Saved,2024\nkey,name\na,1\n", "line 2: \"key,name\" looks like a header"),
+        ("a.csv", "Saved,2024\nkey,name\na,1\n", "line 1: \"Saved,2024\" may be a header"),
         ("a.tsv", "key\tvalue\na\t1\n", "line 1: \"key value\" may be a header"),
     ] {
         let (pairs, _) = read(path, input.as_bytes(), Options::default());
@@ -157,6 +169,65 @@ fn a_row_that_may_be_a_header_is_refused_before_any_record() {
         let (pairs, _) = read(path, input.as_bytes(), records);
         assert_eq!(pairs.iter().flatten().count(), input.lines().count(), "{input}");
     }
+}
+
+#[test]
+fn a_first_row_that_is_unlike_the_second_needs_an_option() {
+    for rows in [
+        "id,name\n1,x\n",
+        "id,name\nalice,Oslo\n",
+        "id,2025,2026\na,1,2\n",
+        "id,2025\na,1\n",
+        "id,\n1,x\n",
+        "Column1,Column2\n1,2\n",
+        "Report 2026,Q1\nid,name\n1,x\n",
+        "Saved: today,10:30\nid,name\n1,x\n",
+    ] {
+        for (path, delimiter) in [("a.csv", ","), ("a.tsv", "\t"), ("-", "\t")] {
+            let input = rows.replace(',', delimiter);
+            let (pairs, _) = read(path, input.as_bytes(), Options::default());
+            let is_refusal = |error: &String| error.contains("(--no-header loads it)");
+            assert!(matches!(&pairs[..], [Err(error)] if is_refusal(error)), "{input}: {pairs:?}");
+        }
+    }
+}
+
+#[test]
+fn a_first_row_that_is_like_the_second_is_a_record() {
+    for rows in ["a,1\nb,2.5\n", "7,x\n12,y\n", "user1,x\nuser2,y\n", "u/al,x\nu/bo,y\n", "k1,x\n"]
+    {
+        for (path, delimiter) in [("a.csv", ","), ("a.tsv", "\t")] {
+            let (pairs, _) =
+                read(path, rows.replace(',', delimiter).as_bytes(), Options::default());
+            assert_eq!(pairs.iter().flatten().count(), rows.lines().count(), "{rows}: {pairs:?}");
+        }
+    }
+}
+
+#[test]
+fn a_title_of_two_cells_is_not_taken_for_the_header() {
+    let header = Options { header: Some(true), ..Options::default() };
+    let whole = Options { whole_records: true, ..Options::default() };
+    let by_id = Options { key_field: Some("id".to_owned()), ..header.clone() };
+    for (path, delimiter) in [("a.csv", ","), ("a.tsv", "\t")] {
+        let input = "Report 2026,Q1\nid,name\n1,x\n2,y\n".replace(',', delimiter);
+        for options in [&header, &whole] {
+            let (pairs, _) = read(path, input.as_bytes(), options.clone());
+            let is_refusal = |error: &String| error.contains("--key-field");
+            assert!(matches!(&pairs[..], [Err(error)] if is_refusal(error)), "{pairs:?}");
+        }
+        assert_eq!(read(path, input.as_bytes(), by_id.clone()).0, [ok("1", "x"), ok("2", "y")]);
+    }
+}
+
+#[test]
+fn the_format_tsv_has_no_header_unless_an_option_says_so() {
+    let tsv = Options { format: Some(InputFormat::Tsv), ..Options::default() };
+    let (pairs, notes) = read("-", b"id\tname\nx\ty\n", tsv.clone());
+    assert_eq!(pairs, [ok("id", "name"), ok("x", "y")]);
+    assert_parts(&notes, &["line 1: \"id name\" is loaded as a record (--header"]);
+    let (pairs, _) = read("-", b"a\t\nvalue\tkey\n", tsv);
+    assert!(matches!(&pairs[..], [Err(error)] if error.contains("--no-header")), "{pairs:?}");
 }
 
 #[test]

@@ -4,10 +4,13 @@ use std::io::{self, BufRead, Read};
 use std::path::Path;
 
 use super::lines::{LINE_BYTES_MAX, LineEnd, is_blank_row};
-use super::{InputFormat, Options, csv};
+use super::{Escapes, InputFormat, Options, csv};
 
 /// Enough of a line to recognize its format.
 const START_BYTES: u64 = 64 << 10;
+
+const NUL_BYTES: &str = "the input has NUL bytes: add --null if they end its records. Convert a \
+                         workbook, an archive or UTF-16 without a byte-order mark to UTF-8 text";
 
 /// Why an input is read in a format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,21 +76,21 @@ pub(super) fn key_column(start: &[u8], options: &Options) -> Option<usize> {
 }
 
 /// Fails for an input that has no records, or whose records would be taken for a single one.
-pub(super) fn line_end(start: &[u8], format: InputFormat, null: bool) -> Result<LineEnd, String> {
+pub(super) fn line_end(
+    start: &[u8],
+    format: InputFormat,
+    options: &Options,
+) -> Result<LineEnd, String> {
     let has_nul = start.contains(&0) && format != InputFormat::DebianStanzas;
-    let may_end_in_nul = start.ends_with(&[0]) || start.len() as u64 >= START_BYTES;
+    // Without escapes, a value has no other way to hold a NUL byte.
+    let may_have_nul = options.escapes == Some(Escapes::Off) && start.ends_with(b"\n");
     // A key of TSV may start with these bytes, too.
     if !start.contains(&b'\t') && start.starts_with("┌─".as_bytes()) {
         return Err("a table with borders cannot be loaded: export with -o jsonl or -o csv".into());
     }
-    if start.starts_with(b"PK\x03\x04") {
-        return Err("the input is a workbook or a ZIP archive: save the sheet as CSV".into());
-    }
     match format {
-        _ if has_nul && null => Ok(LineEnd::Nul),
-        _ if has_nul && !start.contains(&b'\n') && may_end_in_nul => {
-            Err("the records end in a NUL byte instead of a newline: add --null".into())
-        }
+        _ if has_nul && options.null => Ok(LineEnd::Nul),
+        _ if has_nul && !may_have_nul => Err(NUL_BYTES.into()),
         InputFormat::Csv => Ok(LineEnd::NewlineOrReturn),
         _ => Ok(LineEnd::Newline),
     }

@@ -1,15 +1,19 @@
 //! Finds the header of a table, and removes the title above it.
 //!
-//! A header is the row that names the columns of the key and the value. A title is a row that has
-//! only its first cell, or begins with `#`. Where a row could be a header as well as a record, the
-//! input is refused before any record is read, and the error names the options that decide.
+//! A header is the row that names the columns of the key and the value. A title is a row above it
+//! that has only its first cell, or begins with `#`. In a table without such names, the first row
+//! is a record if it is like the second ([`begins_with_record`]). Any other table is refused before
+//! a record is read, and the error names the options that decide.
+//!
+//! `--format tsv` stands for the output of `scan`, which may begin with any key and has no header.
 
 use std::io::{self, BufRead};
 
 use super::csv::{KEY, VALUE, delimiters, is_named};
 use super::detect::read_start;
+use super::lines::LineEnd;
 use super::record::{excerpt, parse_ttl_cell};
-use super::{InputFormat, Options, RecordError};
+use super::{InputFormat, Options, RecordError, rows};
 
 /// The header is looked for in this many rows.
 const ROWS_MAX: usize = 16;
@@ -33,19 +37,42 @@ struct Row {
     delimiter: u8,
 }
 
+#[derive(PartialEq, Eq)]
+enum Pattern {
+    /// The text of the key before its first digit, slash or colon.
+    KeyPrefix(Vec<u8>),
+    /// Two cells, of which the second is a number.
+    NumberAsValue,
+}
+
+/// Whether the first row has a pattern, which the second row shares if there is one.
+fn begins_with_record(rows: &[&Row]) -> bool {
+    let Some(pattern) = rows.first().and_then(|row| row.pattern()) else { return false };
+    rows.get(1).is_none_or(|second| second.pattern() == Some(pattern))
+}
+
 impl Row {
     /// The cells without their quotes and outer spaces.
-    fn cells(&self, delimiter: u8) -> Vec<&[u8]> {
-        let mut is_quoted = false;
-        let cells = self.text.split(|byte| {
-            is_quoted ^= *byte == b'"';
-            *byte == delimiter && !is_quoted
-        });
-        cells.map(unquoted).collect()
+    fn cells(&self, delimiter: u8) -> Vec<Vec<u8>> {
+        let mut reader = rows::reader(&self.text[..], delimiter, LineEnd::NewlineOrReturn);
+        // Only the input can fail, and that is in memory.
+        let cells = reader.byte_records().flatten().next().unwrap_or_default();
+        cells.iter().map(|cell| cell.trim_ascii().to_vec()).collect()
+    }
+
+    /// Whether a cell other than the first has content.
+    fn has_columns(&self, delimiter: u8) -> bool {
+        self.cells(delimiter).iter().skip(1).any(|cell| !cell.is_empty())
     }
 
     fn is_title(&self, delimiter: u8) -> bool {
-        self.text.starts_with(b"#") || self.cells(delimiter)[1..].iter().all(|cell| cell.is_empty())
+        self.text.starts_with(b"#") || !self.has_columns(delimiter)
+    }
+
+    /// Whether it could be loaded: it has a key, and a cell for the value.
+    fn has_pair(&self) -> bool {
+        let cells = self.cells(self.delimiter);
+        cells.len() >= 2 && cells.iter().any(|cell| !cell.is_empty())
     }
 
     /// Whether it has the columns that the options name, or else `key` and `value`.
@@ -58,33 +85,23 @@ impl Row {
         }
     }
 
-    fn has_key_column(&self) -> bool {
-        self.cells(self.delimiter).iter().any(|cell| is_named(cell, KEY))
-    }
-
-    /// Whether the first two cells could be names of columns. Unlike these, most keys have a digit
-    /// or a separator.
-    fn may_be_header(&self) -> bool {
-        let [key, value, ..] = self.cells(self.delimiter)[..] else { return false };
-        let is_word = |cell: &[u8]| {
-            String::from_utf8_lossy(cell)
-                .trim_start_matches(['#', '_', ' '])
-                .starts_with(char::is_alphabetic)
-        };
-        let is_typical_key = key.iter().any(|byte| byte.is_ascii_digit() || b"/:@".contains(byte));
-        is_word(key) && is_word(value) && !is_typical_key
+    /// What rows of data have in common, and names of columns lack.
+    fn pattern(&self) -> Option<Pattern> {
+        let cells = self.cells(self.delimiter);
+        let key = cells.first()?;
+        if let Some(at) = key.iter().position(|byte| byte.is_ascii_digit() || b"/:".contains(byte))
+        {
+            return Some(Pattern::KeyPrefix(key[..at].to_vec()));
+        }
+        let [_, value] = &cells[..] else { return None };
+        let number: f64 = str::from_utf8(value).ok()?.parse().ok()?;
+        // Columns are often named after years.
+        (!(1900.0..2100.0).contains(&number)).then_some(Pattern::NumberAsValue)
     }
 
     fn refuse<T>(&self, reason: &str) -> Result<T, RecordError> {
         let error = io::Error::other(format!("{} {reason}", excerpt(&self.text)));
         Err(RecordError::Io { line: self.line, error })
-    }
-}
-
-fn unquoted(cell: &[u8]) -> &[u8] {
-    match cell.trim_ascii() {
-        [b'"', inside @ .., b'"'] => inside.trim_ascii(),
-        cell => cell,
     }
 }
 
@@ -97,13 +114,14 @@ pub(super) fn remove_title(
 ) -> Result<Heading, RecordError> {
     let rows = first_rows(start, input, format, options)?;
     let Some(header) = choose_header(&rows, format, options)? else {
-        return Ok(Heading::default());
+        return Ok(without_header(&rows, start, format, options));
     };
     let has_names = header.has_names(options);
     // `scan` and `export` print such a line for the key `key` with the value `value`.
-    let rest = start[header.offset..].strip_prefix(b"key\tvalue").unwrap_or_default();
-    let has_ttl = header.cells(b'\t').last().is_some_and(|cell| parse_ttl_cell(cell).is_some());
-    let may_be_scanned = rest.starts_with(b"\n") || (has_names && has_ttl);
+    let cells = header.cells(b'\t');
+    let may_be_scanned = start[header.offset..].starts_with(b"key\tvalue\n")
+        || cells.last().is_some_and(|cell| parse_ttl_cell(cell).is_some())
+        || (options.is_scan_output() && cells.len() == 2);
     let is_undecided = options.header.is_none() && !options.names_columns();
     if format != InputFormat::Csv && may_be_scanned && is_undecided {
         return header.refuse(UNDECIDED);
@@ -116,11 +134,50 @@ pub(super) fn remove_title(
     Ok(Heading { has_names, title_lines: header.line - 1, note })
 }
 
-const UNDECIDED: &str = "may be a header (--header skips it) or a record (--no-header loads it): \
-                         add one of these";
+const UNDECIDED: &str = "may be a header (--header skips it), a record (--no-header loads it) or a \
+                         title (--key-field NAME finds the header): add one of these";
 
-/// The rows up to the one that has the names. Only CSV is read beyond the end of its title, because
-/// other formats may arrive line by line from another command.
+/// Removes only a line `sep=`, and tells if a row that is loaded may be a header.
+fn without_header(
+    rows: &[Row],
+    start: &mut Vec<u8>,
+    format: InputFormat,
+    options: &Options,
+) -> Heading {
+    let mut heading = Heading::default();
+    match (format, rows.first()) {
+        (InputFormat::Csv, Some(first)) => {
+            start.drain(..first.offset);
+            heading.title_lines = first.line - 1;
+        }
+        (InputFormat::Csv, None) => start.clear(),
+        (InputFormat::Tsv, Some(first))
+            if options.header.is_none() && first.pattern().is_none() =>
+        {
+            heading.note = Some(format!(
+                "line {}: {} is loaded as a record (--header skips it, --no-header confirms it)",
+                first.line,
+                excerpt(&first.text)
+            ));
+        }
+        _ => {}
+    }
+    heading
+}
+
+/// The number of rows with columns after which the search for a header ends. It is small where
+/// that suffices, because an input may arrive line by line from another command.
+fn rows_needed(format: InputFormat, options: &Options) -> usize {
+    match format {
+        _ if options.header == Some(false) => 1,
+        _ if options.header == Some(true) || options.names_columns() => ROWS_MAX,
+        InputFormat::Csv => ROWS_MAX,
+        InputFormat::Tsv if !options.is_scan_output() => 2,
+        _ => 1,
+    }
+}
+
+/// The first rows, up to the one that has the names.
 fn first_rows(
     start: &mut Vec<u8>,
     input: &mut impl BufRead,
@@ -130,6 +187,7 @@ fn first_rows(
     let mut rows = Vec::new();
     let mut next_offset = 0;
     let mut line = 0;
+    let mut needed = rows_needed(format, options);
     while rows.len() < ROWS_MAX {
         line += 1;
         if next_offset == start.len() {
@@ -150,6 +208,7 @@ fn first_rows(
         }
         // Excel reads the delimiter from such a line.
         if format == InputFormat::Csv
+            && rows.is_empty()
             && let [b's', b'e', b'p', b'=', delimiter] = text
         {
             options.delimiter.get_or_insert(*delimiter);
@@ -161,9 +220,8 @@ fn first_rows(
         let row = Row { line, offset, text: text.to_vec(), delimiter };
         // After an open quote, or a line that was read in part, the next line is not a row.
         let is_whole = end.is_some() && memchr::memchr_iter(b'"', text).count().is_multiple_of(2);
-        let is_last = !is_whole
-            || row.has_names(options)
-            || (format != InputFormat::Csv && !row.is_title(delimiter));
+        needed -= usize::from(!row.is_title(delimiter));
+        let is_last = !is_whole || needed == 0 || row.has_names(options);
         rows.push(row);
         if is_last {
             break;
@@ -178,6 +236,9 @@ fn choose_header<'a>(
     format: InputFormat,
     options: &Options,
 ) -> Result<Option<&'a Row>, RecordError> {
+    if options.header == Some(false) {
+        return Ok(None);
+    }
     if let Some((header, above)) = rows.split_last().filter(|(last, _)| last.has_names(options)) {
         let other = above.iter().find(|row| !row.is_title(header.delimiter));
         return match other {
@@ -191,25 +252,35 @@ fn choose_header<'a>(
             _ => Ok(Some(header)),
         };
     }
-    // A header may begin with `#` as well.
-    let has_columns = |row: &&Row| row.cells(row.delimiter)[1..].iter().any(|c| !c.is_empty());
-    let mut table = rows.iter().filter(has_columns);
-    let first = table.next();
     if format == InputFormat::Jsonl {
         return Ok(None);
     }
-    if options.header == Some(true) || (format == InputFormat::Csv && options.names_columns()) {
-        return Ok(first);
+    // A header may begin with `#` as well.
+    let table: Vec<&Row> = rows.iter().filter(|row| row.has_columns(row.delimiter)).collect();
+    let has_header = options.header == Some(true)
+        || options.whole_records
+        || (format == InputFormat::Csv && options.names_columns());
+    if has_header {
+        return match &table[..] {
+            [first, second, records @ ..]
+                if options.key_field.is_none()
+                    && second.pattern().is_none()
+                    && begins_with_record(records) =>
+            {
+                second.refuse(&format!(
+                    "may be the header, or line {} above it: name the column of the key with \
+                     --key-field",
+                    first.line
+                ))
+            }
+            _ => Ok(table.first().copied()),
+        };
     }
-    let doubtful = first
-        .filter(|first| first.may_be_header() || first.has_key_column())
-        .or_else(|| table.find(|row| row.may_be_header() && row.has_key_column()));
-    match doubtful.filter(|_| format == InputFormat::Csv) {
-        Some(row) if first.is_some_and(|first| first.line == row.line) => row.refuse(UNDECIDED),
-        Some(row) => row.refuse(&format!(
-            "looks like a header, but is not the first row (--key-field {KEY} skips the lines \
-             above it, --no-header loads all lines)"
-        )),
-        None => Ok(None),
+    let pairs: Vec<&Row> = rows.iter().filter(|row| row.has_pair()).collect();
+    if options.is_scan_output() || begins_with_record(&pairs) {
+        return Ok(None);
     }
+    // With `--header`, the rows above the first one with columns would be a title.
+    let doubtful = table.first().filter(|row| row.pattern().is_none()).or(pairs.first());
+    doubtful.map_or(Ok(None), |row| row.refuse(UNDECIDED))
 }

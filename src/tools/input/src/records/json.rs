@@ -2,16 +2,21 @@
 //!
 //! JSON that becomes a key or a value is kept as it is written, with all digits of its numbers.
 
-use std::io::{self, BufRead};
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, Read};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde_json::{Map, Value};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use serde_json::{Deserializer, Map, Value};
 
+use super::lines::{LINE_BYTES_MAX, Lines};
 use super::record::{Notes, excerpt};
-use super::{Fields, Options};
+use super::{Fields, Options, RecordError};
 
+const NOT_AN_OBJECT: &str = "not a JSON object";
 const FIELDS: [&str; 5] = ["key", "key_b64", "value", "value_b64", "ttl_seconds"];
 
 pub(super) fn parse(text: &[u8], options: &Options, notes: &mut Notes) -> Result<Fields, String> {
@@ -24,7 +29,7 @@ pub(super) fn parse(text: &[u8], options: &Options, notes: &mut Notes) -> Result
         // The line is reported by the caller.
         false => error.to_string().replace(" at line 1 column ", " at column "),
     })?;
-    let Value::Object(object) = parsed else { return Err("not a JSON object".to_owned()) };
+    let Value::Object(object) = parsed else { return Err(NOT_AN_OBJECT.to_owned()) };
     let key_field = key_field(&object, options, notes);
     let key = match object.get(key_field) {
         Some(Value::Number(_)) if options.names_columns() => written_field(text, key_field),
@@ -68,18 +73,8 @@ fn key_field<'a>(object: &Map<String, Value>, options: &'a Options, notes: &mut 
 
 /// The text of a field of a valid object. Of several fields with one name, the last one counts.
 fn written_field(object: &[u8], wanted: &str) -> Option<Bytes> {
-    let mut rest = object.trim_ascii().strip_prefix(b"{")?.strip_suffix(b"}")?;
-    let mut found = None;
-    while !rest.is_empty() {
-        // Commas separate the fields of an object as they do the elements of an array.
-        let field = next_element(&mut rest, usize::MAX).ok()?.text;
-        let mut name = serde_json::Deserializer::from_slice(&field).into_iter::<String>();
-        if name.next()?.ok()? == wanted {
-            let content = field[name.byte_offset()..].trim_ascii().strip_prefix(b":")?;
-            found = Some(Bytes::copy_from_slice(content.trim_ascii()));
-        }
-    }
-    found
+    let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(object).ok()?;
+    Some(Bytes::copy_from_slice(fields.get(wanted)?.get().as_bytes()))
 }
 
 /// Adds bytes to a JSON object: as text if they are UTF-8, else as base64 with `_b64` appended to
@@ -115,79 +110,37 @@ fn ttl(object: &Map<String, Value>) -> Result<u64, String> {
     }
 }
 
-/// Where the reader of an array is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ArrayState {
-    Inside,
-    Ended,
-    /// The input has ended before the array.
-    CutOff,
-}
-
-/// One element of an array.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Element {
-    /// The bytes up to the next comma or the end of the array, at most `bytes_max`.
-    pub(super) text: Vec<u8>,
-    /// Lines before the first character of the element, counted from where the search began.
-    pub(super) lines_before: u64,
-    /// The number of line ends that were read.
-    pub(super) lines: u64,
-    /// What follows the element.
-    pub(super) next: ArrayState,
-}
-
-/// Reads the next element of an array, which need not be valid JSON.
-pub(super) fn next_element(input: &mut impl BufRead, bytes_max: usize) -> io::Result<Element> {
-    let mut element =
-        Element { text: Vec::new(), lines_before: 0, lines: 0, next: ArrayState::Inside };
-    let mut depth = 0_u32;
-    let mut in_string = false;
-    let mut escaped = false;
-    while let Some(byte) = next_byte(input)? {
-        match byte {
-            _ if escaped => escaped = false,
-            b'\\' if in_string => escaped = true,
-            b'"' => in_string = !in_string,
-            _ if in_string => {}
-            b'[' | b'{' => depth += 1,
-            b',' if depth == 0 => return Ok(element),
-            b']' if depth == 0 => {
-                element.next = ArrayState::Ended;
-                return Ok(element);
-            }
-            b']' | b'}' => depth = depth.saturating_sub(1),
-            _ => {}
-        }
-        element.lines += u64::from(byte == b'\n');
-        if element.text.is_empty() && byte.is_ascii_whitespace() {
-            element.lines_before = element.lines;
-        } else if element.text.len() < bytes_max {
-            element.text.push(byte);
-        }
+/// Reads the next element of an array whose first bracket is consumed. Returns its first line and
+/// its text, or `None` at the end of the array.
+///
+/// No error can be skipped, because the start of the next element is unknown.
+pub(super) fn next_element(
+    lines: &mut Lines<impl BufRead>,
+) -> Result<Option<(u64, String)>, RecordError> {
+    let fatal = |line, reason: &str| RecordError::Io { line, error: io::Error::other(reason) };
+    let first = lines.skip(|byte| byte.is_ascii_whitespace() || *byte == b',')?;
+    let line = lines.count + 1;
+    if first == Some(b']') {
+        lines.input.consume(1);
+        return match lines.skip(u8::is_ascii_whitespace)? {
+            None => Ok(None),
+            Some(_) => Err(fatal(lines.count + 1, "there is text after the end of the JSON array")),
+        };
     }
-    element.next = ArrayState::CutOff;
-    Ok(element)
-}
-
-/// Skips white space. Returns the next byte, which is not consumed, and the line ends skipped.
-pub(super) fn skip_whitespace(input: &mut impl BufRead) -> io::Result<(Option<u8>, u64)> {
-    let mut lines = 0;
-    loop {
-        match input.fill_buf()?.first() {
-            Some(byte) if byte.is_ascii_whitespace() => {
-                lines += u64::from(*byte == b'\n');
-                input.consume(1);
-            }
-            next => return Ok((next.copied(), lines)),
-        }
+    // The parser would consume the byte after a number. No number is a record.
+    if first.is_some_and(|byte| byte.is_ascii_digit()) {
+        lines.skip(|byte| byte.is_ascii_digit() || *byte == b'.')?;
+        return Err(RecordError::Bad { line, reason: NOT_AN_OBJECT.to_owned() });
     }
-}
-
-fn next_byte(input: &mut impl BufRead) -> io::Result<Option<u8>> {
-    let byte = input.fill_buf()?.first().copied();
-    input.consume(usize::from(byte.is_some()));
-    Ok(byte)
+    let mut input = lines.input.by_ref().take(LINE_BYTES_MAX as u64);
+    let element = Box::<RawValue>::deserialize(&mut Deserializer::from_reader(&mut input));
+    let element = element.map_err(|error| match error.is_eof() {
+        true if input.limit() == 0 => fatal(line, &format!("longer than {LINE_BYTES_MAX} bytes")),
+        true => fatal(line, "the input ends within the JSON array"),
+        false => fatal(line, &format!("{error} of this element")),
+    })?;
+    lines.count += element.get().matches('\n').count() as u64;
+    Ok(Some((line, element.get().to_owned())))
 }
 
 #[cfg(test)]
@@ -208,17 +161,5 @@ mod tests {
             let error = ttl(&format!(",\"ttl_seconds\":{invalid}")).unwrap_err();
             assert!(error.contains(invalid), "{error}");
         }
-    }
-
-    #[test]
-    fn elements_end_at_commas_outside_of_strings_and_objects() {
-        let mut input = &b"\n {\"a\":\"],\\\"\",\n\"b\":[1,2]} , 7\n]x"[..];
-        let first = next_element(&mut input, 100).unwrap();
-        assert_eq!(first.text, b"{\"a\":\"],\\\"\",\n\"b\":[1,2]} ");
-        assert_eq!((first.lines_before, first.lines, first.next), (1, 2, ArrayState::Inside));
-        let last = next_element(&mut input, 1).unwrap();
-        assert_eq!((&last.text[..], last.next), (&b"7"[..], ArrayState::Ended));
-        assert_eq!(input, b"x");
-        assert_eq!(next_element(&mut input, 100).unwrap().next, ArrayState::CutOff);
     }
 }

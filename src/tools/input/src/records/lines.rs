@@ -33,17 +33,16 @@ impl<R: BufRead> Lines<R> {
         move |error| RecordError::Io { line, error }
     }
 
-    /// Appends the next line with its end. What exceeds the limit is left out. Returns false at the
-    /// end of the input.
+    /// Like [`Lines::append`], with the line in the error.
     pub(super) fn read(&mut self, into: &mut Vec<u8>) -> Result<bool, RecordError> {
-        let before = into.len();
-        self.append(into).map_err(self.io())?;
-        self.count += u64::from(into.len() > before);
-        Ok(into.len() > before)
+        self.append(into).map_err(self.io())
     }
 
-    fn append(&mut self, into: &mut Vec<u8>) -> io::Result<()> {
-        let limit = into.len() + LINE_BYTES_MAX;
+    /// Appends the next line with its end. What exceeds the limit is left out. Returns false at the
+    /// end of the input.
+    pub(super) fn append(&mut self, into: &mut Vec<u8>) -> io::Result<bool> {
+        let before = into.len();
+        let limit = before + LINE_BYTES_MAX;
         loop {
             let buffer = self.input.fill_buf()?;
             let end = match self.end {
@@ -60,7 +59,42 @@ impl<R: BufRead> Lines<R> {
                 into.push(b'\n');
             }
             if end.is_some() || length == 0 {
-                return Ok(());
+                self.count += u64::from(into.len() > before);
+                return Ok(into.len() > before);
+            }
+        }
+    }
+
+    /// The next line that is not blank, without its byte-order mark and its end.
+    pub(super) fn next_content(
+        &mut self,
+        is_blank: fn(&[u8]) -> bool,
+    ) -> Result<Option<Vec<u8>>, RecordError> {
+        let mut line = Vec::new();
+        while self.read(&mut line)? {
+            if line.len() >= LINE_BYTES_MAX {
+                let reason = format!("longer than {LINE_BYTES_MAX} bytes");
+                return Err(RecordError::Bad { line: self.count, reason });
+            }
+            let content = without_mark(self.content(&line));
+            if !is_blank(content) {
+                return Ok(Some(content.to_vec()));
+            }
+            line.clear();
+        }
+        Ok(None)
+    }
+
+    /// Consumes the bytes that match. Returns the next byte, which is not consumed.
+    pub(super) fn skip(&mut self, matches: fn(&u8) -> bool) -> Result<Option<u8>, RecordError> {
+        loop {
+            let unreadable = self.io();
+            match self.input.fill_buf().map_err(unreadable)?.first() {
+                Some(byte) if matches(byte) => {
+                    self.count += u64::from(*byte == b'\n');
+                    self.input.consume(1);
+                }
+                next => return Ok(next.copied()),
             }
         }
     }

@@ -58,6 +58,11 @@ impl Options {
         self.key_field.is_some() || self.value_field.is_some() || self.whole_records
     }
 
+    /// Whether the input is declared to be what `scan -o plain` prints.
+    pub(super) fn is_scan_output(&self) -> bool {
+        self.format == Some(InputFormat::Tsv)
+    }
+
     /// Refuses options that would have no effect on this format.
     pub(super) fn check(&self, format: InputFormat) -> Result<(), String> {
         let is_table = matches!(format, InputFormat::Csv | InputFormat::Tsv);

@@ -1,7 +1,8 @@
 //! Tests of the input formats.
 
+use bytes::Bytes;
 use proto::escape;
-use proto::limits::KEY_BYTES_MAX;
+use proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 use super::*;
 
@@ -48,7 +49,7 @@ fn bad(error: &str) -> Result<(String, String), String> {
 fn the_format_follows_the_extension_and_the_first_line() {
     let json = "\n{\"key\":\t\"a\"}\n";
     for (path, input, choice) in [
-        ("a.tsv", json, "tsv, because of its name"),
+        ("a.tsv", "{\"key\":\t1}", "tsv, because of its name"),
         ("dir.json/A.TSV", "", "tsv, because of its name"),
         ("a.jsonl", "a\t1", "jsonl, because of its name"),
         ("a.json", "key,value", "jsonl, because of its name"),
@@ -80,9 +81,12 @@ fn an_invalid_first_line_does_not_change_the_format_of_json_lines() {
 fn inputs_without_lines_and_options_of_other_formats_are_refused() {
     let refusal =
         |input: &str, options| read("-", input.as_bytes(), options).0.remove(0).unwrap_err();
-    for (input, cause) in
-        [("┌─────┐\n", "table"), ("PK\x03\x04\0", "workbook"), ("a\t1\0b\t2\0", "--null")]
-    {
+    for (input, cause) in [
+        ("┌─────┐\n", "table"),
+        ("PK\x03\x04\0", "workbook"),
+        ("a\t1\0b\t2\0", "--null"),
+        ("a\0\t\x001\0\n\0", "UTF-16"),
+    ] {
         assert!(refusal(input, Options::default()).contains(cause), "{input}");
     }
     let header = Options { header: Some(true), ..Options::default() };
@@ -95,7 +99,8 @@ fn inputs_without_lines_and_options_of_other_formats_are_refused() {
 #[test]
 fn tsv_of_a_spreadsheet_is_loaded_as_it_is_with_notes() {
     let input = b"k\tv\n\"a\"\t\"x\"\nb\t1\t60\nc\tC:\\temp\nd\t\"\t\\n\n";
-    let (pairs, notes) = read("a.tsv", input, Options::default());
+    let (pairs, notes) =
+        read("a.tsv", input, Options { header: Some(false), ..Options::default() });
     let expected = [ok("k", "v"), ok("\"a\"", "\"x\""), ok("b", "1\t60"), ok("c", "C:\temp")];
     assert_eq!(pairs[..4], expected);
     let parts = ["2: quotes", "3: the columns", "4: escapes are"];
@@ -274,7 +279,7 @@ fn json_in_keys_and_values_is_kept_as_it_is_written() {
 fn the_key_field_takes_effect_in_every_format_or_says_that_it_has_none() {
     for (input, key, notes) in [
         ("city\tid\nOslo\tu1\n", "u1", &[][..]),
-        ("a\tOslo\n", "a", &["has no effect", "read as tsv"]),
+        ("a1\tOslo\n", "a1", &["has no effect", "read as tsv"]),
         (r#"{"id":"u1","key":"a","value":"Oslo"}"#, "u1", &["dropped: field \"key\""]),
         (r#"{"key":"a","value":"Oslo"}"#, "a", &["no field \"id\""]),
     ] {
