@@ -102,7 +102,7 @@ class Metrics(unittest.TestCase):
         self.expect('flotilla_scheduler_request_duration_seconds_count{request="StoreHeartbeat"} > 0')
         for queue in ("store", "log", "apply"):
             self.expect(f'flotilla_queue_length_sum{{queue="{queue}"}} > 0')
-        self.expect("flotilla_writes == flotilla_writes_total > 0")
+        self.expect("flotilla_writes_total > 0")
 
     def test_a_lost_follower_lags_until_it_is_back(self):
         lag = f'max(flotilla_follower_lag_max_entries{{store="{self.cluster.store_id("store-3")}"}})'

@@ -135,10 +135,10 @@ async fn requests_that_are_too_large_or_too_deep_are_refused_before_they_take_me
         (scheduler, "/pdpb.PD/QueryRegion", framed(&[0x22, 0].repeat(2 * MIB)), "elements"),
         (scheduler, TSO, nested, "nested"),
     ] {
-        let before = metric(process, "limit_refused").await;
+        let before = metric(process, "limit_refused_total").await;
         let connection = Http2::connect(process.address(), 2, WINDOW).await;
         assert_refused(&connection.open(path, data, false).await.status().await, reason);
-        assert_eq!(metric(process, "limit_refused").await, before + 1);
+        assert_eq!(metric(process, "limit_refused_total").await, before + 1);
         wait_for_log(process, reason);
     }
     let connection = Http2::connect(store.address(), 2, WINDOW).await;
@@ -292,7 +292,7 @@ async fn a_small_compressed_request_waits_for_the_memory_of_its_content() {
     reaches("call_memory_bytes", 140 * MIB).await;
     let connection = Http2::connect(store.address(), 2, WINDOW).await;
     let call = connection.open(PUT, compressed, true).await;
-    reaches("limit_delayed", 1).await;
+    reaches("limit_delayed_total", 1).await;
     drop(holder);
     assert_eq!(call.status().await.code(), Code::Ok);
 }
@@ -334,7 +334,7 @@ async fn unfinished_handshakes_and_headers_are_ended_and_counted() {
     let check = async |process: &ServerProcess| {
         join_all(["", "PRI * HT", "GET / HTTP/1.1\r\na:"].map(|start| http(process, start))).await;
         // A connection is closed before it is counted.
-        let is_counted = async || (metric(process, "limit_refused").await == 3).then_some(());
+        let is_counted = async || (metric(process, "limit_refused_total").await == 3).then_some(());
         wait_for_async("three refusals", is_counted).await;
         wait_for_log(process, "the first bytes take too long");
         wait_for_log(process, "the headers arrive too slowly");
@@ -358,7 +358,7 @@ async fn half_sent_requests_take_bounded_memory_and_are_ended() {
     let (cluster, client, _) = start(1).await;
     let check = async |process: &ServerProcess, paths| {
         let (connections, mut calls) = half_sent(process, paths).await;
-        let is_full = async || (metric(process, "limit_delayed").await > 0).then_some(());
+        let is_full = async || (metric(process, "limit_delayed_total").await > 0).then_some(());
         wait_for_async("streams that wait", is_full).await;
         let other = Http2::connect(process.address(), 3, WINDOW).await;
         // A key, and one unknown field of 2 MiB.

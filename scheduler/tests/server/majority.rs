@@ -151,7 +151,7 @@ async fn a_member_that_starts_late_receives_a_snapshot() {
     // The snapshot is counted only after its data can be read.
     loop {
         let (_, metrics) = get(&group.address(2), "/metrics").await;
-        if metrics.contains("flotilla_scheduler_snapshots_installed 1") {
+        if metrics.contains("flotilla_scheduler_snapshots_installed_total 1") {
             break;
         }
         assert!(start.elapsed() < DEADLINE, "{metrics}");

@@ -165,7 +165,7 @@ impl DiagnosticsService {
         }
     }
 
-    async fn metrics(&self) -> String {
+    async fn metrics(&self) -> Exposition {
         let store = self.store_status(RegionFilter::All).await;
         let mut page = Exposition::new("flotilla_");
         let kv = &self.info.kv;
@@ -183,7 +183,7 @@ impl DiagnosticsService {
             expose_follower_lag(&store, &kv.follower_lag, &mut page);
             expose_store(&store, self.impairment(), &mut page);
         }
-        page.finish()
+        page
     }
 
     /// Adds the HTTP/1.1 routes to `router`.
@@ -205,7 +205,7 @@ async fn readiness_page(ready: Readiness) -> impl IntoResponse {
 }
 
 async fn metrics_page(diagnostics: DiagnosticsService) -> impl IntoResponse {
-    ([(CONTENT_TYPE, metrics::CONTENT_TYPE)], diagnostics.metrics().await)
+    admission::metrics_response(diagnostics.metrics().await)
 }
 
 /// The settings that TiKV's clients ask a store for, to choose how they encode keys.

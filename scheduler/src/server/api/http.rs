@@ -216,7 +216,7 @@ async fn metrics(
     page.extend(driver.gauges().await.into_iter().flatten());
     driver.metrics.expose_times(&mut page);
     driver.replica.histograms().expose(&mut page);
-    ([(CONTENT_TYPE, metrics::CONTENT_TYPE)], page.finish()).into_response()
+    admission::metrics_response(page).into_response()
 }
 
 /// Tells another member whether a member is registered.

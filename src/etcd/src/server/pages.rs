@@ -4,13 +4,12 @@
 
 use std::sync::Arc;
 
-use admission::{Acceptor, Scrape, SharedPort};
+use admission::{Acceptor, Scrape, SharedPort, metrics_response};
 use axum::Router;
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use http_body_util::BodyExt;
 use metrics::{Exposition, Metric};
 use serde_json::json;
 use tokio::time::Instant;
@@ -28,8 +27,7 @@ const PROBES: [(&str, &[&str]); 2] = [
 /// A store's histogram of the syncs of its log, which a node also shows under etcd's name.
 const LOG_SYNCS: &str = "flotilla_log_sync_duration_seconds";
 const LOG_SYNCS_IN_ETCD: &str = "etcd_disk_wal_fsync_duration_seconds";
-/// The series by which etcd's alerts notice a member without a majority.
-const NO_LEADER: &str = "# TYPE etcd_server_has_leader gauge\netcd_server_has_leader 0\n";
+const HAS_LEADER_HELP: &str = "1 if the gateway can use its cluster.";
 pub(super) const STARTING: &str = "the gateway waits for the cluster";
 
 /// What `/metrics` shows on a port.
@@ -78,12 +76,11 @@ pub(super) fn add(mut router: Router, probes: &Probes, source: MetricsSource) ->
         "etcdcluster": ETCD_MINOR_VERSION,
         "storage": ETCD_MINOR_VERSION,
     });
-    let metrics = async move |request: Request| {
-        let page = match &source {
-            MetricsSource::Gateway(acceptor) => gateway_metrics(&for_metrics, acceptor),
-            MetricsSource::Node(node) => node_metrics(node, request.map(Body::new)).await,
-        };
-        ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], page)
+    let metrics = async move |request: Request| match &source {
+        MetricsSource::Gateway(acceptor) => {
+            metrics_response(gateway_metrics(&for_metrics, acceptor))
+        }
+        MetricsSource::Node(node) => node_page(node, request).await,
     };
     router
         .route("/health", get(async move |uri, headers| health(&for_health, uri, headers).await))
@@ -170,10 +167,7 @@ async fn check(probes: &Probes, name: &str) -> Result<(), String> {
 
 /// The pages of a node's port for metrics until its gateway has started.
 pub(super) fn while_starting(node: SharedPort, startup: Arc<StartupProbe>) -> Router {
-    let metrics = async move |request: Request| {
-        let page = metrics_while_starting(&node, request.map(Body::new)).await;
-        ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], page)
-    };
+    let metrics = async move |request: Request| node_page(&node, request).await;
     probes_while_starting(startup).route("/metrics", get(metrics))
 }
 
@@ -200,29 +194,28 @@ fn probes_while_starting(startup: Arc<StartupProbe>) -> Router {
 
 /// Shows the metrics of a node whose gateway waits for the cluster, at a port for clients.
 pub(super) async fn answer_while_starting(scrape: Scrape, node: SharedPort) {
-    let page = metrics_while_starting(&node, scrape.request()).await;
-    scrape.answer(&page).await;
+    if let Ok(page) = node.metrics(scrape.request()).await {
+        scrape.answer(&with_series_of_etcd(page).finish()).await;
+    }
 }
 
-async fn metrics_while_starting(node: &SharedPort, request: Request<Body>) -> String {
-    let mut page = node_metrics(node, request).await;
-    // The gateway may have started meanwhile, and a series must not appear twice.
-    if !page.contains("\netcd_server_has_leader ") {
-        page.push_str(NO_LEADER);
+async fn node_page(node: &SharedPort, request: Request) -> Response<Body> {
+    match node.metrics(request.map(Body::new)).await {
+        Ok(page) => metrics_response(with_series_of_etcd(page)),
+        Err(refusal) => *refusal,
     }
+}
+
+fn with_series_of_etcd(of_node: Exposition) -> Exposition {
+    // etcd's alerts need this series from the start. A running gateway replaces it.
+    let mut page = Exposition::new("etcd_server_");
+    page.gauge("has_leader", HAS_LEADER_HELP, 0);
+    page.merge(of_node);
+    page.copy(LOG_SYNCS, LOG_SYNCS_IN_ETCD);
     page
 }
 
-async fn node_metrics(node: &SharedPort, request: Request<Body>) -> String {
-    let response = node.metrics_page(request).await;
-    let page = response.into_body().collect().await.unwrap_or_default().to_bytes();
-    let page = String::from_utf8_lossy(&page);
-    let syncs: String =
-        page.split_inclusive('\n').filter(|line| line.contains(LOG_SYNCS)).collect();
-    syncs.replace(LOG_SYNCS, LOG_SYNCS_IN_ETCD) + &page
-}
-
-fn gateway_metrics(service: &Service, acceptor: &Acceptor) -> String {
+fn gateway_metrics(service: &Service, acceptor: &Acceptor) -> Exposition {
     let mut page = Exposition::new("flotilla_etcd_");
     let (head, applied) = service.gateway.heads();
     let silence = service.gateway.silence().as_secs();
@@ -251,7 +244,7 @@ fn gateway_metrics(service: &Service, acceptor: &Acceptor) -> String {
     page.extend(acceptor.metrics());
     add_series_of_etcd(service, &mut page);
     service.calls.write(&mut page);
-    page.finish()
+    page
 }
 
 /// Adds those of etcd's series that have a meaning here.
@@ -259,11 +252,7 @@ fn add_series_of_etcd(service: &Service, page: &mut Exposition) {
     let (head, _) = service.gateway.heads();
     let is_leader = service.members.leader(&service.members.known()) == service.members.own_id();
     page.set_prefix("etcd_server_");
-    page.gauge(
-        "has_leader",
-        "1 if the gateway can use its cluster.",
-        service.readiness().is_ok().into(),
-    );
+    page.gauge("has_leader", HAS_LEADER_HELP, service.readiness().is_ok().into());
     page.gauge("is_leader", "1 if the status names this member as the leader.", is_leader.into());
     let is_learner = service.members.is_learner();
     page.gauge("is_learner", "1 if this member is listed as a learner.", is_learner.into());

@@ -29,6 +29,7 @@ mod call_table;
 mod clock_watch;
 mod connection;
 mod declaration;
+mod metrics_page;
 mod open_files;
 mod peer_guard;
 mod reflection;
@@ -55,6 +56,7 @@ pub use self::connection::probes::{Listener, Readiness, Scrape, until_first_succ
 pub use self::connection::socket::{Wildcard, listen};
 pub use self::connection::tunnel::TunnelTargets;
 pub use self::declaration::{Declaration, Forwarding, Mark, NodeRole};
+pub use self::metrics_page::metrics_response;
 pub use self::open_files::OpenFiles;
 pub use self::peer_guard::{PeerAccess, PeerGuard};
 pub use self::reflection::with_reflection;

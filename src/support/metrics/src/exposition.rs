@@ -1,13 +1,16 @@
-//! Writes metrics in Prometheus's text format.
+//! Collects the metrics of a page, which the crate `prometheus` writes as text.
 
-use std::fmt::{Display, Write as _};
+use std::collections::BTreeMap;
+
+use prometheus::TextEncoder;
+use prometheus::proto::{self, MetricFamily, MetricType};
 
 use crate::histogram::{BOUNDS, Histogram};
 use crate::process;
 
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// The name and value of a label. Neither is escaped: both come from the program, never from users.
+/// The name and value of a label.
 type Label<'a> = Option<(&'a str, &'a str)>;
 
 /// A counter or a gauge, with its present value.
@@ -30,31 +33,40 @@ impl Metric {
     }
 }
 
-/// A page of metrics. The series of one name must be added one after the other.
+/// A page of metrics.
+#[derive(Clone, Default)]
 pub struct Exposition {
     prefix: &'static str,
-    /// The full name that was declared last.
-    family: String,
-    text: String,
+    /// The series of each full name.
+    families: BTreeMap<String, MetricFamily>,
 }
 
 impl Exposition {
     pub fn new(prefix: &'static str) -> Exposition {
-        Exposition { prefix, family: String::new(), text: String::new() }
+        Exposition { prefix, families: BTreeMap::new() }
     }
 
-    /// Adds metrics. A counter appears as `NAME_total`, and as `NAME` for queries that use that.
-    /// The latter has no type, because Prometheus wants the names of counters to end in `_total`.
+    /// Adds metrics. A counter appears as `NAME_total`.
     pub fn extend(&mut self, metrics: impl IntoIterator<Item = Metric>) {
         for Metric { name, value, help, is_counter } in metrics {
             if is_counter {
-                self.declare(&format!("{name}_total"), "counter", help);
-                self.sample("", &[], value);
-                self.declare(&name, "untyped", &format!("The same as {}.", self.family));
-                self.sample("", &[], value);
+                self.labelled_counter(&format!("{name}_total"), help, &[], value);
             } else {
                 self.gauge(&name, help, value);
             }
+        }
+    }
+
+    /// Adds the metrics of another page. They replace those with the same name.
+    pub fn merge(&mut self, other: Exposition) {
+        self.families.extend(other.families);
+    }
+
+    /// Shows a metric under a second name too, if the page has it. Both are full names.
+    pub fn copy(&mut self, name: &str, second_name: &str) {
+        if let Some(mut family) = self.families.get(name).cloned() {
+            family.set_name(second_name.to_owned());
+            self.families.insert(second_name.to_owned(), family);
         }
     }
 
@@ -65,8 +77,7 @@ impl Exposition {
 
     /// Adds a series of a counter whose name ends in `_total`.
     pub fn labelled_counter(&mut self, name: &str, help: &str, labels: &[Label<'_>], value: u64) {
-        self.declare(name, "counter", help);
-        self.sample("", labels, value);
+        self.add_counter(name, help, labels, value as f64);
     }
 
     pub fn gauge(&mut self, name: &str, help: &str, value: u64) {
@@ -74,8 +85,9 @@ impl Exposition {
     }
 
     pub fn labelled_gauge(&mut self, name: &str, help: &str, label: Label<'_>, value: u64) {
-        self.declare(name, "gauge", help);
-        self.sample("", &[label], value);
+        let mut gauge = proto::Gauge::default();
+        gauge.set_value(value as f64);
+        self.add_series(name, MetricType::GAUGE, help, &[label]).set_gauge(gauge);
     }
 
     /// Adds the durations of one kind of request to a store or scheduler.
@@ -106,43 +118,63 @@ impl Exposition {
         let (unit, lowest) = if name.ends_with("_seconds") { (1e6, 10) } else { (1.0, 0) };
         let values = histogram.distribution();
         let mut below = 0;
-        self.declare(name, "histogram", help);
+        let mut buckets = Vec::new();
         for (bound, count) in BOUNDS.into_iter().zip(values.counts) {
             below += count;
             if bound >= lowest {
-                let bound = (bound as f64 / unit).to_string();
-                self.sample("_bucket", &[labels, &[Some(("le", &bound))]].concat(), below);
+                let mut bucket = proto::Bucket::default();
+                bucket.set_upper_bound(bound as f64 / unit);
+                bucket.set_cumulative_count(below);
+                buckets.push(bucket);
             }
         }
-        self.sample("_bucket", &[labels, &[Some(("le", "+Inf"))]].concat(), values.count());
-        self.sample("_sum", labels, values.sum as f64 / unit);
-        self.sample("_count", labels, values.count());
+        let mut histogram = proto::Histogram::default();
+        histogram.set_bucket(buckets);
+        histogram.set_sample_count(values.count());
+        histogram.set_sample_sum(values.sum as f64 / unit);
+        self.add_series(name, MetricType::HISTOGRAM, help, labels).set_histogram(histogram);
     }
 
-    /// Adds the metrics of the process, under their customary names.
+    /// Returns the text, with the metrics of the process under their customary names.
     pub fn finish(mut self) -> String {
         self.prefix = "process_";
-        let resident = process::resident_bytes(std::process::id());
-        self.gauge("resident_memory_bytes", "Resident memory.", resident);
-        self.declare("cpu_seconds_total", "counter", "User and system processor time.");
-        self.sample("", &[], process::cpu_seconds(std::process::id()));
-        self.text
+        let pid = std::process::id();
+        self.gauge("resident_memory_bytes", "Resident memory.", process::resident_bytes(pid));
+        let help = "User and system processor time.";
+        self.add_counter("cpu_seconds_total", help, &[], process::cpu_seconds(pid));
+        let families: Vec<MetricFamily> = self.families.into_values().collect();
+        TextEncoder.encode_to_string(&families).expect("each family has a name and a series")
     }
 
-    fn declare(&mut self, name: &str, kind: &str, help: &str) {
-        let family = format!("{}{name}", self.prefix);
-        if family != self.family {
-            // Writing to a string does not fail.
-            let _ = writeln!(self.text, "# HELP {family} {help}\n# TYPE {family} {kind}");
-            self.family = family;
-        }
+    fn add_counter(&mut self, name: &str, help: &str, labels: &[Label<'_>], value: f64) {
+        let mut counter = proto::Counter::default();
+        counter.set_value(value);
+        self.add_series(name, MetricType::COUNTER, help, labels).set_counter(counter);
     }
 
-    fn sample(&mut self, suffix: &str, labels: &[Label<'_>], value: impl Display) {
-        let pairs = labels.iter().flatten().map(|(name, value)| format!("{name}=\"{value}\""));
-        let pairs = pairs.collect::<Vec<_>>().join(",");
-        let labels = if pairs.is_empty() { pairs } else { format!("{{{pairs}}}") };
-        let _ = writeln!(self.text, "{}{suffix}{labels} {value}", self.family);
+    /// Returns the new series, which has no value yet.
+    fn add_series(
+        &mut self,
+        name: &str,
+        kind: MetricType,
+        help: &str,
+        labels: &[Label<'_>],
+    ) -> &mut proto::Metric {
+        let family =
+            self.families.entry(format!("{}{name}", self.prefix)).or_insert_with_key(|name| {
+                let mut family = MetricFamily::default();
+                family.set_name(name.clone());
+                family.set_help(help.to_owned());
+                family.set_field_type(kind);
+                family
+            });
+        let pairs = labels.iter().flatten().map(|&(name, value)| {
+            let mut pair = proto::LabelPair::default();
+            pair.set_name(name.to_owned());
+            pair.set_value(value.to_owned());
+            pair
+        });
+        family.mut_metric().push_mut(proto::Metric::from_label(pairs.collect()))
     }
 }
 
@@ -168,9 +200,24 @@ mod tests {
             r#"f_t_seconds_sum{a="c"} 60.001003"#,
             "# HELP f_writes_total Writes.",
             "f_writes_total 7",
-            "f_writes 7",
         ] {
             assert_eq!(text.lines().filter(|found| *found == line).count(), 1, "{line}\n{text}");
         }
+        assert!(!text.contains("f_writes "), "{text}");
+    }
+
+    #[test]
+    fn a_merged_page_has_each_name_once() {
+        let mut page = Exposition::new("a_");
+        page.gauge("up", "Up.", 0);
+        let mut other = Exposition::new("a_");
+        other.gauge("up", "Up.", 1);
+        other.copy("a_up", "b_up");
+        other.copy("a_missing", "b_missing");
+        page.merge(other);
+        let text = page.finish();
+        let own =
+            text.lines().filter(|line| !line.starts_with('#') && !line.starts_with("process_"));
+        assert_eq!(own.collect::<Vec<_>>(), ["a_up 1", "b_up 1"]);
     }
 }

@@ -24,7 +24,7 @@ func countScans(ctx context.Context, t *testing.T, keys, valueBytes int) (*serve
 	gateway, store, last := c.startGateway(t, prefix), dial(t, "http://"+c.Endpoints[0], nil), int64(0)
 	scans := func() int64 {
 		before := last
-		last = store.sample(t, `flotilla_request_duration_seconds_count{request="KvScan"}`) - gateway.metric(t, "log_checks")
+		last = store.sample(t, `flotilla_request_duration_seconds_count{request="KvScan"}`) - gateway.metric(t, "log_checks_total")
 		return last - before
 	}
 	scans()

@@ -52,7 +52,7 @@ func TestLargeEventCountsOnceAndOnlyUntilItIsSent(t *testing.T) {
 		streams = append(streams, stream)
 	}
 	gateway.put(ctx, "key", value, 0)
-	eventually(t, "all streams have the event", func() bool { return gateway.metric(t, "watch_events") == watchers })
+	eventually(t, "all streams have the event", func() bool { return gateway.metric(t, "watch_events_total") == watchers })
 	eventually(t, "the unread event counts once", func() bool {
 		held := gateway.metric(t, "call_memory_bytes")
 		return 2*valueBytes < held && held < 4*valueBytes
@@ -82,7 +82,7 @@ func TestUnreadWatchesGiveTheirMemoryBack(t *testing.T) {
 		stream, _ := narrow.watch(ctx, request)
 		streams = append(streams, stream)
 	}
-	eventually(t, "all streams have their event", func() bool { return gateway.metric(t, "watch_events") == watchers })
+	eventually(t, "all streams have their event", func() bool { return gateway.metric(t, "watch_events_total") == watchers })
 	eventually(t, "memory is free again", func() bool { return gateway.metric(t, "call_memory_bytes") < share })
 
 	ended := 0
@@ -113,7 +113,7 @@ func TestResultsWaitForTheMemoryBudget(t *testing.T) {
 	for range streams {
 		paused = append(paused, must(narrow.RangeStream(ctx, &pb.RangeRequest{Key: everything, RangeEnd: everything})))
 	}
-	eventually(t, "a stream waits", func() bool { return gateway.metric(t, "limit_delayed") == 1 })
+	eventually(t, "a stream waits", func() bool { return gateway.metric(t, "limit_delayed_total") == 1 })
 
 	var readers sync.WaitGroup
 	eventually(t, "a list has waited for another", func() bool {
@@ -121,7 +121,7 @@ func TestResultsWaitForTheMemoryBudget(t *testing.T) {
 			readers.Go(func() { expect(t, "the listed keys", len(must(gateway.list(ctx, 0)).Kvs), keys) })
 		}
 		readers.Wait()
-		return gateway.metric(t, "limit_delayed") > 1
+		return gateway.metric(t, "limit_delayed_total") > 1
 	})
 	for _, stream := range paused {
 		readers.Go(func() {

@@ -89,7 +89,7 @@ var writerFaults = []writerFault{
 // writtenRecords returns how many records of the log the current processes of the hosts have written.
 func writtenRecords(t *testing.T, hosts ...*host) (records int64) {
 	for _, h := range hosts {
-		records += h.direct.metric(t, "log_records")
+		records += h.direct.metric(t, "log_records_total")
 	}
 	return records
 }

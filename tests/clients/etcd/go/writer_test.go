@@ -19,9 +19,9 @@ func awaitForwarding(ctx context.Context, t *testing.T, gateways ...*server) (wr
 	t.Helper()
 	eventually(t, "a write is forwarded", func() bool {
 		for index, gateway := range gateways {
-			before := gateway.metric(t, "log_records")
+			before := gateway.metric(t, "log_records_total")
 			gateway.put(ctx, "probe", "", 0)
-			if gateway.metric(t, "log_records") == before {
+			if gateway.metric(t, "log_records_total") == before {
 				writer, follower = gateways[1-index], gateway
 			}
 		}

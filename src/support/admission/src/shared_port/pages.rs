@@ -2,25 +2,14 @@
 
 use std::sync::Arc;
 
-use http_body_util::BodyExt;
+use metrics::Exposition;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response, StatusCode, Uri, header};
 
 use super::{Gate, NodeRole, SharedPort, Slot, Unserved};
 use crate::call::authorize::plain_response;
 use crate::connection::probes::Readiness;
-
-/// The page of each role ends with the metrics of the process, which begin with this.
-const PROCESS_METRICS: &str = "# HELP process_";
-/// The metrics of a node without a cluster, which has no roles yet.
-const AWAITS_CLUSTER: &str = "\
-# HELP flotilla_scheduler_awaits_cluster Whether this node is empty, and waits for a cluster.
-# TYPE flotilla_scheduler_awaits_cluster gauge
-flotilla_scheduler_awaits_cluster 1
-# HELP flotilla_scheduler_has_leader Whether this member knows a leader.
-# TYPE flotilla_scheduler_has_leader gauge
-flotilla_scheduler_has_leader 0
-";
+use crate::metrics_page::metrics_response;
 
 impl SharedPort {
     /// A node is ready when all the roles are that it runs, and its membership is complete.
@@ -88,29 +77,24 @@ impl SharedPort {
         response
     }
 
-    /// The metrics of all roles.
-    pub async fn metrics_page(&self, request: Request<Body>) -> Response<Body> {
+    pub(super) async fn metrics_page(&self, request: Request<Body>) -> Response<Body> {
+        self.metrics(request).await.map_or_else(|refusal| *refusal, metrics_response)
+    }
+
+    /// The metrics of all roles, or the response of a role that refuses the request.
+    pub async fn metrics(&self, request: Request<Body>) -> Result<Exposition, Box<Response<Body>>> {
         let (parts, _) = request.into_parts();
-        let mut of_roles = String::new();
-        let mut of_process = String::new();
+        let mut page = Exposition::new("flotilla_scheduler_");
+        // A node without a cluster has no roles yet.
         if matches!(*self.gate.borrow(), Gate::Closed(_)) {
-            of_roles.push_str(AWAITS_CLUSTER);
+            page.gauge("awaits_cluster", "Whether this node is empty, and waits for a cluster.", 1);
+            page.gauge("has_leader", "Whether this member knows a leader.", 0);
         }
         for role in NodeRole::ALL {
             let Some(handler) = self.slot(role).borrow().handler() else { continue };
-            let response = handler(Request::from_parts(parts.clone(), Body::empty())).await;
-            if !response.status().is_success() {
-                return response;
-            }
-            let page = response.into_body().collect().await.unwrap_or_default().to_bytes();
-            let page = String::from_utf8_lossy(&page);
-            let (own, common) = page.split_at(page.find(PROCESS_METRICS).unwrap_or(page.len()));
-            of_roles.push_str(own);
-            common.clone_into(&mut of_process);
+            let mut response = handler(Request::from_parts(parts.clone(), Body::empty())).await;
+            page.merge(response.extensions_mut().remove().ok_or(response)?);
         }
-        let mut response = Response::new(Body::new(of_roles + &of_process));
-        let content_type = HeaderValue::from_static(metrics::CONTENT_TYPE);
-        response.headers_mut().insert(header::CONTENT_TYPE, content_type);
-        response
+        Ok(page)
     }
 }
