@@ -278,8 +278,11 @@ async fn advice_at(address: &str, security: &Security) -> Option<String> {
 
 /// Names a server that listens on the default port at another address of this machine.
 async fn advice_for_this_machine(security: &Security) -> Option<String> {
-    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(std::fs::read_to_string);
-    let listeners = tables.iter().flatten().flat_map(|table| table.lines()).filter_map(listener);
+    let sockets = [procfs::net::tcp(), procfs::net::tcp6()].into_iter().flatten().flatten();
+    let listeners = sockets
+        .filter(|socket| socket.state == procfs::net::TcpState::Listen)
+        .map(|socket| socket.local_address)
+        .map(|at| SocketAddr::new(at.ip().to_canonical(), at.port()));
     let is_other = |at: &SocketAddr| {
         at.port() == SCHEDULER_PORT && *at != DEFAULT_ADDRESS && !at.ip().is_unspecified()
     };
@@ -299,42 +302,9 @@ async fn advice_for_this_machine(security: &Security) -> Option<String> {
     })
 }
 
-/// The address in a line of `/proc/net/tcp` or `tcp6`, if its socket listens. Linux prints the IP
-/// address as hexadecimal words of 32 bits in the machine's byte order.
-fn listener(line: &str) -> Option<SocketAddr> {
-    const LISTENING: &str = "0A";
-    let [_, local, _, LISTENING, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
-        return None;
-    };
-    let (words, port) = local.split_once(':')?;
-    let mut bytes = Vec::new();
-    for at in (0..words.len()).step_by(8) {
-        bytes.extend(u32::from_str_radix(words.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
-    }
-    let ip = match <[u8; 4]>::try_from(bytes) {
-        Ok(bytes) => IpAddr::from(bytes),
-        Err(bytes) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical(),
-    };
-    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    #[cfg(target_endian = "little")]
-    fn only_listening_sockets_are_read_from_the_kernels_tables() {
-        for (line, expected) in [
-            ("sl local_address rem_address st tx_queue", None),
-            ("0: 0100000A:094B 00000000:0000 0A 0", Some("10.0.0.1:2379")),
-            ("1: 0100000A:094B 0200000A:A001 01 0", None),
-            ("0: 000000FD000000000000000001000000:094B 0:0 0A 0", Some("[fd00::1]:2379")),
-            ("0: 0000000000000000FFFF00000100000A:094B 0:0 0A 0", Some("10.0.0.1:2379")),
-        ] {
-            assert_eq!(listener(line).map(|at| at.to_string()).as_deref(), expected, "{line}");
-        }
-    }
 
     #[test]
     fn only_a_young_server_of_flotilla_is_waited_for() {

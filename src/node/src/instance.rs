@@ -9,8 +9,6 @@ use std::str::FromStr;
 
 use server::Config;
 
-const HOST_NAME_FILE: &str = "/proc/sys/kernel/hostname";
-
 /// One of the stores of a machine, written as `2-of-4`.
 #[derive(Clone, Copy, Debug)]
 pub struct Instance {
@@ -88,10 +86,10 @@ fn add_host_label(labels: &mut Vec<String>) -> Result<(), String> {
     if given.any(|(name, _)| name.trim() == "host") {
         return Ok(());
     }
-    let host = std::fs::read_to_string(HOST_NAME_FILE).map_err(|error| {
-        format!("setting `labels` needs host=NAME, as {HOST_NAME_FILE} cannot be read: {error}")
+    let host = nix::unistd::gethostname().map_err(|error| {
+        format!("setting `labels` needs host=NAME, as the host name cannot be read: {error}")
     })?;
-    labels.push(format!("host={}", host.trim()));
+    labels.push(format!("host={}", host.display()));
     Ok(())
 }
 

@@ -23,9 +23,7 @@ use cluster::{Cluster, Slot};
 
 /// Resident bytes of this process.
 fn resident_bytes() -> u64 {
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap();
-    let pages: u64 = statm.split_whitespace().nth(1).unwrap().parse().unwrap();
-    pages * 4096
+    metrics::process::resident_bytes(std::process::id())
 }
 
 fn main() {

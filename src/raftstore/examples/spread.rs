@@ -27,8 +27,8 @@ const TICKS: u32 = 400;
 
 /// Processor time of this process. It has one thread.
 fn processor_time() -> Duration {
-    let stat = std::fs::read_to_string("/proc/self/schedstat").unwrap();
-    Duration::from_nanos(stat.split_whitespace().next().unwrap().parse().unwrap())
+    let stat = procfs::process::Process::myself().unwrap().schedstat().unwrap();
+    Duration::from_nanos(stat.sum_exec_runtime)
 }
 
 /// The store that leads each region, by region id.

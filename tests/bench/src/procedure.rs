@@ -279,7 +279,8 @@ impl Run<'_> {
         let started = Instant::now();
         while started.elapsed() < SETTLE_TIMEOUT && cores(3).await > IDLE_CORES {}
         sleep(REST).await;
-        let resident = median(&self.server.store_memory_kib("VmRSS")).unwrap_or_default();
+        let resident =
+            median(&self.server.store_memory_kib(crate::server::RESIDENT)).unwrap_or_default();
         if self.scenario.procedure == Procedure::IdleStoreDown {
             let [follower, ..] = self.server.by_leaders().await?;
             kill(follower, Signal::SIGKILL).map_err(failed)?;
@@ -332,13 +333,18 @@ impl Run<'_> {
             self.keys.fill(&*self.drivers[0], from..to, self.scenario.clients).await?;
             let rate = (to - from) as f64 / began.elapsed().as_secs_f64();
             note(&format!("{to} records loaded: {rate:.0}/s"));
-            series.add_row([to.to_string(), short(rate), short(mib("VmRSS")), short(mib("VmHWM"))]);
+            series.add_row([
+                to.to_string(),
+                short(rate),
+                short(mib(crate::server::RESIDENT)),
+                short(mib(crate::server::PEAK)),
+            ]);
             rates.push(rate);
         }
         let figures = [
             (Metric::Rate, records as f64 / started.elapsed().as_secs_f64()),
             (Metric::Linearity, rates[rates.len() - 1] / rates[0]),
-            (Metric::BudgetUse, mib("VmHWM") / f64::from(self.args.memory_mib)),
+            (Metric::BudgetUse, mib(crate::server::PEAK) / f64::from(self.args.memory_mib)),
         ];
         Ok(Measurement { series: format!("{series}\n\n"), ..Measurement::of(figures) })
     }

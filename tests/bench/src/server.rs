@@ -10,9 +10,10 @@ use std::sync::Arc;
 use std::{env, fs};
 
 use client::{Security, SecurityConfig, Settings};
-use metrics::process::TICKS_PER_SECOND;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use procfs::process::{Process, Status};
+use procfs::{CpuTime, CurrentSI, KernelStats};
 use serde::Deserialize;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
@@ -147,13 +148,13 @@ impl Server {
     }
 
     /// A field of [`memory_kib`] for each store or member.
-    pub(crate) fn store_memory_kib(&self, field: &str) -> Vec<f64> {
+    pub(crate) fn store_memory_kib(&self, field: MemoryField) -> Vec<f64> {
         self.replica_pids().into_iter().map(|pid| memory_kib(pid, field)).collect()
     }
 
     /// The peak resident memory of the largest store or member.
     pub(crate) fn peak_memory_bytes(&self) -> f64 {
-        self.store_memory_kib("VmHWM").into_iter().fold(f64::NAN, f64::max) * 1024.0
+        self.store_memory_kib(PEAK).into_iter().fold(f64::NAN, f64::max) * 1024.0
     }
 
     /// The space that is allocated to the directory of the first store or member.
@@ -373,17 +374,16 @@ pub(crate) fn cpu_seconds(pids: &[Pid]) -> f64 {
     pids.iter().map(|pid| metrics::process::cpu_seconds(pid.as_raw().cast_unsigned())).sum()
 }
 
-/// How often each thread of some processes has left a processor, by the thread's path in `/proc`.
-pub(crate) struct TaskSwitches(BTreeMap<PathBuf, f64>);
+/// How often each thread of some processes has left a processor, by the thread's id.
+pub(crate) struct TaskSwitches(BTreeMap<i32, f64>);
 
 impl TaskSwitches {
     pub(crate) fn read(pids: &[Pid]) -> Self {
-        let threads = pids.iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")));
+        let threads = pids.iter().flat_map(|pid| Process::new(pid.as_raw())?.tasks());
         let counts = threads.flatten().flatten().filter_map(|thread| {
-            let status = fs::read_to_string(thread.path().join("status")).ok()?;
-            // One line has the voluntary switches, another the involuntary ones.
-            let lines = status.lines().filter(|line| line.contains("voluntary_ctxt_switches:"));
-            Some((thread.path(), lines.map(|line| sum_of_fields(line, &[1])).sum()))
+            let status = thread.status().ok()?;
+            let switches = status.voluntary_ctxt_switches? + status.nonvoluntary_ctxt_switches?;
+            Some((thread.tid, switches as f64))
         });
         Self(counts.collect())
     }
@@ -397,16 +397,17 @@ impl TaskSwitches {
 
 /// User, nice, system, irq and softirq time of all processors.
 pub(crate) fn machine_cpu_seconds() -> f64 {
-    let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
-    sum_of_fields(&stat, &[1, 2, 3, 6, 7]) / TICKS_PER_SECOND
+    let Ok(machine) = KernelStats::current() else { return 0.0 };
+    let CpuTime { user, nice, system, irq, softirq, .. } = machine.total;
+    let ticks = user + nice + system + irq.unwrap_or(0) + softirq.unwrap_or(0);
+    ticks as f64 / procfs::ticks_per_second() as f64
 }
 
-/// `field` is `VmRSS` for resident memory, `VmHWM` for its peak.
-pub(crate) fn memory_kib(pid: Pid, field: &str) -> f64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    sum_of_fields(status.lines().find(|line| line.starts_with(field)).unwrap_or_default(), &[1])
-}
+type MemoryField = fn(Status) -> Option<u64>;
+pub(crate) const RESIDENT: MemoryField = |status| status.vmrss;
+pub(crate) const PEAK: MemoryField = |status| status.vmhwm;
 
-fn sum_of_fields(text: &str, indexes: &[usize]) -> f64 {
-    indexes.iter().filter_map(|&at| text.split_whitespace().nth(at)?.parse::<f64>().ok()).sum()
+pub(crate) fn memory_kib(pid: Pid, field: MemoryField) -> f64 {
+    let status = Process::new(pid.as_raw()).and_then(|process| process.status());
+    status.ok().and_then(field).unwrap_or(0) as f64
 }

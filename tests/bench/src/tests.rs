@@ -241,7 +241,7 @@ fn one_key_per_part_is_one_key_per_region() {
 fn processor_time_and_memory_are_read() {
     let before = server::cpu_seconds(&[Pid::this()]);
     assert!((0..1_000_000).any(|_| server::cpu_seconds(&[Pid::this()]) > before));
-    assert!(server::memory_kib(Pid::this(), "VmRSS") > 0.0);
+    assert!(server::memory_kib(Pid::this(), server::RESIDENT) > 0.0);
 }
 
 #[tokio::test]

@@ -78,11 +78,8 @@ impl Written {
 fn device_bytes(replicas: &[Pid]) -> Result<f64> {
     let mut sum = 0.0;
     for pid in replicas {
-        let path = format!("/proc/{pid}/io");
-        let text = std::fs::read_to_string(&path).unwrap_or_default();
-        let field = text.lines().find_map(|line| line.strip_prefix("write_bytes: "));
-        let bytes = field.and_then(|field| field.parse::<f64>().ok());
-        sum += bytes.ok_or_else(|| failed(format!("{path} does not say how much was written")))?;
+        let io = procfs::process::Process::new(pid.as_raw()).and_then(|process| process.io());
+        sum += io.map_err(failed)?.write_bytes as f64;
     }
     Ok(sum / replicas.len() as f64)
 }

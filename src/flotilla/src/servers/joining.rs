@@ -56,17 +56,9 @@ async fn has_regions(Options { config, .. }: &Options) -> bool {
 
 /// A process in the background is stopped when it reads from its terminal.
 fn can_ask() -> bool {
-    let status = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    std::io::stdin().is_terminal() && std::io::stderr().is_terminal() && is_in_foreground(&status)
-}
-
-/// Takes the line of `/proc/self/stat`, in which the name of the program may contain anything.
-fn is_in_foreground(status: &str) -> bool {
-    let after_name = status.rsplit(')').next().unwrap_or_default();
-    match after_name.split_whitespace().collect::<Vec<_>>()[..] {
-        [_state, _parent, group, _session, _terminal, foreground, ..] => group == foreground,
-        _ => false,
-    }
+    let stat = procfs::process::Process::myself().and_then(|process| process.stat());
+    let is_in_foreground = stat.is_ok_and(|stat| stat.pgrp == stat.tpgid);
+    std::io::stdin().is_terminal() && std::io::stderr().is_terminal() && is_in_foreground
 }
 
 #[cfg(test)]
@@ -82,12 +74,5 @@ mod tests {
             let (store, _) = given.parse(|table| split(table, false)).unwrap();
             assert_eq!(store.config.schedulers, [expected]);
         }
-    }
-
-    #[test]
-    fn only_the_foreground_group_of_a_terminal_is_asked() {
-        assert!(is_in_foreground("41 (a) b) R 30 40 30 34816 40 0"));
-        assert!(!is_in_foreground("41 (flotilla) R 30 40 30 34816 30 0"));
-        assert!(!is_in_foreground(""));
     }
 }

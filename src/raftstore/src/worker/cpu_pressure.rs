@@ -5,6 +5,9 @@
 
 use std::time::Duration;
 
+use procfs::FromRead;
+use procfs::process::Schedstat;
+
 use crate::time::Instant;
 
 /// The least time between two readings.
@@ -22,16 +25,16 @@ pub(super) struct CpuPressure {
 impl CpuPressure {
     /// All calls must come from the same thread.
     pub(super) fn is_scarce(&mut self, now: Instant) -> bool {
-        self.update(now, || std::fs::read_to_string("/proc/thread-self/schedstat").ok())
+        self.update(now, || {
+            Some(Schedstat::from_file("/proc/thread-self/schedstat").ok()?.run_delay)
+        })
     }
 
-    fn update(&mut self, now: Instant, read: impl FnOnce() -> Option<String>) -> bool {
+    fn update(&mut self, now: Instant, waited_ns: impl FnOnce() -> Option<u64>) -> bool {
         if self.last.is_some_and(|(at, _)| now.since(at) < INTERVAL) {
             return self.is_scarce;
         }
-        // The fields are nanoseconds of running, nanoseconds of waiting, and time slices.
-        let waited = read().and_then(|line| line.split(' ').nth(1)?.parse().ok());
-        let waited = Duration::from_nanos(waited.unwrap_or(0));
+        let waited = Duration::from_nanos(waited_ns().unwrap_or(0));
         self.is_scarce = self.last.replace((now, waited)).is_some_and(|(at, before)| {
             waited.saturating_sub(before) >= now.since(at) / WAITING_PARTS
         });
@@ -47,8 +50,7 @@ mod tests {
     fn the_share_of_waiting_since_the_last_reading_decides() {
         let mut pressure = CpuPressure::default();
         let mut is_scarce = |ms, waited_ms: Option<u64>| {
-            let line = waited_ms.map(|waited| format!("5 {waited}000000 7\n"));
-            pressure.update(Instant::from_ms(ms), || line)
+            pressure.update(Instant::from_ms(ms), || Some(waited_ms? * 1_000_000))
         };
         assert!(!is_scarce(1000, Some(900)), "the first reading has no interval");
         assert!(!is_scarce(1100, Some(909)));

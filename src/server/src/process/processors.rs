@@ -1,9 +1,8 @@
 //! Measures how the processors of this machine are used. The scheduler learns from it whether the
 //! stores of one machine can gain anything by sharing their work.
 
-use std::fs;
-
-use metrics::process::{TICKS_PER_SECOND, cpu_seconds};
+use procfs::process::Process;
+use procfs::{CpuTime, CurrentSI, KernelStats};
 use proto::internalpb::Machine;
 
 /// The processor times since the machine has started, in clock ticks.
@@ -20,26 +19,21 @@ pub(super) struct ProcessorTimes {
 impl ProcessorTimes {
     /// Returns `None` if the system does not show them.
     pub(super) fn read() -> Option<ProcessorTimes> {
-        let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-        let stat = fs::read_to_string("/proc/stat").ok()?;
-        let own = cpu_seconds(std::process::id()) * TICKS_PER_SECOND;
-        ProcessorTimes::parse(&boot_id, &stat, own.round() as u64)
+        let boot_id = procfs::sys::kernel::random::boot_id().ok()?;
+        let own = Process::myself().ok()?.stat().ok()?;
+        ProcessorTimes::new(&boot_id, &KernelStats::current().ok()?, own.utime + own.stime)
     }
 
-    fn parse(boot_id: &str, stat: &str, own: u64) -> Option<ProcessorTimes> {
+    fn new(boot_id: &str, machine: &KernelStats, own: u64) -> Option<ProcessorTimes> {
         // The kernel draws this UUID at each start. Half of its digits are enough.
         let digits: String = boot_id.chars().filter(char::is_ascii_hexdigit).take(16).collect();
         let machine_id = u64::from_str_radix(&digits, 16).ok()?;
-        // The first line has the sums, and one line for each core follows.
-        let mut lines = stat.lines().take_while(|line| line.starts_with("cpu"));
-        let sums = lines.next()?.split_whitespace().skip(1);
-        let sums: Vec<u64> = sums.map_while(|ticks| ticks.parse().ok()).collect();
-        let &[user, nice, system, idle, io_wait, irq, soft_irq, stolen] = sums.first_chunk()?;
+        let CpuTime { user, nice, system, idle, iowait, irq, softirq, steal, .. } = machine.total;
         Some(ProcessorTimes {
             machine_id,
-            cores: lines.count() as u64,
-            all: user + nice + system + idle + io_wait + irq + soft_irq + stolen,
-            idle: idle + io_wait,
+            cores: machine.cpu_time.len() as u64,
+            all: user + nice + system + idle + iowait? + irq? + softirq? + steal?,
+            idle: idle + iowait?,
             own,
         })
     }
@@ -61,11 +55,16 @@ impl ProcessorTimes {
 
 #[cfg(test)]
 mod tests {
+    use procfs::FromReadSI;
+
     use super::*;
 
     fn times(sums: &str, own: u64) -> Option<ProcessorTimes> {
-        let stat = format!("cpu  {sums}\ncpu0 1\ncpu1 1\nintr 5\n");
-        ProcessorTimes::parse("00000000-0000-40ff-8000-000000000000\n", &stat, own)
+        let cores = "cpu0 1 1 1 1\ncpu1 1 1 1 1";
+        let stat = format!("cpu  {sums}\n{cores}\nctxt 1\nbtime 1\nprocesses 1\n");
+        let machine =
+            KernelStats::from_read(stat.as_bytes(), procfs::current_system_info()).ok()?;
+        ProcessorTimes::new("00000000-0000-40ff-8000-000000000000\n", &machine, own)
     }
 
     #[test]
@@ -81,6 +80,7 @@ mod tests {
         };
         assert_eq!(later.since(&earlier, 7), Some(expected));
         assert_eq!(later.since(&later, 7), None);
-        assert_eq!(times("1 2 3", 0), None);
+        assert_eq!(times("1 2 3 4", 0), None);
+        assert!(ProcessorTimes::read().is_some_and(|times| times.cores > 0));
     }
 }

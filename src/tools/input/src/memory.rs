@@ -6,107 +6,70 @@
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
+use procfs::process::{MountInfo, MountInfos};
+use procfs::{FromRead, ProcResult, ProcessCGroups};
+
 /// Converts a text such as `25%` or `12.5%` to bytes.
 pub(crate) fn percentage_in_bytes(typed: &str) -> Result<i64, String> {
-    percentage_under(Path::new("/"), typed)
+    let machine = nix::sys::sysinfo::sysinfo().map_err(|error| format!("sysinfo: {error}"))?;
+    percentage_under(Path::new("/"), machine.ram_total(), typed)
 }
 
 /// `root` is the directory that holds `proc` and the mount points of cgroups.
-fn percentage_under(root: &Path, typed: &str) -> Result<i64, String> {
+fn percentage_under(root: &Path, machine_bytes: u64, typed: &str) -> Result<i64, String> {
     let percent = typed
         .trim()
         .strip_suffix('%')
         .and_then(|number| number.trim().parse::<f64>().ok())
         .filter(|percent| *percent > 0.0 && *percent <= 100.0)
         .ok_or_else(|| format!("'{typed}' is not a percentage above 0% and up to 100%"))?;
-    let machine_bytes = machine_bytes(root).ok_or_else(|| {
-        format!("'{typed}' needs MemTotal of /proc/meminfo, which cannot be read: give a size")
-    })?;
-    let usable_bytes = cgroup_limits(root).into_iter().fold(machine_bytes, u64::min);
+    let limits = cgroup_limits(root)
+        .map_err(|error| format!("'{typed}' needs the limits of cgroups ({error}): give a size"))?;
+    let usable_bytes = limits.into_iter().fold(machine_bytes, u64::min);
     Ok((usable_bytes as f64 * percent / 100.0) as i64)
 }
 
-fn machine_bytes(root: &Path) -> Option<u64> {
-    number_after("MemTotal:", &read(root, "proc/meminfo"))?.checked_mul(1024)
+/// Returns the limits of the process's cgroup and of all its ancestors that are mounted.
+fn cgroup_limits(root: &Path) -> ProcResult<Vec<u64>> {
+    let memberships = ProcessCGroups::from_file(root.join("proc/self/cgroup"))?;
+    let mut limits = Vec::new();
+    for mount in MountInfos::from_file(root.join("proc/self/mountinfo"))? {
+        let Some(own_cgroup) = own_cgroup(&mount, &memberships) else { continue };
+        let top = root.join(unescape(mount.mount_point.to_string_lossy().trim_start_matches('/')));
+        limits.extend(own_cgroup.ancestors().filter_map(|cgroup| lowest_limit(&top.join(cgroup))));
+    }
+    Ok(limits)
 }
 
-/// Returns the limits of the process's cgroup and of all its ancestors that are mounted.
-fn cgroup_limits(root: &Path) -> Vec<u64> {
-    let memberships = read(root, "proc/self/cgroup");
-    let mounts = read(root, "proc/self/mountinfo");
-    let mut limits = Vec::new();
-    for mount in mounts.lines().filter_map(CgroupMount::parse) {
-        let Some(own_cgroup) = mount.own_cgroup(&memberships) else { continue };
-        for cgroup in own_cgroup.ancestors() {
-            limits.extend(lowest_limit(&root.join(&mount.mount_point).join(cgroup)));
+/// Returns the process's cgroup relative to a mount point. Returns `None` if the cgroup is outside
+/// of it, or if that is no hierarchy that limits memory.
+fn own_cgroup<'a>(mount: &MountInfo, memberships: &'a ProcessCGroups) -> Option<&'a Path> {
+    let membership = memberships.0.iter().find(|cgroup| match mount.fs_type.as_str() {
+        "cgroup2" => cgroup.hierarchy == 0,
+        "cgroup" if mount.super_options.contains_key("memory") => {
+            cgroup.controllers.iter().any(|controller| controller == "memory")
         }
-    }
-    limits
+        _ => false,
+    })?;
+    // A container mounts only its own part of the hierarchy.
+    let relative = Path::new(&membership.pathname).strip_prefix(unescape(&mount.root)).ok()?;
+    relative.components().all(|part| part != Component::ParentDir).then_some(relative)
 }
 
 /// Reads one cgroup. Without a limit, version 2 has the word `max` and version 1 a huge number.
 fn lowest_limit(cgroup: &Path) -> Option<u64> {
+    let read = |file: &str| fs::read_to_string(cgroup.join(file)).unwrap_or_default();
+    let own = ["memory.max", "memory.high", "memory.limit_in_bytes"].map(read);
     // Version 1 also reports the limit of ancestors that a container cannot see.
-    let inherited = number_after("hierarchical_memory_limit ", &read(cgroup, "memory.stat"));
-    let files = ["memory.max", "memory.high", "memory.limit_in_bytes"];
-    let own = files.iter().filter_map(|file| read(cgroup, file).trim().parse::<u64>().ok());
-    own.chain(inherited).min()
-}
-
-/// A mounted hierarchy of cgroups that can limit memory.
-struct CgroupMount {
-    /// The name of the hierarchy in `/proc/self/cgroup`, which is empty in version 2.
-    controller: &'static str,
-    /// The cgroup at the mount point. A container mounts only its own part of the hierarchy.
-    top_cgroup: PathBuf,
-    /// The mount point, without its leading slash.
-    mount_point: PathBuf,
-}
-
-impl CgroupMount {
-    /// Parses a line of `/proc/self/mountinfo`. Returns `None` for other file systems.
-    fn parse(line: &str) -> Option<CgroupMount> {
-        let (mount, file_system) = line.split_once(" - ")?;
-        let controller = match file_system.split(' ').collect::<Vec<_>>()[..] {
-            ["cgroup2", ..] => "",
-            ["cgroup", _source, options] if has_item(options, "memory") => "memory",
-            _ => return None,
-        };
-        let mut paths = mount.split(' ').skip(3);
-        let top_cgroup = unescape(paths.next()?);
-        let mount_point = unescape(paths.next()?.trim_start_matches('/'));
-        Some(CgroupMount { controller, top_cgroup, mount_point })
-    }
-
-    /// Returns the process's cgroup relative to the mount point, or `None` if it is outside.
-    fn own_cgroup<'a>(&self, memberships: &'a str) -> Option<&'a Path> {
-        let absolute = memberships.lines().find_map(|line| {
-            let (_id, membership) = line.split_once(':')?;
-            let (controllers, path) = membership.split_once(':')?;
-            has_item(controllers, self.controller).then_some(path)
-        })?;
-        let relative = Path::new(absolute).strip_prefix(&self.top_cgroup).ok()?;
-        relative.components().all(|part| part != Component::ParentDir).then_some(relative)
-    }
+    let stat = read("memory.stat");
+    let inherited = stat.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
+    let limits = own.iter().map(|limit| limit.trim()).chain(inherited);
+    limits.filter_map(|limit| limit.parse().ok()).min()
 }
 
 /// The kernel writes spaces and backslashes in the paths of mounts as octal escapes.
 fn unescape(path: &str) -> PathBuf {
     path.replace(r"\040", " ").replace(r"\134", r"\").into()
-}
-
-fn has_item(list: &str, item: &str) -> bool {
-    list.split(',').any(|listed| listed == item)
-}
-
-fn number_after(key: &str, text: &str) -> Option<u64> {
-    let rest = text.lines().find_map(|line| line.strip_prefix(key))?;
-    rest.split_whitespace().next()?.parse().ok()
-}
-
-/// A file that cannot be read counts as empty.
-fn read(directory: &Path, file: &str) -> String {
-    String::from_utf8_lossy(&fs::read(directory.join(file)).unwrap_or_default()).into_owned()
 }
 
 #[cfg(test)]
@@ -119,7 +82,7 @@ mod tests {
 
     fn machine(files: &[(&str, &str)]) -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
-        for (name, text) in [("proc/meminfo", "MemTotal:   8000 kB")].iter().chain(files) {
+        for (name, text) in files {
             let path = root.path().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, format!("{text}\n")).unwrap();
@@ -129,12 +92,14 @@ mod tests {
 
     fn usable_bytes(mounts: &str, memberships: &str, limits: &[(&str, &str)]) -> i64 {
         let process = [("proc/self/mountinfo", mounts), ("proc/self/cgroup", memberships)];
-        percentage_under(machine(&[&process, limits].concat()).path(), "100%").unwrap()
+        percentage_under(machine(&[&process, limits].concat()).path(), MACHINE_BYTES as u64, "100%")
+            .unwrap()
     }
 
     #[test]
     fn without_a_lower_limit_the_machine_counts() {
-        assert_eq!(percentage_under(machine(&[]).path(), "12.5 %"), Ok(MACHINE_BYTES / 8));
+        let root = machine(&[("proc/self/mountinfo", VERSION_2), ("proc/self/cgroup", "0::/")]);
+        assert_eq!(percentage_under(root.path(), 8000, "12.5 %"), Ok(1000));
         assert_eq!(usable_bytes(VERSION_2, "0::/a", &[("v2/a/memory.max", "max")]), MACHINE_BYTES);
         let unlimited = [("v1/memory.limit_in_bytes", "9223372036854771712")];
         assert_eq!(usable_bytes(VERSION_1, "4:memory:/", &unlimited), MACHINE_BYTES);
@@ -176,11 +141,13 @@ mod tests {
 
     #[test]
     fn an_error_names_its_cause() {
-        let root = machine(&[("proc/meminfo", "")]);
+        let root = machine(&[]);
         for typed in ["0%", "-5%", "100.1%", "%", "NaN%", "5%%", "1GiB%"] {
-            let error = percentage_under(root.path(), typed).unwrap_err();
+            let error = percentage_under(root.path(), 8000, typed).unwrap_err();
             assert!(error.contains("is not a percentage"), "{error}");
         }
-        assert!(percentage_under(root.path(), "5%").unwrap_err().contains("/proc/meminfo"));
+        assert!(
+            percentage_under(root.path(), 8000, "5%").unwrap_err().contains("proc/self/cgroup")
+        );
     }
 }

@@ -128,8 +128,8 @@ fn location(directory: &Path) -> String {
     }
     let absolute = std::path::absolute(directory).unwrap_or(directory.to_owned());
     let path = text::path(absolute.components().as_path());
-    match std::fs::read_to_string("/proc/sys/kernel/hostname") {
-        Ok(host) => format!("{}:{path}", host.trim_end()),
+    match nix::unistd::gethostname() {
+        Ok(host) => format!("{}:{path}", host.display()),
         Err(_) => path,
     }
 }

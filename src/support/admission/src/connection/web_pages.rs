@@ -24,11 +24,9 @@ const FROM_PAGE: &str = "web pages may not call this server";
 const FOREIGN_HOST: &str = "a browser must call a server at loopback by `localhost` or by its IP \
                             address, and a proxy must send one of these as `Host`";
 
-/// Many systems resolve their own name to loopback. Without the file, that name is foreign too.
-static MACHINE_NAME: LazyLock<Option<String>> = LazyLock::new(|| {
-    let text = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
-    Some(text.trim().to_ascii_lowercase())
-});
+/// Many systems resolve their own name to loopback.
+static MACHINE_NAME: LazyLock<Option<String>> =
+    LazyLock::new(|| Some(nix::unistd::gethostname().ok()?.to_str()?.to_ascii_lowercase()));
 
 /// Returns the text for the caller if the request is refused, which is also logged.
 pub(crate) fn check(caller: &Caller, method: &Method, headers: &HeaderMap) -> Result<(), String> {
