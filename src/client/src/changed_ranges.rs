@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use backon::{BackoffBuilder, ExponentialBuilder};
 use futures::FutureExt;
 use futures::future::{BoxFuture, RemoteHandle};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -39,9 +40,10 @@ const WAIT_BESIDE_REFUSAL: Duration = Duration::from_millis(100);
 /// While a store is awaited, the others are asked again at this interval: they may have taken its
 /// regions over.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(50);
-/// A probe doubles its pause between these limits.
-const PROBE_PAUSE_MIN: Duration = Duration::from_millis(100);
-const PROBE_PAUSE_MAX: Duration = Duration::from_secs(5);
+const PROBE_PAUSES: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_millis(100))
+    .with_max_delay(Duration::from_secs(5))
+    .without_max_times();
 /// While keys are left, the scheduler is asked for new stores at most at this interval.
 const STORES_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -233,15 +235,13 @@ impl ChangedRanges {
 
 /// The answer is not used, so the next round asks from the same version.
 async fn probe(driver: Arc<Driver>, store: StoreId, request: ChangedRangesRequest) {
-    let mut pause = PROBE_PAUSE_MIN;
-    loop {
+    for pause in PROBE_PAUSES.build() {
         driver.sleep_until(driver.now() + pause).await;
         if !driver.transport.stores.known_ids().contains(&store)
             || call(Arc::clone(&driver), store, request.clone()).await.is_ok()
         {
             return;
         }
-        pause = PROBE_PAUSE_MAX.min(2 * pause);
     }
 }
 

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admission::LINK_WINDOW_BYTES;
+use backon::{BackoffBuilder, ExponentialBuilder};
 use futures::stream::{BoxStream, PollNext, select_with_strategy};
 use futures::{Stream, StreamExt};
 use proto::flotillapb::RaftBatch;
@@ -52,8 +53,11 @@ const BULK_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Failures are logged as a warning once they have lasted this long.
 const WARN_AFTER: Duration = Duration::from_secs(3);
 
-/// The wait after the first failure; it doubles with each further one.
-const BACKOFF_MIN: Duration = Duration::from_millis(20);
+/// The waits after failures in a row.
+const BACKOFFS: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_millis(20))
+    .with_max_delay(BACKOFF_MAX)
+    .without_max_times();
 /// The longest wait between attempts. It is short, so that a restarted store is connected again
 /// within an election timeout.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
@@ -139,7 +143,7 @@ impl Link {
 
     async fn run(self) {
         let Mailboxes { pings, control, bulk } = &*self.mailboxes;
-        let mut backoff = BACKOFF_MIN;
+        let mut backoffs = BACKOFFS.build();
         let mut warn_at = Some(Instant::now() + WARN_AFTER);
         loop {
             tokio::select! {
@@ -157,16 +161,16 @@ impl Link {
                 return;
             }
             if connected_at.is_some_and(|at| at.elapsed() >= STABLE_AFTER) {
-                backoff = BACKOFF_MIN;
+                backoffs = BACKOFFS.build();
                 warn_at = Some(Instant::now() + WARN_AFTER);
             }
             if warn_at.take_if(|at| *at <= Instant::now()).is_some() {
                 slog::warn!(self.shared.log, "a store cannot be reached";
                     "to_store" => self.to.get(), "reason" => %error);
             }
+            let backoff = backoffs.next().unwrap_or(BACKOFF_MAX);
             self.handle_failure(&error, backoff);
             tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
 

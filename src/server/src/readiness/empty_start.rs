@@ -8,12 +8,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use admission::Readiness;
+use backon::{BackoffBuilder, ExponentialBuilder};
 
 use crate::diagnostics::Start;
 
-/// The pause between two checks doubles from the first to the longest.
-const FIRST_PAUSE: Duration = Duration::from_secs(2);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+/// The pauses between checks.
+const PAUSES: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_secs(2))
+    .with_max_delay(Duration::from_secs(60))
+    .without_max_times();
 
 fn marker(data_dir: &Path) -> PathBuf {
     data_dir.join("started_empty")
@@ -34,10 +37,8 @@ pub(crate) fn remember(data_dir: &Path, log: &slog::Logger) -> Start {
 
 /// Removes the record once the store is ready, even if nobody probes it. Never returns.
 pub(crate) async fn forget_when_ready(data_dir: &Path, readiness: &Readiness) {
-    let mut pause = FIRST_PAUSE;
-    loop {
+    for pause in PAUSES.build() {
         tokio::time::sleep(pause).await;
-        pause = (2 * pause).min(LONGEST_PAUSE);
         if recall(data_dir) == Start::Empty && readiness().await.is_ok() {
             // The next round tries again.
             let _ = fs::remove_file(marker(data_dir));

@@ -8,6 +8,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use backon::{BackoffBuilder, ExponentialBuilder};
+
 use crate::core::gateway::Gateway;
 use crate::core::kv::request::Request;
 use crate::core::link::forward::State;
@@ -19,21 +21,27 @@ const DISTANCE_MIN: Duration = Duration::from_micros(600);
 /// that cannot reach this one.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
+const PAUSES: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(PAUSE_MIN)
+    .with_max_delay(PAUSE_MAX)
+    .without_max_times();
 
 /// Never ends.
 pub(crate) async fn take_over_when_nearer(gateway: &Gateway) {
     let tail = &gateway.tail;
-    let mut pause = Duration::ZERO;
+    let mut pauses = PAUSES.build();
     loop {
         let began = tail.store.now();
         while !is_nearer(gateway) {
             tail.store.sleep(CHECK_INTERVAL).await;
         }
         let was_displaced = tail.store.now() - began < PAUSE_MIN;
-        pause = if was_displaced { (2 * pause).clamp(PAUSE_MIN, PAUSE_MAX) } else { PAUSE_MIN };
+        if !was_displaced {
+            pauses = PAUSES.build();
+        }
         // After a failure the writer stays, and the next round tries again.
         let _ = gateway.write(Request::TakeOver).await;
-        tail.store.sleep(pause).await;
+        tail.store.sleep(pauses.next().unwrap_or(PAUSE_MAX)).await;
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use backon::{ExponentialBuilder, Retryable};
 use futures::TryFutureExt;
 use object_store::aws::AmazonS3;
 use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore};
@@ -18,8 +19,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::errors::{explain, is_throttled, unavailable};
 
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const PAUSES: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_millis(100))
+    .with_max_delay(Duration::from_secs(2))
+    .without_max_times();
 /// Any call is repeated for this long while the storage asks to slow down.
 const THROTTLED_RETRIES: Duration = Duration::from_secs(600);
 /// The time limit of every call after [`Bucket::stop_waiting`].
@@ -147,7 +150,7 @@ impl Bucket {
     pub(super) async fn abort(&self, key: &Key, id: &str) -> bool {
         let id = id.to_owned();
         let attempt = || self.store.abort_multipart(key, &id).map_err(explain);
-        !is_unavailable(&self.call(Limits::SMALL, attempt).await)
+        !self.call(Limits::SMALL, attempt).await.is_err_and(|error| is_unavailable(&error))
     }
 }
 
@@ -156,29 +159,22 @@ where
     F: Future<Output = io::Result<T>>,
 {
     let start = Instant::now();
-    let mut pause = FIRST_PAUSE;
+    let limited_attempt = || async {
+        timeout(limits.attempt, attempt()).await.unwrap_or_else(|_| {
+            Err(unavailable(format!("it has not answered within {} s", limits.attempt.as_secs())))
+        })
+    };
     // One connection that hangs does not show that the storage is unavailable.
     let mut is_first = true;
-    loop {
-        let outcome = timeout(limits.attempt, attempt()).await.unwrap_or_else(|_| {
-            Err(unavailable(format!("it has not answered within {} s", limits.attempt.as_secs())))
-        });
-        let retries = if outcome.as_ref().is_err_and(is_throttled) {
-            THROTTLED_RETRIES
-        } else {
-            limits.retries
-        };
-        if !is_unavailable(&outcome) || (!is_first && start.elapsed() >= retries) {
-            return outcome;
-        }
-        sleep(pause).await;
-        pause = PAUSE_MAX.min(pause * 2);
-        is_first = false;
-    }
+    let is_repeated = |error: &io::Error| {
+        let retries = if is_throttled(error) { THROTTLED_RETRIES } else { limits.retries };
+        is_unavailable(error) && (std::mem::take(&mut is_first) || start.elapsed() < retries)
+    };
+    limited_attempt.retry(PAUSES).sleep(sleep).when(is_repeated).await
 }
 
-fn is_unavailable<T>(outcome: &io::Result<T>) -> bool {
-    outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::HostUnreachable)
+fn is_unavailable(error: &io::Error) -> bool {
+    error.kind() == ErrorKind::HostUnreachable
 }
 
 /// A text by which a process recognises its own write, if the answer was lost.
