@@ -447,6 +447,13 @@ mod tests {
         assert!(!table.contains_key("seed"));
     }
 
+    #[track_caller]
+    fn assert_refused(args: &[&str], cause: &str) {
+        let resolved = resolve(args);
+        let is_named = matches!(&resolved, Err(SettingsError::Invalid(why)) if why.contains(cause));
+        assert!(is_named, "{resolved:?}");
+    }
+
     #[test]
     fn sizes_may_have_a_unit() {
         let dir = tempfile::tempdir().unwrap();
@@ -460,8 +467,8 @@ mod tests {
         assert_eq!(bytes(&["example", "--config", path]), Ok(Some(64 << 10)));
         assert_eq!(bytes(&["example", "--cache-bytes", "1MiB"]), Ok(Some(1 << 20)));
         assert_eq!(bytes(&["example", "--cache-bytes", "4_096"]), Ok(Some(4096)));
-        assert!(bytes(&["example", "--cache-bytes", "1 ton"]).is_err());
-        assert!(resolve(&["example", "--tick-ms", "1K"]).is_err(), "not a size");
+        assert_refused(&["example", "--cache-bytes", "1 ton"], "'1 ton' is not a size");
+        assert_refused(&["example", "--tick-ms", "1K"], "'1K' is not a number of milliseconds");
     }
 
     #[test]
@@ -471,7 +478,7 @@ mod tests {
         assert_eq!(flags[MEMORY_BUDGET], quarter);
         let file = Given::in_file::<Example>("f.toml", "memory_budget_bytes = '25%'").unwrap();
         assert_eq!(file.table[MEMORY_BUDGET], quarter);
-        assert!(resolve(&["example", "--cache-bytes", "25%"]).is_err());
+        assert_refused(&["example", "--cache-bytes", "25%"], "'25%' is not a size");
     }
 
     #[test]

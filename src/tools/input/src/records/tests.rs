@@ -72,7 +72,7 @@ fn an_invalid_first_line_does_not_change_the_format_of_json_lines() {
     for first in ["# dump\t2024", r#"// {"key":"z","value":"0"}"#] {
         let input = format!("{first}\n{}\n", r#"{"key":"a","value":"1"}"#);
         let (pairs, _) = read("-", input.as_bytes(), Options::default());
-        assert!(pairs[0].is_err(), "{first}");
+        assert_eq!(pairs[0], bad("line 1: expected value at column 1"), "{first}");
         assert_eq!(pairs[1..], [ok("a", "1")]);
     }
 }
