@@ -265,7 +265,7 @@ pub struct ConsistencyHash {
     pub hash: u64,
     /// The peers with another hash.
     pub damaged: Vec<metapb::Peer>,
-    /// The peers that have sent none: their stores are down, slow or of an earlier version.
+    /// The peers that have sent none: their stores are down or slow.
     pub silent: Vec<metapb::Peer>,
 }
 

@@ -10,14 +10,13 @@
 //!
 //! A failed connection does not prove that a process has ended: it may still serve reads. So each
 //! message renews a *promise* to its store, which lasts as long as a lease that rests on the
-//! message. The leases of the previous release rest on any message. Today's rest on pings, for
-//! which [`crate::support`] keeps a [`Contact`] of its own with each process.
+//! message could. Leases rest only on pings, for which [`crate::support`] keeps a [`Contact`] of its
+//! own with each process. So a store fails at about the time at which its support is withdrawn.
 //!
 //! The promise counts in time. Waiting for an answer counts in ticks, so that a pause of this
 //! process is not taken for a failure of another.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use proto::ids::StoreId;
 
@@ -92,12 +91,6 @@ impl Contact {
     }
 }
 
-/// How long after a message the promise to its store lasts. If that store's `lease` is unknown,
-/// it lasts for the election timeout.
-pub(crate) fn promise(lease: Option<Duration>, config: &Config) -> Duration {
-    lease.map_or_else(|| config.election_timeout(), |lease| config.with_drift(lease))
-}
-
 #[derive(Debug, Default)]
 pub(crate) struct StoreLiveness {
     stores: BTreeMap<StoreId, Contact>,
@@ -159,6 +152,8 @@ impl StoreLiveness {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     const STORE: StoreId = StoreId::new(2);
@@ -189,7 +184,7 @@ mod tests {
     fn a_store_does_not_fail_before_the_longest_promise_has_ended() {
         let mut liveness = StoreLiveness::default();
         for lease_ms in [300, 100] {
-            let promise = promise(Some(Duration::from_millis(lease_ms)), &config());
+            let promise = config().with_drift(Duration::from_millis(lease_ms));
             liveness.record_contact(STORE, 0, Instant::ZERO + promise);
         }
         liveness.suspect(STORE, 0);

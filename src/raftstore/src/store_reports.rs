@@ -7,7 +7,6 @@ use proto::ids::StoreId;
 use proto::metapb::Impairment;
 use proto::raft_serverpb::RaftMessage;
 
-use crate::command::LOG_FORMAT;
 use crate::store_liveness::STORES_MAX;
 
 /// How full a store's disk is. Each level has the effects of those before it, too.
@@ -28,11 +27,12 @@ pub enum DiskUsage {
 pub(crate) struct StoreReport {
     pub(crate) disk: DiskUsage,
     pub(crate) impairment: Impairment,
-    /// The longest lease that the store holds, and that its election timeout covers; 0 if unknown.
+    /// The longest lease that the store holds, and that its election timeout covers.
     pub(crate) lease_ms: u32,
 }
 
 impl StoreReport {
+    /// Returns `None` for a store that has sent no message yet.
     pub(crate) fn lease(self) -> Option<Duration> {
         (self.lease_ms > 0).then(|| Duration::from_millis(self.lease_ms.into()))
     }
@@ -41,7 +41,6 @@ impl StoreReport {
         message.disk_low = self.disk >= DiskUsage::Low;
         message.disk_full = self.disk >= DiskUsage::Full;
         message.set_impairment(self.impairment);
-        message.log_format = LOG_FORMAT;
         message.lease_ms = self.lease_ms;
     }
 

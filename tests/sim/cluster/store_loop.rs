@@ -18,7 +18,7 @@ use proto::eraftpb::MessageType;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::local_reader::ReadMiss;
 use raftstore::msg::{ReadRequest, StoreMsg, StoreReady, WriteRequest};
-use raftstore::store::{Ping, is_ping};
+use raftstore::store::Ping;
 use raftstore::{Reply, keys};
 use std::sync::atomic::Ordering;
 
@@ -243,17 +243,11 @@ impl Cluster {
         }
     }
 
-    fn send(&mut self, from: usize, mut message: RaftMessage) -> Result<(), Failure> {
+    fn send(&mut self, from: usize, message: RaftMessage) -> Result<(), Failure> {
         let to = store_index(message.to_peer.as_ref().map_or(0, |peer| peer.store_id));
         if to >= self.processes.len() || to == from {
             let what = format!("store {} sends to store {}: {message:?}", from + 1, to + 1);
             return Err(Failure::new("I16 message to an invalid store", what));
-        }
-        if self.config.mixed_leases && (from == 0 || to == 0) {
-            message.lease_ms = 0;
-        }
-        if is_ping(&message) && (self.gives_no_support(from) || self.gives_no_support(to)) {
-            message.start_key.clear();
         }
         let arrivals = self.network.deliveries(self.queue.now(), from, to);
         if arrivals.is_empty() && self.network.is_cut(from, to) && self.process_rng.chance(50) {
@@ -313,12 +307,6 @@ impl Cluster {
             self.check_all_leases()?;
         }
         Ok(())
-    }
-
-    /// Whether the pings between this store and the others lose their content, so that each takes
-    /// the other for the previous release. Every start may be an upgrade, or the way back.
-    pub(super) fn gives_no_support(&self, store: usize) -> bool {
-        self.config.mixed_leases && store == 0 && self.processes[store].incarnation % 2 == 1
     }
 
     /// Invariant I7: a lease read now would return current data.

@@ -32,9 +32,6 @@ impl Cluster {
             return true;
         };
         let stores = || Self::stores_of(&region).filter(|store| self.processes[*store].is_up());
-        if stores().any(|store| self.gives_no_support(store)) {
-            return true;
-        }
         let Some(leader) = self.leader_of(region.id) else { return false };
         // The shortest of mixed leases end before the answer to a ping has arrived.
         let expects_lease = self.store_config.reads == ReadMode::Lease && !self.config.mixed_leases;

@@ -135,9 +135,7 @@ pub struct SimConfig {
     pub disk: DiskConfig,
     /// Time for which a store loop does nothing else when it reads a value from the engine.
     pub engine_read: Nanos,
-    /// Stores have leases of different lengths, which change with each start. The first store
-    /// neither announces its lease nor learns those of others, and gives no support after every
-    /// other start, like earlier versions.
+    /// Stores have leases of different lengths, which change with each start.
     pub mixed_leases: bool,
     /// The memory for a store's notes of changed raw keys. If it is set, stores ask the scheduler
     /// which keys are followed.

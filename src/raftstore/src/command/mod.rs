@@ -31,7 +31,6 @@ use raft::{LogIndex, Term};
 
 use crate::error::RegionError;
 use crate::keys::Family;
-use crate::raw_value::UnixMs;
 pub use crate::session::{ClientId, Session};
 pub use mutation::Mutation;
 
@@ -159,9 +158,9 @@ pub enum Command {
     },
 }
 
-/// The newest format of entries that this version applies. A leader of version 0.1.4 uses it only
-/// if the stores of all peers report it.
-pub(crate) const LOG_FORMAT: u32 = 1;
+/// The newest format of entries that this version applies, as the changelog names it. No entry
+/// carries it: a leader proposes a new form only if the cluster's version allows that.
+pub const LOG_FORMAT: u32 = 1;
 
 /// The context of an entry with a `Split` whose new regions get the sessions with indexes of their
 /// own logs. Needs log format 1.

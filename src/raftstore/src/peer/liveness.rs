@@ -10,7 +10,6 @@ use proto::ids::{PeerId, StoreId};
 use proto::metapb;
 use raft::{LogIndex, NodeId, ProgressState};
 
-use super::previous_release::heartbeat_interval;
 use super::{Context, Peer};
 use crate::membership::has_majority;
 
@@ -73,7 +72,7 @@ impl PeerHeartbeats {
     }
 
     /// When a peer was last heard from; `None` if it is no member.
-    pub(super) fn heard_tick(&self, id: PeerId) -> Option<u64> {
+    fn heard_tick(&self, id: PeerId) -> Option<u64> {
         self.get(id).map(|contact| contact.tick)
     }
 }
@@ -122,8 +121,8 @@ impl Peer {
     pub(super) fn is_live(&self, id: PeerId, context: &Context<'_>) -> bool {
         let Some(peer) = self.find_peer(id) else { return false };
         let config = context.config;
-        let interval_ticks = heartbeat_interval(peer, context);
-        let timeout_ticks = u64::from(config.election_timeout_ticks.max(3 * interval_ticks));
+        let timeout_ticks =
+            u64::from(config.election_timeout_ticks.max(3 * context.heartbeat_ticks));
         let store = StoreId::from(peer.store_id);
         let has_store_failed =
             context.stores.last_contact_tick(store) > 0 && context.stores.has_failed(store);

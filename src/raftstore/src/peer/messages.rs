@@ -13,7 +13,6 @@ use proto::raft_serverpb::{Brief, BriefKind, ExtraMessage, ExtraMessageType, Raf
 use raft::{LogIndex, Message, MessageBody, NodeId};
 
 use super::binding::is_transfer_vote;
-use super::previous_release::heartbeat_interval;
 use super::{Context, Peer};
 use crate::msg::RegionQuery;
 use crate::ready::{Outbox, ReadyBuilder};
@@ -86,7 +85,7 @@ impl Peer {
         let compact = raft::wire::message_to_compact(message)?;
         let to = self.find_peer(PeerId::from(compact.to))?;
         let store = StoreId::from(to.store_id);
-        let recent_ticks = 2 * u64::from(heartbeat_interval(to, context));
+        let recent_ticks = 2 * u64::from(context.heartbeat_ticks);
         let is_response =
             matches!(compact.kind(), BriefKind::HeartbeatResponse | BriefKind::Accepted);
         let knows_region = is_response
@@ -169,7 +168,6 @@ impl Peer {
         let is_transfer_vote = is_transfer_vote(&message);
         let outcome = self.raft.step(message);
         self.check_binding(is_transfer_vote && outcome.is_ok());
-        self.update_trust(from_leader, context);
         if is_heartbeat {
             self.check_lost_entries(&outcome, context);
         }

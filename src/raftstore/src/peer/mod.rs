@@ -23,7 +23,6 @@
 //! | `failover`, `election_turn` | the election after a store has failed; waiting for a turn |
 //! | `conf_change`, `split`, `merge` | changes of the region |
 //! | `incoming_snapshot`, `outgoing_snapshot` | snapshots |
-//! | `previous_release` | regions with peers on stores that give no support |
 //! | `removal` | how a peer learns that it was removed |
 //! | `lost_entries` | a disk that was put back from an older copy |
 //! | `full_disks` | peers on stores without space |
@@ -62,7 +61,6 @@ mod messages;
 mod old_entries;
 mod open;
 mod outgoing_snapshot;
-mod previous_release;
 mod propose;
 mod read;
 mod ready;
@@ -86,7 +84,6 @@ pub(crate) use self::context::Context;
 pub(crate) use self::election_turn::ElectionKind;
 pub(crate) use self::messages::is_first_message;
 pub use self::open::PeerOpenError;
-pub(crate) use self::previous_release::wake_up_if_behind;
 pub(crate) use self::propose::refused;
 pub(crate) use self::write::entry_bytes;
 
@@ -130,8 +127,6 @@ pub(crate) struct Peer {
     /// The index of the last snapshot that was installed since the store was opened.
     restored_index: LogIndex,
     binding: Option<Binding>,
-    /// The tick until which a leader of the previous release need not be heard from.
-    trusts_leader_until: u64,
     ticks: Ticks,
     upkeep: Upkeep,
     deferred_apply: DeferredApply,
@@ -161,7 +156,6 @@ impl Peer {
             consistency: None,
             restored_index: LogIndex(0),
             binding: None,
-            trusts_leader_until: 0,
             ticks: Ticks::default(),
             upkeep: Upkeep::default(),
             deferred_apply: DeferredApply::default(),

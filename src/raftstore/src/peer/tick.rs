@@ -68,7 +68,7 @@ impl Peer {
             if self.raft.last_index() != self.ticks.awaited_index {
                 self.await_responses(context);
             }
-        } else if self.waits_as_follower(context) {
+        } else if self.waits_as_follower() {
             self.review_by(context.tick + 1);
         } else if self.has_deferred_entries() {
             self.review_by(context.tick + u64::from(context.deferral_ticks));
@@ -103,7 +103,7 @@ impl Peer {
         self.raft.defer_apply(false);
         let waits = match self.is_leader() {
             true => self.review_leader(context),
-            false => self.waits_as_follower(context),
+            false => self.waits_as_follower(),
         };
         if waits {
             self.tick(context);
@@ -111,12 +111,11 @@ impl Peer {
             self.review_by(context.tick + 1);
         } else {
             self.ticks.given = 0;
-            self.review_by(self.deadline_of_previous_release(context));
         }
     }
 
-    fn waits_as_follower(&self, context: &Context<'_>) -> bool {
-        let needs_timer = self.binding.is_none() && !self.trusts_previous_release(context);
+    fn waits_as_follower(&self) -> bool {
+        let needs_timer = self.binding.is_none();
         needs_timer && !self.awaits_turn()
             || !self.requests.is_idle()
             || self.raft.has_deferred_acknowledgements()
@@ -147,7 +146,6 @@ impl Peer {
                 Standing::Absent if lacks_entries => self.raft.report_unreachable(progress.id),
                 Standing::Absent => {}
                 _ if lacks_entries => waits = true,
-                Standing::PreviousRelease => waits |= self.owes_heartbeat(&follower, context),
                 Standing::Supporting(_) if !self.is_supported_by(&follower, context) => {
                     waits = true
                 }
@@ -199,7 +197,6 @@ impl Peer {
         self.expire_proposals(context);
         if self.binding.is_none() {
             self.tick_stale_check(context);
-            self.wake_previous_release(context);
         }
     }
 

@@ -91,12 +91,11 @@ impl Store {
         match kind {
             ExtraMessageType::MsgCheckStalePeer => self.on_stale_question(message),
             ExtraMessageType::MsgStorePing => self.on_ping(message),
-            ExtraMessageType::MsgRegionWakeUp
-            | ExtraMessageType::MsgHibernateRequest
-            | ExtraMessageType::MsgHibernateResponse
-            | ExtraMessageType::MsgDataHash => self.on_peer_message(kind, message),
+            ExtraMessageType::MsgDataHash => self.on_data_hash(message),
             ExtraMessageType::MsgAbandonMerge => self.on_abandon_merge(message),
-            ExtraMessageType::MsgCheckStalePeerResponse => Err(DropReason::WrongKind),
+            ExtraMessageType::MsgRegionWakeUp | ExtraMessageType::MsgCheckStalePeerResponse => {
+                Err(DropReason::WrongKind)
+            }
         }
     }
 
@@ -287,12 +286,8 @@ impl Store {
         outcome.map_or(Ok(()), |outcome| self.check_step(region, outcome))
     }
 
-    /// Handles a message between two peers of a region that is not Raft's.
-    fn on_peer_message(
-        &mut self,
-        kind: ExtraMessageType,
-        message: &RaftMessage,
-    ) -> Result<(), DropReason> {
+    /// Another peer sends the hash of its data, for a consistency check.
+    fn on_data_hash(&mut self, message: &RaftMessage) -> Result<(), DropReason> {
         let (Some(from), Some(to), Some(extra)) =
             (message.from_peer, message.to_peer, message.extra_msg)
         else {
@@ -308,32 +303,10 @@ impl Store {
             self.tell_if_removed(region, &from, &message.region_epoch.unwrap_or_default());
             return Err(DropReason::UnknownSender);
         }
-        let index = LogIndex(extra.index);
         self.on_store_contact(StoreId::from(from.store_id));
-        match kind {
-            ExtraMessageType::MsgRegionWakeUp => {
-                let from = PeerId::from(from.id);
-                self.with_peer(region, |peer, _| peer.on_wake_up(from));
-            }
-            ExtraMessageType::MsgHibernateRequest => {
-                self.with_peer(region, |peer, context| {
-                    peer.on_hibernate_request(&from, index, context);
-                });
-            }
-            // This store has asked before its upgrade.
-            ExtraMessageType::MsgHibernateResponse => {}
-            ExtraMessageType::MsgDataHash => {
-                let from = PeerId::from(from.id);
-                let hash = extra.hash;
-                self.with_peer(region, |peer, context| {
-                    peer.on_data_hash(from, index, hash, context);
-                });
-            }
-            ExtraMessageType::MsgCheckStalePeer
-            | ExtraMessageType::MsgCheckStalePeerResponse
-            | ExtraMessageType::MsgAbandonMerge
-            | ExtraMessageType::MsgStorePing => return Err(DropReason::WrongKind),
-        }
+        self.with_peer(region, |peer, context| {
+            peer.on_data_hash(from.id.into(), LogIndex(extra.index), extra.hash, context);
+        });
         Ok(())
     }
 }

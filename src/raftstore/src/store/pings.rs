@@ -9,7 +9,6 @@ use raft::{LogIndex, Term};
 
 use super::Store;
 use crate::status::DropReason;
-use crate::store_liveness::promise;
 use crate::support::SupportId;
 use crate::support::wire::Ping;
 
@@ -60,7 +59,8 @@ impl Store {
     /// Records that a message from `store` has arrived.
     pub(super) fn on_store_contact(&mut self, store: StoreId) {
         self.env.is_unreached = false;
-        let promise = promise(self.env.reports.of(store.get()).lease(), &self.env.config);
+        let lease = self.env.reports.of(store.get()).lease().unwrap_or_default();
+        let promise = self.env.config.with_drift(lease);
         self.env.liveness.record_contact(store, self.env.clock.count(), self.env.now + promise);
     }
 
@@ -80,11 +80,6 @@ impl Store {
             Ping::SlowWrite => {
                 self.env.reports.record_slow_write(from.get(), self.env.clock.count())
             }
-            Ping::EmptyRequest => {
-                self.env.support.on_previous_release(from);
-                self.output.pings.push((from, Ping::EmptyResponse));
-            }
-            Ping::EmptyResponse => self.env.support.on_previous_release(from),
         }
         Ok(())
     }

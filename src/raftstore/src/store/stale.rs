@@ -21,10 +21,8 @@ use proto::raft_serverpb::RaftMessage;
 use raft::{LogIndex, Term};
 
 use super::Store;
-use crate::peer::wake_up_if_behind;
 use crate::records::RegionRecord;
 use crate::status::DropReason;
-use crate::store_reports::DiskUsage;
 
 impl Store {
     /// Another store says that a peer here is no longer a member.
@@ -50,29 +48,23 @@ impl Store {
     pub(super) fn on_stale_question(&mut self, message: &RaftMessage) -> Result<(), DropReason> {
         let region = RegionId::from(message.region_id);
         let from = message.from_peer.ok_or(DropReason::Incomplete)?;
-        if self.tell_if_removed(region, &from, &message.region_epoch.unwrap_or_default()) {
-            return Ok(());
-        }
-        let wake_up = wake_up_if_behind(self.peers.get(region), message);
-        self.output.outbox.extend(wake_up.filter(|_| self.env.disk < DiskUsage::Full));
+        self.tell_if_removed(region, &from, &message.region_epoch.unwrap_or_default());
         Ok(())
     }
 
-    /// Tells a sender that it was removed, if this store knows that. Returns whether it does.
+    /// Tells a sender that it was removed, if this store knows that.
     pub(super) fn tell_if_removed(
         &mut self,
         region: RegionId,
         from: &metapb::Peer,
         epoch: &metapb::RegionEpoch,
-    ) -> bool {
+    ) {
         let Some(peer) = self.peers.get(region) else {
             return self.tell_by_tombstone(region, from, epoch);
         };
-        let removed = peer.has_removed(from, epoch);
-        if removed {
+        if peer.has_removed(from, epoch) {
             self.output.outbox.push(peer.tombstone_notice(*from, None));
         }
-        removed
     }
 
     /// Tells a sender that it was removed, if the tombstone of the region's peer here shows that.
@@ -83,16 +75,15 @@ impl Store {
         region: RegionId,
         from: &metapb::Peer,
         epoch: &metapb::RegionEpoch,
-    ) -> bool {
+    ) {
         if self.destroy_queue.tombstone(region).is_none() {
-            return false;
+            return;
         }
         let record = RegionRecord::read(self.engine.snapshot().as_ref(), region);
-        let Some(record) = record.ok().flatten() else { return false };
+        let Some(record) = record.ok().flatten() else { return };
         let last = record.region.region_epoch.unwrap_or_default();
         let is_member = record.region.peers.iter().any(|peer| peer.id == from.id);
-        let removed = !record.is_uninitialized() && !is_member && epoch.conf_ver < last.conf_ver;
-        if removed {
+        if !record.is_uninitialized() && !is_member && epoch.conf_ver < last.conf_ver {
             self.output.outbox.push(RaftMessage {
                 region_id: region.get(),
                 from_peer: record.peer,
@@ -102,7 +93,6 @@ impl Store {
                 ..RaftMessage::default()
             });
         }
-        removed
     }
 
     /// The scheduler has answered a [`RegionQuery`](crate::msg::RegionQuery): `holder` has

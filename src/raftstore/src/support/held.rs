@@ -25,8 +25,6 @@ pub(crate) enum Standing {
     /// It has failed, or has answered no ping for an election timeout.
     #[default]
     Absent,
-    /// It runs a release that gives no support.
-    PreviousRelease,
     Supporting(SupportId),
 }
 
@@ -59,7 +57,6 @@ struct Giver {
     support: Option<Arc<Support>>,
     /// When the newest ping was sent that has been answered.
     answered_ping: Instant,
-    is_previous_release: bool,
     standing: Standing,
     /// For how many ticks it has been absent.
     absent_ticks: u64,
@@ -70,7 +67,6 @@ impl Giver {
     fn standing_at(&self, tick: u64, config: &Config) -> Standing {
         let timeout_ticks = u64::from(config.election_timeout_ticks);
         match &self.support {
-            _ if self.is_previous_release => Standing::PreviousRelease,
             Some(support) if tick < support.renewed_tick() + timeout_ticks => {
                 Standing::Supporting(support.id())
             }
@@ -193,16 +189,8 @@ impl HeldSupport {
         let lease_ms = response.lease_ms.min(config.announced_lease_ms());
         support.renew(sent + Duration::from_millis(lease_ms.into()), tick);
         giver.answered_ping = giver.answered_ping.max(sent);
-        giver.is_previous_release = false;
         giver.queue.acknowledge(response.next_notice);
         Some(support)
-    }
-
-    /// `store` has sent a ping of the previous release.
-    pub(crate) fn on_previous_release(&mut self, store: StoreId) {
-        if let Some(giver) = self.givers.get_mut(&store) {
-            giver.is_previous_release = true;
-        }
     }
 
     /// Plans the periodic pings. Returns the stores whose standing has changed.
@@ -230,7 +218,7 @@ impl HeldSupport {
             // A store that does not answer may still hear its releases, but may as well be gone.
             let repeat_ticks = match standing {
                 Standing::Supporting(_) => config.heartbeat_ticks,
-                Standing::Absent | Standing::PreviousRelease => config.election_timeout_ticks,
+                Standing::Absent => config.election_timeout_ticks,
             };
             if tick.is_multiple_of(repeat_ticks.into()) {
                 giver.queue.sent = 0;

@@ -25,9 +25,6 @@ pub enum Ping {
     Response(SupportResponse),
     /// Responses of the sender's peers wait for a slow log write. It is not answered.
     SlowWrite,
-    /// The previous release asks only for a sign of life, and gives only that.
-    EmptyRequest,
-    EmptyResponse,
 }
 
 impl Ping {
@@ -38,8 +35,6 @@ impl Ping {
             (REQUEST, Some(Content::Request(request))) => Some(Ping::Request { request, urgent }),
             (RESPONSE, Some(Content::Response(response))) => Some(Ping::Response(response)),
             (SLOW_WRITE, None) => Some(Ping::SlowWrite),
-            (REQUEST, None) => Some(Ping::EmptyRequest),
-            (RESPONSE, None) => Some(Ping::EmptyResponse),
             _ => None,
         }
     }
@@ -50,8 +45,6 @@ impl Ping {
             Ping::Request { request, .. } => (REQUEST, Some(Content::Request(request))),
             Ping::Response(response) => (RESPONSE, Some(Content::Response(response))),
             Ping::SlowWrite => (SLOW_WRITE, None),
-            Ping::EmptyRequest => (REQUEST, None),
-            Ping::EmptyResponse => (RESPONSE, None),
         };
         let r#type = ExtraMessageType::MsgStorePing.into();
         RaftMessage {

@@ -123,9 +123,8 @@ pub(crate) struct Cluster {
     pub(crate) region_blocked: Option<(u64, u64)>,
     /// This store gets no messages that carry entries.
     pub(crate) entries_blocked: Option<u64>,
-    /// This store sends entries without a context, as the first release did, no lease and no
-    /// support.
-    pub(crate) earlier_version: Option<u64>,
+    /// This store sends entries without a context, as the first release wrote them.
+    pub(crate) entries_without_context: Option<u64>,
     /// The last id that was allocated.
     pub(crate) last_id: u64,
     /// Restarts so far; each needs another seed.
@@ -188,7 +187,7 @@ impl Cluster {
             commit_hidden: None,
             region_blocked: None,
             entries_blocked: None,
-            earlier_version: None,
+            entries_without_context: None,
             last_id: 100,
             starts: 0,
         };

@@ -26,7 +26,6 @@ mod merged_by_snapshot;
 mod merges;
 mod older_disk;
 mod overload;
-mod previous_release;
 mod random_faults;
 mod reads;
 mod recovery;

@@ -3,7 +3,7 @@
 use proto::internalpb::notice::Action;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::StoreMsg;
-use raftstore::store::{Ping, is_ping};
+use raftstore::store::Ping;
 
 use super::Cluster;
 
@@ -14,7 +14,10 @@ impl Cluster {
         let moved = !messages.is_empty();
         for (from, mut message) in messages {
             let to = message.to_peer.as_ref().unwrap().store_id;
-            self.imitate_earlier_version(from.get(), to, &mut message);
+            if self.entries_without_context == Some(from.get()) {
+                let entries = message.message.iter_mut().flat_map(|content| &mut content.entries);
+                entries.for_each(|entry| entry.context.clear());
+            }
             let exists = self.stores().contains(&to);
             let has_entries = message.message.iter().any(|content| !content.entries.is_empty())
                 || message.briefs.iter().any(|brief| !brief.commands.is_empty());
@@ -30,19 +33,6 @@ impl Cluster {
             }
         }
         moved
-    }
-
-    fn imitate_earlier_version(&self, from: u64, to: u64, message: &mut RaftMessage) {
-        let Some(earlier) = self.earlier_version else { return };
-        if earlier == from {
-            for entry in message.message.iter_mut().flat_map(|content| &mut content.entries) {
-                entry.context.clear();
-            }
-            message.lease_ms = 0;
-        }
-        if is_ping(message) && [from, to].contains(&earlier) {
-            message.start_key.clear();
-        }
     }
 
     /// Removes from a message what its receiver must not learn.

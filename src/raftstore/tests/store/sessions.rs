@@ -46,7 +46,7 @@ fn an_unused_session_expires_and_its_retry_is_not_applied() {
 #[test]
 fn sessions_expire_after_a_split_by_an_earlier_release() {
     let mut cluster = cluster();
-    cluster.earlier_version = Some(1);
+    cluster.entries_without_context = Some(1);
     (0..50).for_each(|_| cluster.put(1, "k", "v"));
     cluster.send_anywhere("k", open_session(7));
     let regions = [OLD_REGION, cluster.split(OLD_REGION, &["m"])[0]];

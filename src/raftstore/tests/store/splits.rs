@@ -160,7 +160,7 @@ pub(crate) fn open_session(client: u64) -> Request {
 #[test]
 fn new_sessions_evict_inherited_ones_and_not_each_other() {
     let mut cluster = Cluster::led_by(1);
-    cluster.earlier_version = Some(1);
+    cluster.entries_without_context = Some(1);
     (0..50).for_each(|_| cluster.put(1, "k", "v"));
     for client in 1..=raftstore::apply::SESSIONS_MAX as u64 {
         cluster.write(1, open_session(client));

@@ -23,7 +23,7 @@ pub(super) fn check(input: &[u8]) -> bool {
     let count = messages.len() as u64;
     for message in messages {
         check_round_trips(&message);
-        let ticks = message.log_format as usize % 16;
+        let ticks = message.lease_ms as usize % 16;
         fixture.send(StoreMsg::Raft(message));
         fixture.tick(ticks);
     }
