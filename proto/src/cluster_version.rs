@@ -25,10 +25,6 @@ pub const UNREPORTED: Version = Version::new([0, 1, 4]);
 /// variant is deleted together with the code for its absence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
-    /// A compare-and-swap in a region's log may compare the expiry too.
-    ExpiryComparisons,
-    /// A merge closes the sessions that one of its regions may have evicted.
-    ClosedSessions,
     /// Members with etcd's flags show a secret, so their peer port may refuse callers without one.
     PeerSecrets,
 }
@@ -37,7 +33,6 @@ impl Feature {
     /// The first version that has the feature.
     pub const fn since(self) -> Version {
         match self {
-            Feature::ExpiryComparisons | Feature::ClosedSessions => Version::new([0, 1, 5]),
             Feature::PeerSecrets => Version::new([0, 2, 0]),
         }
     }

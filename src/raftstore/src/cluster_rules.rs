@@ -1,6 +1,5 @@
 //! What a store takes over from the settings of its cluster while it runs.
 
-use proto::cluster_version::ClusterVersion;
 use proto::flotillapb::Settings;
 
 use crate::config::Config;
@@ -10,8 +9,6 @@ const REGION_MAX_BYTES: &str = "region_max_bytes";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterRules {
-    /// It decides what a leader may propose.
-    pub version: ClusterVersion,
     pub region_max_bytes: u64,
     pub region_part_bytes: u64,
     pub region_max_keys: u64,
@@ -35,7 +32,6 @@ impl ClusterRules {
         };
         let is_part_too_large = own.region_part_bytes > region_max_bytes;
         ClusterRules {
-            version: ClusterVersion::recorded_in(cluster),
             region_max_bytes,
             region_part_bytes: if is_part_too_large { 0 } else { own.region_part_bytes },
             region_max_keys,

@@ -77,21 +77,6 @@ pub enum Request {
     OpenSession { client: ClientId },
 }
 
-impl Request {
-    /// Replicas without `Feature::ExpiryComparisons` cannot compare an expiry. This lets a swap
-    /// require only that the value does not expire sooner.
-    pub(crate) fn avoid_expiry_comparisons(&mut self) {
-        let Request::Mutate { mutations, .. } = self else { return };
-        for mutation in mutations {
-            if let Mutation::CompareAndSwap { expires_at: Some(kept), now, .. } = mutation
-                && *now == UnixMs::MAX
-            {
-                *now = UnixMs(kept.0.saturating_sub(1));
-            }
-        }
-    }
-}
-
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
     Write {
@@ -167,7 +152,7 @@ pub const LOG_FORMAT: u32 = 1;
 pub(crate) const RENUMBER_SESSIONS: &[u8] = b"renumber";
 
 /// The context of an entry with a `CommitMerge` that closes the sessions which one of its regions
-/// may have evicted. Needs `Feature::ClosedSessions`.
+/// may have evicted. Logs of earlier releases have such entries without it.
 pub(crate) const CLOSE_SESSIONS: &[u8] = b"close";
 
 /// The context of an entry with a `VerifyHash` whose hash a majority of the voters has. Earlier

@@ -1,6 +1,5 @@
 //! What a peer sees of its store during one step.
 
-use proto::cluster_version::ClusterVersion;
 use proto::metapb::{self, Impairment};
 
 use crate::config::Config;
@@ -13,7 +12,6 @@ use crate::time::Instant;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Context<'a> {
     pub(crate) config: &'a Config,
-    pub(crate) version: ClusterVersion,
     pub(crate) registry: &'a ReadRegistry,
     pub(crate) stores: &'a StoreLiveness,
     pub(crate) support: &'a HeldSupport,

@@ -4,7 +4,6 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use proto::cluster_version::Feature;
 use raft::{Error, LogIndex, Term};
 
 use super::read::ReadQueue;
@@ -219,9 +218,7 @@ impl Peer {
     ) -> Result<(), RegionError> {
         let mark = match command {
             Command::Split { .. } => RENUMBER_SESSIONS,
-            Command::CommitMerge { .. } if context.version.supports(Feature::ClosedSessions) => {
-                CLOSE_SESSIONS
-            }
+            Command::CommitMerge { .. } => CLOSE_SESSIONS,
             _ => &[],
         };
         let index = self.propose_with_context(Bytes::from_static(mark), command, context)?;

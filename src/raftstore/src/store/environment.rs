@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::cluster_version::{ClusterVersion, UNREPORTED};
 use proto::metapb::Impairment;
 
 use crate::config::{Config, TICK_SLACK_DIVISOR};
@@ -18,7 +17,6 @@ use crate::time::Instant;
 #[derive(Debug)]
 pub(super) struct Environment {
     pub(super) config: Config,
-    pub(super) version: ClusterVersion,
     pub(super) registry: Arc<ReadRegistry>,
     pub(super) liveness: StoreLiveness,
     pub(super) support: HeldSupport,
@@ -63,7 +61,6 @@ impl Environment {
             support: HeldSupport::new(&config),
             registry: Arc::new(ReadRegistry::new(ChangeIndex::new(config.process_id()))),
             config,
-            version: ClusterVersion::at(UNREPORTED),
             liveness: StoreLiveness::default(),
             reports: StoreReports::default(),
             disk: DiskUsage::Normal,
@@ -109,7 +106,6 @@ impl Environment {
     pub(super) fn context(&self) -> Context<'_> {
         Context {
             config: &self.config,
-            version: self.version,
             registry: &self.registry,
             stores: &self.liveness,
             support: &self.support,

@@ -1,6 +1,5 @@
 //! The inputs of a store.
 
-use proto::cluster_version::Feature;
 use proto::flotillapb::RecoveryFence;
 use proto::ids::{PeerId, RegionId, StoreId};
 use proto::metapb;
@@ -28,12 +27,7 @@ impl Store {
         match msg {
             StoreMsg::Tick => self.on_tick(),
             StoreMsg::Raft(message) => self.on_raft(message),
-            StoreMsg::Write(mut write) => {
-                if !self.env.version.supports(Feature::ExpiryComparisons) {
-                    write.request.avoid_expiry_comparisons();
-                }
-                self.on_request(ClientRequest::Write(write));
-            }
+            StoreMsg::Write(write) => self.on_request(ClientRequest::Write(write)),
             StoreMsg::Read(read) => self.on_request(ClientRequest::Read(read)),
             StoreMsg::Persisted { number } => self.on_persisted(number),
             StoreMsg::WriteFailed { reason } => self.poison(reason),
@@ -66,10 +60,7 @@ impl Store {
             }
             StoreMsg::ReportRegions => self.report_all(),
             StoreMsg::Fence { fence, reply } => self.on_fence(fence, reply),
-            StoreMsg::ClusterRules(rules) => {
-                self.env.version = rules.version;
-                rules.apply_to(&mut self.env.config);
-            }
+            StoreMsg::ClusterRules(rules) => rules.apply_to(&mut self.env.config),
             StoreMsg::SchedulerReachable(is_reachable) => self.on_scheduler_reachable(is_reachable),
             StoreMsg::ThreadBlocked(is_blocked) => self.env.has_blocked_thread = is_blocked,
             StoreMsg::Drain => self.on_drain(),

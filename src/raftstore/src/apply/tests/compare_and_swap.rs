@@ -84,17 +84,10 @@ fn expiry_is_decided_by_the_time_in_the_command() {
 
 #[test]
 fn a_swap_that_keeps_an_expiry_fails_for_any_other() {
-    for (stored, is_upgraded, expected) in [
-        (99, true, false),
-        (100, true, true),
-        (101, true, false),
-        (99, false, false),
-        (100, false, true),
-        (101, false, true),
-    ] {
+    for (stored, expected) in [(99, false), (100, true), (101, false)] {
         let mut fixture = Fixture::new();
         fixture.one(mutate(vec![expiring("k", "1", stored)]));
-        let mut keeping = mutate(vec![Mutation::CompareAndSwap {
+        let keeping = mutate(vec![Mutation::CompareAndSwap {
             cf: RawCf::Default,
             key: "k".into(),
             expected: Some("1".into()),
@@ -102,9 +95,6 @@ fn a_swap_that_keeps_an_expiry_fails_for_any_other() {
             expires_at: Some(UnixMs(100)),
             now: UnixMs::MAX,
         }]);
-        if !is_upgraded {
-            keeping.avoid_expiry_comparisons();
-        }
         assert_eq!(fixture.one(keeping), swapped(expected, expected.then_some("1")), "{stored}");
     }
 }
