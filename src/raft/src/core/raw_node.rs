@@ -249,11 +249,6 @@ impl<S: Storage> RawNode<S> {
         self.raft.tracker.get(id).is_some_and(|progress| progress.suspended)
     }
 
-    /// Whether this leader's log may hold a membership change that is not applied.
-    pub fn has_pending_conf_change(&self) -> bool {
-        self.raft.pending_conf_index > self.raft.log.applied
-    }
-
     /// Has the next Ready send the appends for which the storage could not read entries before
     /// ([`Storage::entries_to_send`]).
     pub fn retry_appends(&mut self) {

@@ -46,10 +46,6 @@ metrics::counters! {
     pub(crate) struct Counters {
         /// Records of the log that this gateway has written.
         log_records,
-        /// Always 0. Version 0.1.4 counted records sent before the previous one was committed.
-        log_early_records,
-        /// Always 0. Version 0.1.4 counted records sent again after a failed chained commit.
-        log_repeated_records,
         /// Batches that were executed again, because another gateway wrote their record.
         log_conflicts,
         /// Times that this gateway has asked the others for its turn to write.
