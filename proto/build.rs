@@ -42,7 +42,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         // These fields are boxed because they are large and often absent, or moved through many
         // queues. Boxing the `region_error` of responses would save only 80 ns per get.
         .boxed(".raft_serverpb.RaftMessage.message")
-        .boxed(".raft_serverpb.RaftMessage.merge_target")
+        .boxed(".raft_serverpb.RaftMessage.ping")
+        .boxed(".raft_serverpb.RaftMessage.removed_at")
         .boxed(".kvrpcpb.KvPair.error")
         .boxed(".kvrpcpb.RawScanRequest.changes")
         .boxed(".kvrpcpb.RawScanResponse.changes")

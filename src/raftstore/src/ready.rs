@@ -10,6 +10,7 @@ use bytes::Bytes;
 use engine::WriteBatch;
 use proto::eraftpb::MessageType;
 use proto::ids::StoreId;
+use proto::internalpb::{Ping, ping};
 use proto::metapb;
 use proto::raft_serverpb::{Brief, BriefKind, RaftMessage};
 use raft::wire;
@@ -17,7 +18,6 @@ use raft::wire;
 use crate::apply::ApplyTask;
 use crate::msg::StoreReady;
 use crate::reply::Reply;
-use crate::support::wire::between_stores;
 
 #[derive(Debug)]
 pub(crate) struct ReadyBuilder {
@@ -116,6 +116,17 @@ impl Outbox {
     pub(crate) fn into_messages(self) -> Vec<RaftMessage> {
         self.messages
     }
+}
+
+/// An envelope that belongs to no region.
+fn between_stores(from: StoreId, to: StoreId) -> RaftMessage {
+    let peer = |store: StoreId| metapb::Peer { store_id: store.get(), ..Default::default() };
+    RaftMessage { from_peer: Some(peer(from)), to_peer: Some(peer(to)), ..RaftMessage::default() }
+}
+
+/// A ping in its envelope.
+pub fn ping_message(from: StoreId, to: StoreId, kind: ping::Kind) -> RaftMessage {
+    RaftMessage { ping: Some(Box::new(Ping { kind: Some(kind) })), ..between_stores(from, to) }
 }
 
 /// Whether a message carries entries, or must keep its order among those that do. All others are

@@ -27,7 +27,7 @@ use proto::flotillapb::RaftBatch;
 use proto::flotillapb::transport_client::TransportClient;
 use proto::ids::StoreId;
 use proto::raft_serverpb::RaftMessage;
-use raftstore::store::{is_bulk, is_ping};
+use raftstore::store::is_bulk;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 
@@ -75,7 +75,7 @@ pub(crate) enum MailboxKind {
 
 impl MailboxKind {
     pub(crate) fn of(message: &RaftMessage) -> MailboxKind {
-        if is_ping(message) {
+        if message.ping.is_some() {
             MailboxKind::Pings
         } else if is_bulk(message) {
             MailboxKind::Bulk

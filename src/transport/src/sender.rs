@@ -14,6 +14,7 @@ use security::Security;
 use tokio::runtime::Handle;
 
 use crate::link::{Link, MailboxKind, Mailboxes};
+use crate::previous_release::add_old_form;
 use crate::resolve::AddressCache;
 use crate::shared::Counters;
 use crate::shared::{IncarnationCheck, Shared};
@@ -132,7 +133,8 @@ impl raftstore::worker::Transport for Transport {
     /// dropped and counted.
     fn send(&self, messages: Vec<RaftMessage>) {
         let mut by_mailbox: Vec<((StoreId, MailboxKind), Vec<_>, Wakeup)> = Vec::new();
-        for message in messages {
+        for mut message in messages {
+            add_old_form(&mut message);
             let to = StoreId::from(message.to_peer.map_or(0, |peer| peer.store_id));
             let key = (to, MailboxKind::of(&message));
             let bytes = estimated_bytes(&message);
@@ -175,6 +177,7 @@ fn estimated_bytes(message: &RaftMessage) -> usize {
     ENVELOPE_BYTES
         + message.start_key.len()
         + message.end_key.len()
+        + message.ping.as_ref().map_or(0, prost::Message::encoded_len)
         + message.briefs.iter().map(compact_bytes).sum::<usize>()
         + entries.iter().map(payload).sum::<usize>()
 }

@@ -15,10 +15,10 @@ use crate::trace::Trace;
 use crate::txn::node::TxnEvent;
 use engine::{Cf, Engine};
 use proto::eraftpb::MessageType;
+use proto::internalpb::ping::Kind as PingKind;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::local_reader::ReadMiss;
 use raftstore::msg::{ReadRequest, StoreMsg, StoreReady, WriteRequest};
-use raftstore::store::Ping;
 use raftstore::{Reply, keys};
 use std::sync::atomic::Ordering;
 
@@ -63,7 +63,8 @@ impl Cluster {
                 for region in briefs.chain([message.region_id]) {
                     self.last_received.insert((region, store, sender), self.queue.now());
                 }
-                if matches!(Ping::read_from(&message), Some(Ping::SlowWrite | Ping::Response(_))) {
+                let ping = message.ping.as_ref().and_then(|ping| ping.kind.as_ref());
+                if matches!(ping, Some(PingKind::SlowWrite(_) | PingKind::Response(_))) {
                     self.store_heard.insert((store, sender), self.queue.now());
                 }
                 let rejected = message.message.as_ref().is_some_and(|inner| inner.reject);

@@ -21,8 +21,8 @@
 use std::sync::Arc;
 
 use proto::ids::{PeerId, StoreId};
-use proto::raft_serverpb::{ExtraMessageType, RaftMessage};
-use proto::{eraftpb, metapb};
+use proto::metapb;
+use proto::raft_serverpb::{ExtraMessageType, LogPosition, RaftMessage};
 use raft::LogIndex;
 
 use super::{Context, Peer};
@@ -148,13 +148,9 @@ impl Peer {
     /// ask the removed peer for its vote, and then learns it.
     pub(crate) fn tombstone_notice(&self, to: metapb::Peer, at: Option<LogIndex>) -> RaftMessage {
         let index = at.unwrap_or(self.raft.commit_index());
-        let commit = self.raft.log().term(index).ok().map(|term| eraftpb::Message {
-            commit: index.0,
-            commit_term: term.0,
-            ..eraftpb::Message::default()
-        });
+        let position = |term: raft::Term| Box::new(LogPosition { index: index.0, term: term.0 });
         RaftMessage {
-            message: commit.map(Box::new),
+            removed_at: self.raft.log().term(index).ok().map(position),
             region_id: self.region.id().get(),
             from_peer: Some(self.me()),
             to_peer: Some(to),

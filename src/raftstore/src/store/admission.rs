@@ -47,6 +47,9 @@ impl Store {
         if !message.briefs.is_empty() {
             return self.on_compact_messages(message);
         }
+        if message.ping.is_some() {
+            return self.on_ping(message);
+        }
         if message.is_tombstone {
             return self.on_tombstone(&message);
         }
@@ -90,12 +93,9 @@ impl Store {
     ) -> Result<(), DropReason> {
         match kind {
             ExtraMessageType::MsgCheckStalePeer => self.on_stale_question(message),
-            ExtraMessageType::MsgStorePing => self.on_ping(message),
             ExtraMessageType::MsgDataHash => self.on_data_hash(message),
             ExtraMessageType::MsgAbandonMerge => self.on_abandon_merge(message),
-            ExtraMessageType::MsgRegionWakeUp | ExtraMessageType::MsgCheckStalePeerResponse => {
-                Err(DropReason::WrongKind)
-            }
+            _ => Err(DropReason::WrongKind),
         }
     }
 

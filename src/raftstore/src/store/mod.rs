@@ -80,9 +80,8 @@ pub use self::ident::{
 };
 pub use self::inventory::{read_inventory, save_checkpoint};
 pub use self::open::OpenError;
-pub use crate::ready::{is_bulk, unpack};
+pub use crate::ready::{is_bulk, ping_message, unpack};
 pub use crate::status::{DropReason, StoreCounters};
-pub use crate::support::wire::{Ping, is_ping};
 
 use self::creation::PendingPeers;
 use self::destroy::DestroyQueue;

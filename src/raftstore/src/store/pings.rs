@@ -2,15 +2,16 @@
 
 use proto::ids::{PeerId, RegionId, StoreId};
 use proto::internalpb::notice::Action;
+use proto::internalpb::ping::{Kind as PingKind, SlowWrite};
 use proto::internalpb::{Notice, SupportRequest, SupportResponse};
 use proto::pdpb::SilentStore;
 use proto::raft_serverpb::RaftMessage;
 use raft::{LogIndex, Term};
 
 use super::Store;
+use crate::ready::ping_message;
 use crate::status::DropReason;
 use crate::support::SupportId;
-use crate::support::wire::Ping;
 
 impl Store {
     /// The stores that share a region with this one, and do not answer its pings.
@@ -42,7 +43,8 @@ impl Store {
     fn announce_slow_write(&mut self) {
         let waited_ticks = self.log_writes.stalled_ticks(self.env.clock.count());
         if waited_ticks >= u64::from(self.env.config.heartbeat_ticks) {
-            self.output.pings.extend(self.env.liveness.live().map(|to| (to, Ping::SlowWrite)));
+            let pings = self.env.liveness.live().map(|to| (to, PingKind::SlowWrite(SlowWrite {})));
+            self.output.pings.extend(pings);
         }
     }
 
@@ -50,10 +52,11 @@ impl Store {
     pub(super) fn take_pings(&mut self) -> Vec<RaftMessage> {
         let mut pings = std::mem::take(&mut self.output.pings);
         for (to, request) in self.env.support.take_requests(self.env.now, &self.env.config) {
-            pings.push((to, Ping::Request { request, urgent: self.suspects(to) }));
+            let urgent = self.suspects(to);
+            pings.push((to, PingKind::Request(SupportRequest { urgent, ..request })));
         }
         let from = self.env.config.store_id;
-        pings.into_iter().map(|(to, ping)| ping.into_message(from, to)).collect()
+        pings.into_iter().map(|(to, ping)| ping_message(from, to, ping)).collect()
     }
 
     /// Records that a message from `store` has arrived.
@@ -64,20 +67,21 @@ impl Store {
         self.env.liveness.record_contact(store, self.env.clock.count(), self.env.now + promise);
     }
 
-    pub(super) fn on_ping(&mut self, message: &RaftMessage) -> Result<(), DropReason> {
-        let from = self.sending_store(message)?;
-        let ping = Ping::read_from(message).ok_or(DropReason::Malformed)?;
+    pub(super) fn on_ping(&mut self, message: RaftMessage) -> Result<(), DropReason> {
+        let from = self.sending_store(&message)?;
+        let ping = message.ping.and_then(|ping| ping.kind).ok_or(DropReason::Malformed)?;
         self.on_store_contact(from);
         match ping {
-            Ping::Request { request, urgent } => {
+            PingKind::Request(request) => {
+                let urgent = request.urgent;
                 self.give_support(from, request);
                 // Two stores that suspect each other ping with every tick anyway.
                 if urgent && !self.suspects(from) {
                     self.env.support.ping(from);
                 }
             }
-            Ping::Response(response) => self.take_support(from, &response),
-            Ping::SlowWrite => {
+            PingKind::Response(response) => self.take_support(from, &response),
+            PingKind::SlowWrite(_) => {
                 self.env.reports.record_slow_write(from.get(), self.env.clock.count())
             }
         }
@@ -92,7 +96,7 @@ impl Store {
         for notice in notices {
             self.on_notice(to, notice, &mut response);
         }
-        self.output.pings.push((to, Ping::Response(response)));
+        self.output.pings.push((to, PingKind::Response(response)));
     }
 
     /// Passes a notice to its follower, and adds the confirmation of a binding to `response`.

@@ -2,6 +2,7 @@
 
 use engine::WriteBatch;
 use proto::ids::{RegionId, StoreId};
+use proto::internalpb::ping::Kind as PingKind;
 use proto::metapb;
 
 use super::{Drain, Store};
@@ -11,7 +12,6 @@ use crate::msg::{LogWrite, SplitRequest, StoreReady};
 use crate::peer::{Context, Peer};
 use crate::ready::{Outbox, ReadyBuilder};
 use crate::snapshot::ReceivedSnapshot;
-use crate::support::wire::Ping;
 use crate::time::Instant;
 
 /// Outputs of the store for the next `StoreReady`, beside those that its peers keep themselves.
@@ -20,7 +20,7 @@ pub(super) struct PendingOutput {
     /// Records of peers that are created or destroyed, for the next log write.
     pub(super) records: WriteBatch,
     pub(super) outbox: Outbox,
-    pub(super) pings: Vec<(StoreId, Ping)>,
+    pub(super) pings: Vec<(StoreId, PingKind)>,
     pub(super) tasks: Vec<ApplyTask>,
     pub(super) discarded_snapshots: Vec<ReceivedSnapshot>,
     pub(super) split_requests: Vec<SplitRequest>,

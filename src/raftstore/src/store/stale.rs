@@ -17,7 +17,7 @@
 
 use proto::ids::{PeerId, RegionId};
 use proto::metapb;
-use proto::raft_serverpb::RaftMessage;
+use proto::raft_serverpb::{LogPosition, RaftMessage};
 use raft::{LogIndex, Term};
 
 use super::Store;
@@ -38,8 +38,8 @@ impl Store {
         if said.conf_ver <= known.conf_ver {
             return Err(DropReason::OldNews);
         }
-        let content = message.message.as_ref();
-        let (index, term) = content.map_or((0, 0), |content| (content.commit, content.commit_term));
+        let LogPosition { index, term } =
+            message.removed_at.as_deref().copied().unwrap_or_default();
         self.schedule_destroy_at(region, LogIndex(index), Term(term));
         Ok(())
     }

@@ -84,6 +84,7 @@ impl Giver {
             first_unacknowledged: queue.first,
             first_notice: queue.first + sent as u64,
             notices: queue.notices.range(sent..).copied().collect(),
+            urgent: false,
         }
     }
 }

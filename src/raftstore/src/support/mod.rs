@@ -12,7 +12,6 @@
 //! | `given` | answering pings, and withdrawing support |
 //! | `held` | sending pings and notices, and what their answers grant |
 //! | `lease` | when a leader's lease ends |
-//! | `wire` | pings as messages |
 //!
 //! # Invariants
 //! 1. Support ends at its holder before it ends at its giver. The holder counts a lease from the
@@ -29,7 +28,6 @@ mod held;
 mod lease;
 #[cfg(test)]
 mod tests;
-pub(crate) mod wire;
 
 pub(crate) use self::given::GivenSupport;
 pub(crate) use self::held::{HeldSupport, Standing};

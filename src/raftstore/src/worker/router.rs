@@ -12,7 +12,6 @@ use proto::raft_serverpb::RaftMessage;
 use super::counters::{Counters, Histograms};
 use super::inbox::{Inbox, Input};
 use crate::msg::StoreMsg;
-use crate::support::wire::is_ping;
 
 /// Maximum number of Raft messages that wait for the store loop. Further ones are dropped: Raft
 /// resends them, and an overloaded store gains nothing from old heartbeats.
@@ -79,7 +78,8 @@ impl Router {
         // A store loop that hangs must not collect pings without end.
         let takes_pings =
             self.queued.messages.load(Ordering::Relaxed) < 2 * RAFT_MESSAGES_QUEUED_MAX;
-        let pings: Vec<_> = messages.extract_if(.., |one| takes_pings && is_ping(one)).collect();
+        let pings: Vec<_> =
+            messages.extract_if(.., |one| takes_pings && one.ping.is_some()).collect();
         if !pings.is_empty() {
             self.queued.messages.fetch_add(pings.len(), Ordering::Relaxed);
             self.push(Input::Pings(pings))?;

@@ -9,6 +9,7 @@ use engine::Cf;
 use engine::mem::MemEngine;
 use parking_lot::{Mutex, RwLock};
 use proto::ids::{PeerId, RegionId, StoreId};
+use proto::internalpb::ping::{Kind as PingKind, SlowWrite};
 use proto::metapb;
 use proto::raft_serverpb::RaftMessage;
 use raft::LogIndex;
@@ -24,7 +25,7 @@ use crate::msg::{
 };
 use crate::reply::Reply;
 use crate::snapshot::{MemFiles, ReceiveLimits, SnapshotReceiver, SnapshotSource};
-use crate::store::{Ping, format};
+use crate::store::{format, ping_message};
 
 const CLUSTER: u64 = 7;
 const REGION: u64 = 2;
@@ -355,7 +356,7 @@ fn only_raft_messages_are_dropped_if_too_many_wait() {
 fn pings_and_results_pass_a_full_queue_of_messages() {
     let router = Router::new(WorkerOptions::default().raft_bytes_queued_max, Arc::default());
     router.send_raft(vec![RaftMessage::default(); RAFT_MESSAGES_QUEUED_MAX]).expect("room");
-    let ping = Ping::SlowWrite.into_message(2.into(), 1.into());
+    let ping = ping_message(2.into(), 1.into(), PingKind::SlowWrite(SlowWrite {}));
     assert_eq!(router.send_raft(vec![RaftMessage::default(), ping.clone()]), Err(SendError::Full));
     router.send(StoreMsg::Persisted { number: 1 }).expect("running");
     assert!(matches!(router.inbox.pop(), Some(inbox::Input::Pings(pings)) if pings == [ping]));

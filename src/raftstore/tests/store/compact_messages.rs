@@ -6,7 +6,7 @@ use proto::metapb;
 use proto::raft_serverpb::RaftMessage;
 use raft::{LogIndex, Role};
 use raftstore::command::WriteResult;
-use raftstore::store::{is_ping, unpack};
+use raftstore::store::unpack;
 use raftstore::{ReadRequest, RequestHeader, StoreMsg};
 
 use super::cluster::{Cluster, Slot, put};
@@ -77,7 +77,7 @@ fn one_message_per_store_pair_carries_all_heartbeats() {
     cluster.settle();
     let mut said = Vec::new();
     (0..2).for_each(|_| cluster.keep_messages(2, &mut said));
-    said.retain(|message| !is_ping(message));
+    said.retain(|message| message.ping.is_none());
     let heartbeats: usize = said.iter().map(|message| message.briefs.len()).sum();
     let waiting = before.iter().filter(|(_, store, _)| *store != 2).count();
     assert_eq!((said.len(), heartbeats), (2, waiting));

@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use proto::flotillapb::{RecoveryFence, RegionPeer};
 use proto::raft_serverpb::RaftMessage;
 use raft::{Role, Term};
-use raftstore::store::is_ping;
 use raftstore::{RegionStatus, Reply, StoreMsg};
 
 use super::cluster::Cluster;
@@ -69,7 +68,7 @@ impl Backlogs {
         }
         cluster.turn_only(store);
         for (from, message) in std::mem::take(&mut cluster.wire) {
-            if is_ping(&message) {
+            if message.ping.is_some() {
                 cluster.wire.push_back((from, message));
             } else {
                 let to = message.to_peer.unwrap().store_id;
@@ -135,7 +134,7 @@ fn peers_that_wait_for_a_turn_get_no_ticks() {
             cluster.send(store, StoreMsg::Tick);
             cluster.turn_only(store);
         }
-        cluster.wire.retain(|(_, message)| is_ping(message));
+        cluster.wire.retain(|(_, message)| message.ping.is_some());
         cluster.deliver();
     }
     // The first turns have ended without a result, and others have begun.

@@ -3,10 +3,11 @@
 use proto::eraftpb::{self, MessageType};
 use proto::flotillapb::{RecoveryFence, RegionPeer};
 use proto::internalpb::notice::{Action, Release};
+use proto::internalpb::ping::Kind as PingKind;
 use proto::internalpb::{Notice, SupportRequest, SupportResponse};
 use proto::metapb;
 use proto::raft_serverpb::RaftMessage;
-use raftstore::store::Ping;
+use raftstore::store::ping_message;
 use raftstore::{Reply, StoreMsg};
 
 use super::cluster::{Cluster, region};
@@ -21,8 +22,8 @@ fn notice(term: u64, action: Action) -> Notice {
 }
 
 fn response_in(message: &RaftMessage) -> Option<SupportResponse> {
-    match Ping::read_from(message) {
-        Some(Ping::Response(response)) => Some(response),
+    match message.ping.clone()?.kind? {
+        PingKind::Response(response) => Some(response),
         _ => None,
     }
 }
@@ -30,7 +31,7 @@ fn response_in(message: &RaftMessage) -> Option<SupportResponse> {
 /// Pings store 2 as another holder on store 1 would, with notices from number 0 on.
 fn ping_second(cluster: &mut Cluster, notices: Vec<Notice>) -> SupportResponse {
     let request = SupportRequest { holder_id: 7, lease_ms: 100, notices, ..Default::default() };
-    let ping = Ping::Request { request, urgent: false }.into_message(1.into(), 2.into());
+    let ping = ping_message(1.into(), 2.into(), PingKind::Request(request));
     cluster.send(2, StoreMsg::Raft(ping));
     cluster.turn_only(2);
     cluster.wire.drain(..).find_map(|(_, message)| response_in(&message)).expect("a response")
@@ -103,7 +104,8 @@ fn a_confirmation_of_an_earlier_term_gives_no_lease() {
     for (age, has_lease) in [(1, false), (0, true)] {
         let mut response = confirmation.clone().unwrap();
         response.confirmed[0].term -= age;
-        cluster.send(1, StoreMsg::Raft(Ping::Response(response).into_message(2.into(), 1.into())));
+        let ping = ping_message(2.into(), 1.into(), PingKind::Response(response));
+        cluster.send(1, StoreMsg::Raft(ping));
         cluster.settle();
         assert_eq!(cluster.lease_read(1, "k").is_some(), has_lease);
     }

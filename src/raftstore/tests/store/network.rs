@@ -1,9 +1,9 @@
 //! The network of a [`Cluster`], with the faults that a test has set.
 
 use proto::internalpb::notice::Action;
+use proto::internalpb::ping::Kind as PingKind;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::StoreMsg;
-use raftstore::store::Ping;
 
 use super::Cluster;
 
@@ -39,15 +39,13 @@ impl Cluster {
     fn muted(&self, to: u64, mut message: RaftMessage) -> Option<RaftMessage> {
         let is_hidden = |region| self.commit_hidden == Some((to, region));
         let is_blocked = |region| self.region_blocked == Some((to, region));
-        if let Some(Ping::Request { mut request, urgent }) = Ping::read_from(&message) {
+        let ping = message.ping.as_mut().and_then(|ping| ping.kind.as_mut());
+        if let Some(PingKind::Request(request)) = ping {
             for notice in &mut request.notices {
                 if is_hidden(notice.region_id) || is_blocked(notice.region_id) {
                     notice.action.take_if(|action| matches!(action, Action::Commit(_)));
                 }
             }
-            let from = message.from_peer?.store_id.into();
-            let muted = Ping::Request { request, urgent }.into_message(from, to.into());
-            message.start_key = muted.start_key;
         }
         message.briefs.retain_mut(|brief| {
             if is_hidden(brief.region_id) {

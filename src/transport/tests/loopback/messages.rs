@@ -4,8 +4,9 @@ use std::sync::atomic::Ordering;
 
 use proto::eraftpb::{Entry, Message};
 use proto::ids::StoreId;
+use proto::internalpb::ping::{Kind as PingKind, SlowWrite};
 use proto::raft_serverpb::{Brief, RaftMessage};
-use raftstore::store::Ping;
+use raftstore::store::ping_message;
 use raftstore::worker::Transport as _;
 
 use crate::harness::{RECEIVER, SENDER, Sender, Server, count, eventually, identity, message};
@@ -33,7 +34,7 @@ async fn a_ping_passes_a_full_mailbox() {
     sender.send(1..20_000);
     let dropped = sender.dropped();
     assert!(dropped > 0);
-    let ping = Ping::SlowWrite.into_message(SENDER.into(), RECEIVER.into());
+    let ping = ping_message(SENDER.into(), RECEIVER.into(), PingKind::SlowWrite(SlowWrite {}));
     sender.transport.send(vec![ping.clone()]);
     assert_eq!(sender.dropped(), dropped);
     eventually("messages arrive", || !server.inbox.regions().is_empty()).await;

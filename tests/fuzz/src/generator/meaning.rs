@@ -71,6 +71,7 @@ impl Meaning {
             (_, "version" | "commit_version" | "max_version" | "status") => LaterTs,
             (_, "briefs" | "extra_msg" | "min_commit_ts" | "max_commit_ts" | "secondaries") => Rare,
             ("PrewriteRequest", "for_update_ts") | (_, "pessimistic_actions" | "txn_infos") => Rare,
+            ("RaftMessage", "ping" | "removed_at") => Rare,
             _ if field.ends_with("_ts") => LaterTs,
             ("Split", "keys") => Boundary,
             (_, "start_key") => StartKey,
