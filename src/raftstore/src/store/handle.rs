@@ -4,7 +4,7 @@ use proto::flotillapb::RecoveryFence;
 use proto::ids::{PeerId, RegionId, StoreId};
 use proto::metapb;
 
-use super::failover::ClientRequest;
+use super::requests::ClientRequest;
 use super::{Drain, Store};
 use crate::apply::{ApplyResult, ApplyTask, Effect};
 use crate::command::WriteResult;
@@ -84,25 +84,6 @@ impl Store {
         self.leave_if_impaired();
         self.drive_merges();
         self.expire_sessions();
-    }
-
-    pub(super) fn queue_request(&mut self, request: ClientRequest) {
-        let region = request.header().region;
-        if !self.peers.contains(region) {
-            let error = self.no_peer(request.header());
-            return request.fail(error);
-        }
-        self.with_peer(region, |peer, context| match request {
-            ClientRequest::Read(read) => peer.queue_read(read, context),
-            ClientRequest::Write(write) => peer.queue_write(write, context),
-        });
-    }
-
-    /// The error for a region without a peer on this store. The store is checked first: a client
-    /// with a wrong address learns more from that.
-    pub(super) fn no_peer(&self, header: &RequestHeader) -> RegionError {
-        let wrong_store = header.check_store(self.env.config.store_id).err();
-        wrong_store.unwrap_or(RegionError::RegionNotFound { region: header.region })
     }
 
     fn on_persisted(&mut self, number: u64) {
@@ -294,7 +275,7 @@ impl Store {
         for peer in self.peers.values_mut() {
             peer.fail_all(&error);
         }
-        self.failover.requests.fail_all(&error);
+        self.waiting_requests.fail_all(&error);
         for reply in self.log_writes.abandon() {
             reply.fail(error.clone());
         }

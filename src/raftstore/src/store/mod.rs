@@ -18,12 +18,13 @@
 //! | `open`, `ident`, `inventory` | start: reading peers back, whose data a directory holds |
 //! | `handle`, `ready` | all inputs, and the outputs |
 //! | `peers`, `environment` | the peers, and the state of the store that they read |
+//! | `requests` | reads and writes of clients, and those that wait for a leader |
 //! | `admission` | messages from other stores |
 //! | `split`, `merge`, `consistency` | admin commands and what follows from them |
 //! | `creation`, `stale`, `destroy` | peers: created by a message, found to be removed, destroyed |
 //! | `visits` | visits of peers, and their timers |
 //! | `pings` | support between stores, and notices for followers |
-//! | `failover` | another store fails: elections, requests that wait for a leader |
+//! | `failover` | elections after another store has failed |
 //! | `election_turns` | the limit of elections under way |
 //! | `impairment` | leaders leave a store that cannot serve |
 //! | `overload` | limits of memory and disk space |
@@ -64,6 +65,7 @@ mod overload;
 mod peers;
 mod pings;
 mod ready;
+mod requests;
 mod session_expiry;
 mod split;
 mod stale;
@@ -92,6 +94,7 @@ use self::impairment::CommitWait;
 use self::merge::Merges;
 use self::peers::{Agenda, Peers};
 use self::ready::PendingOutput;
+use self::requests::WaitingRequests;
 use self::session_expiry::SessionRounds;
 use self::split::EarlyMessages;
 use crate::local_reader::LocalReader;
@@ -114,6 +117,7 @@ pub struct Store {
     merges: Merges,
     session_rounds: SessionRounds,
     failover: Failover,
+    waiting_requests: WaitingRequests,
     election_turns: ElectionTurns,
     /// Regions whose leader here has waited for a commit, until there is one.
     commit_waits: BTreeMap<RegionId, CommitWait>,
@@ -160,6 +164,7 @@ impl Store {
             merges: Merges::default(),
             session_rounds: SessionRounds::default(),
             failover: Failover::default(),
+            waiting_requests: WaitingRequests::default(),
             election_turns: ElectionTurns::new(),
             commit_waits: BTreeMap::new(),
             fence: Fence::default(),
