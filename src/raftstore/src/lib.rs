@@ -28,7 +28,7 @@
 //! | [`raw_changes`] | which raw keys have changed, for continuous backups |
 //! | [`local_reader`], [`log_read`] | reads of data and of old entries without the store loop |
 //! | `work`, `read_load` | what requests cost, by which the scheduler balances the stores |
-//! | `support`, `store_liveness` | leases between stores; which stores are alive |
+//! | `store_leases`, `store_liveness` | leases between stores; which stores are alive |
 //! | [`command`], [`keys`], `records`, [`raw_value`] | what is in the log and on disk |
 //! | [`config`], [`error`], `status` | settings, errors for clients, reports for operators |
 
@@ -58,10 +58,10 @@ mod session;
 pub mod snapshot;
 mod status;
 pub mod store;
+mod store_leases;
 mod store_liveness;
 mod store_reports;
 pub mod summary;
-mod support;
 mod time;
 mod work;
 pub mod worker;

@@ -35,8 +35,8 @@ use raft::Term;
 use crate::error::RegionError;
 use crate::read_load::{ReadCounters, ReadLoad, ReadMeter};
 use crate::request_header::RequestHeader;
+use crate::store_leases::Lease;
 use crate::summary::ChangeIndex;
-use crate::support::Lease;
 use crate::time::Instant;
 
 /// `lease_until_ns` of a delegate without a lease.

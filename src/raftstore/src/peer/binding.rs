@@ -1,4 +1,4 @@
-//! A follower's binding to its leader ([`crate::support`]).
+//! A follower's binding to its leader ([`crate::store_leases`]).
 //!
 //! A bound follower drops requests for votes and pre-votes, and has no election timer. The binding
 //! ends only when the leader cannot use it for a lease any more:
@@ -19,7 +19,7 @@ use proto::ids::StoreId;
 use raft::{LogIndex, Message, MessageBody, Role, Term};
 
 use super::{Context, Peer};
-use crate::support::SupportId;
+use crate::store_leases::SupportId;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Binding {

@@ -4,9 +4,9 @@ use proto::metapb::{self, Impairment};
 
 use crate::config::Config;
 use crate::local_reader::ReadRegistry;
+use crate::store_leases::{HeldSupport, Standing};
 use crate::store_liveness::StoreLiveness;
 use crate::store_reports::{DiskUsage, StoreReports};
-use crate::support::{HeldSupport, Standing};
 use crate::time::Instant;
 
 #[derive(Clone, Copy, Debug)]

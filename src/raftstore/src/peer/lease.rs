@@ -1,5 +1,5 @@
 //! A leader's lease: the followers that it has bound, and its notices to them
-//! ([`crate::support`]). The follower's side is in `binding`.
+//! ([`crate::store_leases`]). The follower's side is in `binding`.
 //!
 //! # Invariants
 //! 1. Bindings belong to one term, and each to the support under which it was confirmed.
@@ -19,7 +19,7 @@ use raft::{LogIndex, ProgressStatus, Term};
 
 use super::{Context, Peer};
 use crate::config::ReadMode;
-use crate::support::{Lease, Standing, Support};
+use crate::store_leases::{Lease, Standing, Support};
 use crate::time::Instant;
 
 /// A follower that was asked to bind.

@@ -23,7 +23,7 @@ use raft::{LogIndex, ProgressState, ProgressStatus};
 use super::election_turn::ElectionTurn;
 use super::{Context, Peer};
 use crate::membership::has_majority;
-use crate::support::Standing;
+use crate::store_leases::Standing;
 use crate::time::NEVER;
 
 #[derive(Debug, Default)]

@@ -8,10 +8,10 @@ use proto::metapb::Impairment;
 use crate::config::{Config, TICK_SLACK_DIVISOR};
 use crate::local_reader::ReadRegistry;
 use crate::peer::Context;
+use crate::store_leases::HeldSupport;
 use crate::store_liveness::StoreLiveness;
 use crate::store_reports::{DiskUsage, StoreReport, StoreReports};
 use crate::summary::ChangeIndex;
-use crate::support::HeldSupport;
 use crate::time::Instant;
 
 #[derive(Debug)]

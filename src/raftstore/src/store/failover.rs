@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use proto::ids::{RegionId, StoreId};
 
 use super::{Drain, Store};
-use crate::support::SupportId;
+use crate::store_leases::SupportId;
 
 /// What a store keeps while regions replace the leaders of a failed store.
 #[derive(Debug, Default)]

@@ -102,7 +102,7 @@ use crate::log_read::LogReadResult;
 use crate::ready::LogWrites;
 use crate::recovery::Fence;
 use crate::status::{RegionFilter, RegionStatus, StoreStatus};
-use crate::support::GivenSupport;
+use crate::store_leases::GivenSupport;
 
 /// All region peers of one process. See [`crate::store`].
 #[derive(Debug)]

@@ -1,4 +1,4 @@
-//! Pings between stores, and the notices that they carry to peers ([`crate::support`]).
+//! Pings between stores, and the notices that they carry to peers ([`crate::store_leases`]).
 
 use proto::ids::{PeerId, RegionId, StoreId};
 use proto::internalpb::notice::Action;
@@ -11,7 +11,7 @@ use raft::{LogIndex, Term};
 use super::Store;
 use crate::ready::ping_message;
 use crate::status::DropReason;
-use crate::support::SupportId;
+use crate::store_leases::SupportId;
 
 impl Store {
     /// The stores that share a region with this one, and do not answer its pings.

@@ -129,8 +129,8 @@ mod tests {
     use raft::{LogIndex, Term};
 
     use super::*;
+    use crate::store_leases::Lease;
     use crate::summary::{AppliedRegion, Summary};
-    use crate::support::Lease;
 
     const REGIONS: u64 = 2000;
 

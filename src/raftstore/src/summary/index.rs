@@ -19,7 +19,7 @@ use proto::metapb;
 use raft::{LogIndex, Term};
 
 use super::{Summary, UNKNOWN_COMMIT};
-use crate::support::Lease;
+use crate::store_leases::Lease;
 use crate::time::Instant;
 
 /// A reader that has missed more changes of the list gets the whole list.

@@ -1,4 +1,4 @@
-//! Support: one promise between two stores, on which the leases of all their regions rest.
+//! Leases between stores: the leases of all regions that two stores share rest on one promise.
 //!
 //! # Vocabulary
 //! Stores that share a region *ping* each other every heartbeat interval. The receiver of a ping
