@@ -10,8 +10,8 @@
 //!
 //! A failed connection does not prove that a process has ended: it may still serve reads. So each
 //! message renews a *promise* to its store, which lasts as long as a lease that rests on the
-//! message could. Leases rest only on pings, for which [`crate::store_leases`] keeps a [`Contact`] of its
-//! own with each process. So a store fails at about the time at which its support is withdrawn.
+//! message could. Leases rest only on pings, for which [`crate::store_leases`] keeps a [`Contact`]
+//! of its own with each process. So a store fails at about the time when its support is withdrawn.
 //!
 //! The promise counts in time. Waiting for an answer counts in ticks, so that a pause of this
 //! process is not taken for a failure of another.

@@ -6,8 +6,8 @@
 //! | `removed_at` | `commit` and `commit_term` of an otherwise empty `message` |
 //!
 //! Messages leave with both forms, so a sender need not know the release of its receiver. The old
-//! form is removed on arrival. The first release that does not run beside 0.1.5 deletes this module,
-//! `MsgStorePing` and `ExtraMessage.urgent`.
+//! form is removed on arrival. The first release that does not run beside 0.1.5 deletes this
+//! module, `MsgStorePing` and `ExtraMessage.urgent`.
 //!
 //! Tests: below, and `tests/upgrade` with the real binary.
 
