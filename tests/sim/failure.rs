@@ -19,3 +19,11 @@ impl std::fmt::Display for Failure {
         write!(f, "{}: {}", self.invariant, self.what)
     }
 }
+
+/// Asserts that a check has failed, with a message that contains `expected`.
+#[cfg(test)]
+#[track_caller]
+pub(crate) fn assert_fails(outcome: Result<(), impl std::fmt::Display>, expected: &str) {
+    let message = outcome.expect_err(expected).to_string();
+    assert!(message.contains(expected), "`{message}` lacks `{expected}`");
+}

@@ -35,7 +35,10 @@ fn remove_node_3a() {
     assert_eq!(apply(&mut member, ConfChangeKind::Remove, 2).unwrap(), [1]);
     // TinyKV allows removing the last voter. Here it is rejected, because a group without
     // voters can never commit anything.
-    assert!(apply(&mut member, ConfChangeKind::Remove, 1).is_err());
+    assert_eq!(
+        apply(&mut member, ConfChangeKind::Remove, 1),
+        Err(raft::ConfChangeError::NoVoters.into())
+    );
 }
 
 #[test]
@@ -140,7 +143,11 @@ fn leader_transfer_remove_node_3a() {
     let mut group = Group::elected(3);
     group.drop_kind("TimeoutNow");
     group.transfer(1, 3);
-    assert!(group.at(1).raw.propose(Bytes::new(), Bytes::from_static(b"x")).is_err(), "pending");
+    let refused = group.at(1).raw.propose(Bytes::new(), Bytes::from_static(b"x"));
+    assert!(
+        matches!(refused, Err(raft::Error::TransferInProgress { transferee: NodeId(3) })),
+        "{refused:?}"
+    );
     apply(group.at(1), ConfChangeKind::Remove, 3).unwrap();
     group.deliver_all();
     group.isolate(3);

@@ -378,7 +378,7 @@ mod tests {
     #[test]
     fn an_uninitialized_region_cannot_be_changed() {
         let empty = metapb::Region { peers: Vec::new(), ..region(&[]) };
-        assert!(changed(&empty, &[voter(1)]).is_err());
+        assert_eq!(changed(&empty, &[voter(1)]), Err(ChangeRefusal::Contradiction));
     }
 
     /// No change panics, and an accepted one agrees with Raft (checked inside [`changed`]) and has

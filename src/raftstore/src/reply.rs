@@ -82,7 +82,11 @@ mod tests {
         let (reply, receiver) = reply();
         reply.send(Ok(7));
         assert!(matches!(receiver.try_recv(), Ok(Ok(7))));
-        assert!(receiver.try_recv().is_err(), "answering consumes; dropping adds nothing");
+        assert_eq!(
+            receiver.try_recv(),
+            Err(std::sync::mpsc::TryRecvError::Disconnected),
+            "answering consumes; dropping adds nothing"
+        );
     }
 
     #[test]

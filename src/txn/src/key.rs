@@ -130,9 +130,15 @@ mod tests {
 
     #[test]
     fn invalid_keys_are_an_error() {
-        assert!(Key::from_encoded(Bytes::from_static(b"k")).is_err());
-        assert!(Key::split(b"1234567").is_err());
-        assert!(Key::split(b"k12345678").is_err());
+        let refused = Key::from_encoded(Bytes::from_static(b"k"));
+        assert!(matches!(refused, Err(Error::Corrupt { what: "a key", .. })), "{refused:?}");
+        let refused = Key::split(b"1234567");
+        assert!(
+            matches!(refused, Err(Error::Corrupt { what: "a version's key", .. })),
+            "{refused:?}"
+        );
+        let refused = Key::split(b"k12345678");
+        assert!(matches!(refused, Err(Error::Corrupt { what: "a key", .. })), "{refused:?}");
     }
 
     proptest! {

@@ -94,6 +94,7 @@ fn step_json(step: &Step, is_committed: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failure::assert_fails;
 
     fn read(key: &str, list: &[u64]) -> Step {
         Step::Read(key.to_owned(), list.to_vec())
@@ -140,25 +141,29 @@ mod tests {
         failed.end = End::Failed;
         let both = |x: &[u64], y: &[u64]| vec![read("x", x), read("y", y)];
         let anomalies = [
-            ("aborted read", vec![failed, committed(1, (3, 4), vec![read("x", &[1])])]),
+            // An aborted read.
+            ("G1a", vec![failed, committed(1, (3, 4), vec![read("x", &[1])])]),
+            // A lost update.
             (
-                "lost update",
+                "lost-update",
                 vec![
                     committed(0, (1, 3), vec![read("x", &[]), append("x", 1)]),
                     committed(1, (2, 4), vec![read("x", &[]), append("x", 2)]),
                     committed(2, (5, 6), vec![read("x", &[1, 2])]),
                 ],
             ),
+            // A fractured read.
             (
-                "fractured read",
+                "G-single",
                 vec![
                     committed(0, (1, 4), vec![append("x", 1), append("y", 2)]),
                     committed(1, (2, 3), both(&[1], &[])),
                     committed(2, (5, 6), both(&[1], &[2])),
                 ],
             ),
+            // A long fork.
             (
-                "long fork",
+                "G-nonadjacent",
                 vec![
                     committed(0, (1, 7), vec![append("x", 1)]),
                     committed(1, (2, 8), vec![append("y", 2)]),
@@ -167,16 +172,18 @@ mod tests {
                     committed(4, (9, 10), both(&[1], &[2])),
                 ],
             ),
+            // A read of an old snapshot.
             (
-                "read of an old snapshot",
+                "G-single-item-realtime",
                 vec![
                     committed(0, (1, 2), vec![append("x", 1)]),
                     committed(1, (3, 4), vec![read("x", &[])]),
                     committed(1, (5, 6), vec![read("x", &[1])]),
                 ],
             ),
+            // A lost acknowledged append.
             (
-                "lost acknowledged append",
+                "G0-realtime",
                 vec![
                     committed(0, (1, 2), vec![append("x", 1)]),
                     committed(1, (3, 4), vec![append("x", 2)]),
@@ -184,8 +191,8 @@ mod tests {
                 ],
             ),
         ];
-        for (what, history) in anomalies {
-            assert!(check(&history).is_err(), "{what}");
+        for (anomaly, history) in anomalies {
+            assert_fails(check(&history), anomaly);
         }
     }
 }

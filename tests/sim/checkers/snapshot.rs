@@ -40,17 +40,18 @@ pub fn check_index(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failure::assert_fails;
 
     #[test]
     fn wrong_sum_is_found() {
         assert_eq!(check_sum([5, -5, 0], 0), Ok(()));
-        assert!(check_sum([5, -4, 0], 0).is_err());
+        assert_fails(check_sum([5, -4, 0], 0), "the sum of the accounts is 1, not 0");
     }
 
     #[test]
     fn pair_with_both_keys_off_is_found() {
         assert_eq!(check_pairs([[true, false], [true, true]]), Ok(()));
-        assert!(check_pairs([[true, false], [false, false]]).is_err());
+        assert_fails(check_pairs([[true, false], [false, false]]), "both keys of pair 1 are off");
     }
 
     #[test]
@@ -58,7 +59,10 @@ mod tests {
         let row = Bytes::from_static(b"r");
         let rows = BTreeMap::from([(row.clone(), 1)]);
         assert_eq!(check_index(&rows, &BTreeSet::from([(1, row.clone())])), Ok(()));
-        assert!(check_index(&rows, &BTreeSet::new()).is_err());
-        assert!(check_index(&rows, &BTreeSet::from([(1, row.clone()), (2, row)])).is_err());
+        assert_fails(check_index(&rows, &BTreeSet::new()), "the index has {}");
+        assert_fails(
+            check_index(&rows, &BTreeSet::from([(1, row.clone()), (2, row)])),
+            "the index has {(1, b\"r\"), (2, ",
+        );
     }
 }

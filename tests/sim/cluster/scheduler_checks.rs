@@ -151,6 +151,7 @@ impl Cluster {
 mod tests {
     use super::*;
     use crate::config::SimConfig;
+    use crate::failure::assert_fails;
     use crate::layout::Layout;
     use crate::time::Nanos;
     use crate::{cluster::Setup, config::store_config, trace::Timeline};
@@ -189,6 +190,6 @@ mod tests {
         let now_ms = cluster.scheduler_ms(node);
         cluster.processes[node].scheduler_node.apply_heartbeat(RegionInfo::from(report), now_ms);
         // The stores' own heartbeats have an older epoch and are ignored.
-        assert!(agrees(&mut cluster).is_err());
+        assert_fails(agrees(&mut cluster), "the scheduler's view matches the cluster: region");
     }
 }

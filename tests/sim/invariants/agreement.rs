@@ -94,6 +94,7 @@ fn is_possible(actual: StoreLife, scheduler: StoreLife) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failure::assert_fails;
 
     fn view() -> ClusterView {
         let peer = |id, store_id| metapb::Peer { id, store_id, ..Default::default() };
@@ -121,37 +122,35 @@ mod tests {
         assert_eq!(compare(&view(), &view()), Ok(()));
         type Plant = fn(&mut ClusterView);
         let planted: [(&str, Plant); 9] = [
-            ("a region is missing", |scheduler| drop(scheduler.regions.remove(&4))),
-            ("an additional region", |scheduler| {
+            ("region 4 is", |scheduler| drop(scheduler.regions.remove(&4))),
+            ("still has region 6", |scheduler| {
                 let (mut other, leader) = scheduler.regions[&4].clone();
                 other.id = 6;
                 scheduler.region(other, leader);
             }),
-            ("an old epoch", |scheduler| {
+            ("region 2 is", |scheduler| {
                 let epoch = metapb::RegionEpoch { conf_ver: 1, version: 3 };
                 scheduler.regions.get_mut(&2).expect("found").0.region_epoch = Some(epoch);
             }),
-            ("a peer is missing", |scheduler| {
+            ("region 2 is", |scheduler| {
                 scheduler.regions.get_mut(&2).expect("found").0.peers.truncate(1);
             }),
-            ("another leader", |scheduler| {
-                scheduler.regions.get_mut(&2).expect("found").1 = Some(2)
-            }),
-            ("a store is missing", |scheduler| {
+            ("region 2 is", |scheduler| scheduler.regions.get_mut(&2).expect("found").1 = Some(2)),
+            ("does not know store 2", |scheduler| {
                 scheduler.stores.remove(&2);
             }),
-            ("a store that is down", |scheduler| {
+            ("but the scheduler has Down", |scheduler| {
                 scheduler.stores.get_mut(&2).expect("found").life = StoreLife::Down;
             }),
-            ("another count", |scheduler| scheduler.stores.get_mut(&2).expect("found").regions = 1),
-            ("an old count", |scheduler| {
+            ("regions: 1", |scheduler| scheduler.stores.get_mut(&2).expect("found").regions = 1),
+            ("own_count: 3", |scheduler| {
                 scheduler.stores.get_mut(&2).expect("found").own_count = 3
             }),
         ];
-        for (what, plant) in planted {
+        for (expected, plant) in planted {
             let mut scheduler = view();
             plant(&mut scheduler);
-            assert!(compare(&scheduler, &view()).is_err(), "{what}");
+            assert_fails(compare(&scheduler, &view()), expected);
         }
     }
 

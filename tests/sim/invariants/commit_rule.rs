@@ -82,6 +82,7 @@ impl CommitRule {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failure::assert_fails;
     use proto::eraftpb::Message;
 
     #[test]
@@ -94,6 +95,6 @@ mod tests {
         };
         assert_eq!(send(3, 9, 3), Ok(()));
         assert_eq!(send(4, 9, 3), Ok(()));
-        assert!(send(4, 10, 3).is_err());
+        assert_fails(send(4, 10, 3), "I3 commit rule");
     }
 }

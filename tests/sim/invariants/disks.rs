@@ -233,6 +233,7 @@ fn orphan_key(snapshot: &dyn Snapshot, ranges: &[(Cf, KeyRange)]) -> Option<(Cf,
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failure::assert_fails;
     use bytes::Bytes;
     use engine::WriteBatch;
     use engine::mem::MemEngine;
@@ -265,16 +266,19 @@ mod tests {
         states.insert(2, state(region(2, "m", "", 21), PeerState::Normal));
         assert_eq!(disks.check_regions(0, &states), Ok(()));
         states.insert(2, state(region(2, "l", "", 21), PeerState::Normal));
-        assert!(disks.check_regions(0, &states).is_err(), "overlap");
+        assert_fails(disks.check_regions(0, &states), "I8 regions on a store are disjoint");
         states.insert(2, state(region(2, "l", "", 21), PeerState::Tombstone));
         assert_eq!(disks.check_regions(0, &states), Ok(()));
         states.insert(2, state(region(2, "m", "", 21), PeerState::Normal));
-        assert!(disks.check_regions(0, &states).is_err(), "revived peer");
+        assert_fails(disks.check_regions(0, &states), "I9 destroyed peers stay destroyed");
         states.insert(2, state(region(2, "m", "", 22), PeerState::Normal));
         assert_eq!(disks.check_regions(0, &states), Ok(()), "a newer peer is valid");
         let mut message = RaftMessage { from: 21, term: 7, ..Default::default() };
         message.set_msg_type(MessageType::MsgRequestVote);
-        assert!(disks.sent(Sent { region: 2, store: 0, message: &message }).is_err());
+        assert_fails(
+            disks.sent(Sent { region: 2, store: 0, message: &message }),
+            "I9 destroyed peers stay destroyed",
+        );
         message.from = 22;
         assert_eq!(disks.sent(Sent { region: 2, store: 0, message: &message }), Ok(()));
     }
@@ -297,7 +301,7 @@ mod tests {
             });
         };
         let check = || check_orphans(&cluster_model, 0, 1, &engine);
-        assert!(check().is_err(), "the peer is missing");
+        assert_fails(check(), "is missing");
         let id = RegionId::from(1);
         let normal = state(region(1, "", "m", 11), PeerState::Normal);
         put(Key::RegionState(id), normal.encode_to_vec());
@@ -309,7 +313,7 @@ mod tests {
             [Key::Data(raw, Bytes::from_static(b"x")), Key::Data(Family::Lock, codec::encode(b"x"))]
         {
             put(foreign.clone(), b"1".to_vec());
-            assert!(check().is_err(), "a key of a region without a peer here");
+            assert_fails(check(), "belongs to no region of this store");
             write(&|batch| {
                 batch.delete(foreign.cf(), foreign.encode());
             });
@@ -317,12 +321,12 @@ mod tests {
         }
         let hard_state = Key::HardState(RegionId::from(2));
         put(hard_state.clone(), vec![]);
-        assert!(check().is_err(), "a hard state without a peer");
+        assert_fails(check(), "there is still a hard state of region 2");
         write(&|batch| {
             batch.delete(Cf::Raft, hard_state.encode());
         });
         let zombie = state(region(2, "m", "", 20), PeerState::Normal);
         put(Key::RegionState(RegionId::from(2)), zombie.encode_to_vec());
-        assert!(check().is_err(), "a peer that is not a member");
+        assert_fails(check(), "peer 20 of region 2 is not a member");
     }
 }

@@ -91,6 +91,7 @@ fn is_majority(membership: &metapb::Region, held: impl Fn(u64) -> bool) -> bool 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failure::assert_fails;
 
     fn members(roles: &[PeerRole]) -> Vec<Rc<metapb::Region>> {
         let peer = |(at, role): (usize, &PeerRole)| metapb::Peer {
@@ -111,9 +112,12 @@ mod tests {
     fn a_minority_of_durable_copies_is_detected() {
         let three = [PeerRole::Voter; 3];
         assert_eq!(check_entry(&three, &[true, true, false]), Ok(()));
-        assert!(check_entry(&three, &[true, false, false]).is_err());
-        assert!(check_entry(&three, &[false, true, true]).is_err());
-        assert!(check_entry(&[PeerRole::Voter; 4], &[true, true, false, false]).is_err());
+        assert_fails(check_entry(&three, &[true, false, false]), "not durable on a majority");
+        assert_fails(check_entry(&three, &[false, true, true]), "before it is on its disk");
+        assert_fails(
+            check_entry(&[PeerRole::Voter; 4], &[true, true, false, false]),
+            "not durable on a majority",
+        );
     }
 
     #[test]
@@ -121,14 +125,13 @@ mod tests {
         use PeerRole::{DemotingVoter, IncomingVoter, Learner, Voter};
         let joint = [Voter, IncomingVoter, DemotingVoter];
         assert_eq!(check_entry(&joint, &[true, true, true]), Ok(()));
-        assert!(
-            check_entry(&joint, &[true, true, false]).is_err(),
-            "no majority of the outgoing voters"
+        // There is no majority of the outgoing voters.
+        assert_fails(check_entry(&joint, &[true, true, false]), "not durable on a majority");
+        // There is no majority of the incoming voters.
+        assert_fails(check_entry(&joint, &[true, false, true]), "not durable on a majority");
+        assert_fails(
+            check_entry(&[Voter, Voter, Learner], &[true, false, true]),
+            "not durable on a majority",
         );
-        assert!(
-            check_entry(&joint, &[true, false, true]).is_err(),
-            "no majority of the incoming voters"
-        );
-        assert!(check_entry(&[Voter, Voter, Learner], &[true, false, true]).is_err());
     }
 }

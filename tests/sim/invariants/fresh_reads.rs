@@ -48,6 +48,7 @@ impl FreshReads {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failure::assert_fails;
 
     #[test]
     fn a_stale_read_is_detected() {
@@ -56,6 +57,6 @@ mod tests {
         checker.acknowledged(1, 8);
         let position = checker.position(1);
         assert_eq!(FreshReads::served(0, 1, 9, position, "lease"), Ok(()));
-        assert!(FreshReads::served(0, 1, 8, position, "lease").is_err());
+        assert_fails(FreshReads::served(0, 1, 8, position, "lease"), "I7 stale read");
     }
 }

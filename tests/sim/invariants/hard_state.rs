@@ -47,6 +47,7 @@ impl HardStates {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failure::assert_fails;
     use proto::ids::RegionId;
 
     #[test]
@@ -62,7 +63,7 @@ mod tests {
         assert_eq!(write(5, 0, 10), Ok(()));
         assert_eq!(write(5, 2, 10), Ok(()));
         assert_eq!(write(6, 0, 12), Ok(()));
-        assert!(write(6, 0, 11).is_err());
-        assert!(write(5, 0, 12).is_err());
+        assert_fails(write(6, 0, 11), "I6 hard state never regresses");
+        assert_fails(write(5, 0, 12), "I6 hard state never regresses");
     }
 }

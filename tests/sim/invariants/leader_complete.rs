@@ -73,6 +73,7 @@ impl LeaderComplete {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failure::assert_fails;
     use proto::eraftpb::Message;
 
     fn append(from: u64, term: u64, index: u64, log_term: u64) -> Message {
@@ -92,6 +93,6 @@ mod tests {
         // A deposed leader may have another entry there, a later leader may not.
         assert_eq!(send(&mut checker, append(2, 2, 9, 2)), Ok(()));
         assert_eq!(send(&mut checker, append(3, 3, 9, 1)), Ok(()));
-        assert!(send(&mut checker, append(3, 4, 9, 2)).is_err());
+        assert_fails(send(&mut checker, append(3, 4, 9, 2)), "I3 leader completeness");
     }
 }

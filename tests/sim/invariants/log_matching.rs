@@ -44,6 +44,7 @@ pub fn check(region: u64, left: &[Position], right: &[Position]) -> Result<(), F
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failure::assert_fails;
 
     fn log(first: u64, terms: &[u64]) -> Vec<Position> {
         let position = |(n, term): (usize, &u64)| Position {
@@ -58,9 +59,9 @@ mod tests {
     fn logs_may_differ_only_after_the_last_common_term() {
         assert_eq!(check(1, &log(1, &[1, 1, 2]), &log(1, &[1, 1, 3, 3])), Ok(()));
         assert_eq!(check(1, &log(3, &[2, 2]), &log(1, &[1, 1, 2])), Ok(()));
-        assert!(check(1, &log(1, &[1, 2, 3]), &log(1, &[1, 1, 3])).is_err());
+        assert_fails(check(1, &log(1, &[1, 2, 3]), &log(1, &[1, 1, 3])), "I2 log matching");
         let mut other = log(1, &[1, 2]);
         other[1].content = 9;
-        assert!(check(1, &log(1, &[1, 2]), &other).is_err());
+        assert_fails(check(1, &log(1, &[1, 2]), &other), "I2 log matching");
     }
 }

@@ -49,6 +49,7 @@ pub fn is_of_leader(kind: MessageType) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failure::assert_fails;
     use proto::eraftpb::Message;
 
     #[test]
@@ -62,6 +63,6 @@ mod tests {
         assert_eq!(send(1, 5), Ok(()));
         assert_eq!(send(2, 6), Ok(()));
         assert_eq!(send(1, 5), Ok(()));
-        assert!(send(2, 5).is_err());
+        assert_fails(send(2, 5), "I1 one leader per term");
     }
 }

@@ -79,6 +79,7 @@ pub fn failure(store: usize, region: u64, objection: &str) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failure::assert_fails;
     use proto::metapb::RegionEpoch;
 
     fn region(id: u64, version: u64, start: &'static str, end: &'static str) -> Rc<Region> {
@@ -91,10 +92,10 @@ mod tests {
     fn a_lease_of_an_earlier_term_or_of_the_undivided_region_is_detected() {
         let mut checker = OneLease::default();
         assert!(checker.elected(2, 7) && !checker.elected(2, 6));
-        assert!(checker.check_term(0, 2, 6).is_err());
+        assert_fails(checker.check_term(0, 2, 6), "I8 one lease holder");
         assert_eq!(checker.check_term(0, 2, 7), Ok(()));
         assert!(checker.serves(&region(3, 3, "m", "")));
-        assert!(checker.check_keys(0, &region(2, 1, "", "")).is_err());
+        assert_fails(checker.check_keys(0, &region(2, 1, "", "")), "I8 one lease holder");
         assert_eq!(checker.check_keys(0, &region(2, 2, "", "m")), Ok(()));
     }
 }

@@ -120,6 +120,7 @@ impl Promises {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failure::assert_fails;
     use proto::eraftpb::Message;
 
     fn say(checker: &mut Promises, kind: MessageType, message: Message) -> Result<(), Failure> {
@@ -138,8 +139,11 @@ mod tests {
         let kind = MessageType::MsgRequestVoteResponse;
         assert_eq!(say(&mut checker, kind, message(1, 2, 5, 0)), Ok(()));
         assert_eq!(say(&mut checker, kind, message(1, 2, 5, 0)), Ok(()));
-        assert!(say(&mut checker, kind, message(1, 3, 5, 0)).is_err());
-        assert!(say(&mut checker, MessageType::MsgRequestVote, message(1, 3, 5, 0)).is_err());
+        assert_fails(say(&mut checker, kind, message(1, 3, 5, 0)), "voted for 2 and for 3");
+        assert_fails(
+            say(&mut checker, MessageType::MsgRequestVote, message(1, 3, 5, 0)),
+            "voted for 2 and for 1",
+        );
     }
 
     #[test]
@@ -148,11 +152,11 @@ mod tests {
         let kind = MessageType::MsgAppendResponse;
         assert_eq!(say(&mut checker, kind, message(1, 2, 5, 20)), Ok(()));
         assert_eq!(checker.check_term(1, 1, 5), Ok(()));
-        assert!(checker.check_term(1, 1, 4).is_err());
+        assert_fails(checker.check_term(1, 1, 4), "is in term 4");
         assert_eq!(checker.restarted(1, 1, 5, 20), Ok(()));
         assert_eq!(checker.restarted(1, 1, 6, 10), Ok(()));
-        assert!(checker.restarted(1, 1, 4, 20).is_err());
-        assert!(checker.restarted(1, 1, 5, 19).is_err());
-        assert!(say(&mut checker, kind, message(1, 2, 4, 20)).is_err());
+        assert_fails(checker.restarted(1, 1, 4, 20), "restarts in term 4");
+        assert_fails(checker.restarted(1, 1, 5, 19), "I6 promises survive restarts");
+        assert_fails(say(&mut checker, kind, message(1, 2, 4, 20)), "sends a message in term 4");
     }
 }

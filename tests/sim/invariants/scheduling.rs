@@ -104,6 +104,7 @@ impl Scheduling {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failure::assert_fails;
 
     fn after(act: impl FnOnce(&mut Scheduling)) -> Result<(), Failure> {
         let mut checker = Scheduling::default();
@@ -114,14 +115,20 @@ mod tests {
     #[test]
     fn a_timestamp_beyond_the_window_is_detected() {
         assert_eq!(after(|checker| checker.check_timestamp(5, 99, 100)), Ok(()));
-        assert!(after(|checker| checker.check_timestamp(5, 100, 100)).is_err());
+        assert_fails(
+            after(|checker| checker.check_timestamp(5, 100, 100)),
+            "I13 timestamps lie in a persisted window",
+        );
     }
 
     #[test]
     fn an_unknown_key_and_a_voter_without_data_are_detected() {
-        assert!(after(|checker| checker.unknown_key(5, b"k")).is_err());
+        assert_fails(after(|checker| checker.unknown_key(5, b"k")), "a region for every key");
         assert_eq!(after(|checker| checker.check_promotion(2, 21, true)), Ok(()));
-        assert!(after(|checker| checker.check_promotion(2, 21, false)).is_err());
+        assert_fails(
+            after(|checker| checker.check_promotion(2, 21, false)),
+            "only peers with data are promoted",
+        );
     }
 
     #[test]
@@ -140,8 +147,8 @@ mod tests {
         };
         assert_eq!(seen(observation(1500, 0, 600)), Ok(()));
         assert_eq!(seen(observation(1500, 0, 30)), Ok(()), "a new heartbeat");
-        assert!(seen(observation(1500, 0, 5600)).is_err());
+        assert_fails(seen(observation(1500, 0, 5600)), "clock jumps do not make stores silent");
         assert_eq!(seen(observation(1500, 1, 2600)), Ok(()), "a jump counts for a limited time");
-        assert!(seen(observation(1500, 1, 5600)).is_err());
+        assert_fails(seen(observation(1500, 1, 5600)), "clock jumps do not make stores silent");
     }
 }

@@ -67,6 +67,7 @@ pub fn content_hash(entry: &Entry) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failure::assert_fails;
     use raft::{EntryKind, LogIndex, Term};
 
     fn entry(term: u64, data: &'static str) -> Entry {
@@ -84,9 +85,9 @@ mod tests {
         let mut checker = StateMachine::default();
         assert_eq!(checker.committed(0, 1, &entry(2, "a")), Ok(()));
         assert_eq!(checker.committed(1, 1, &entry(2, "a")), Ok(()));
-        assert!(checker.committed(2, 1, &entry(2, "b")).is_err());
-        assert!(checker.committed(2, 1, &entry(3, "a")).is_err());
+        assert_fails(checker.committed(2, 1, &entry(2, "b")), "apply different entries");
+        assert_fails(checker.committed(2, 1, &entry(3, "a")), "apply different entries");
         assert_eq!(checker.applied(0, 1, 7, 99), Ok(()));
-        assert!(checker.applied(1, 1, 7, 98).is_err());
+        assert_fails(checker.applied(1, 1, 7, 98), "are in different states");
     }
 }

@@ -95,16 +95,17 @@ impl Unique {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failure::assert_fails;
 
     #[test]
     fn repeated_and_decreasing_timestamps_are_detected() {
         let mut unique = Unique::default();
         assert_eq!(unique.timestamps(0, 10, 5), Ok(()));
         assert_eq!(unique.known(), 10);
-        assert!(unique.timestamps(10, 10, 1).is_err(), "not larger");
+        assert_fails(unique.timestamps(10, 10, 1), "10 was allocated after 10");
         assert_eq!(unique.timestamps(0, 5, 2), Ok(()), "asked for before 10 was known");
-        assert!(unique.timestamps(0, 6, 1).is_err(), "allocated before");
-        assert!(unique.timestamps(0, 12, 4).is_err(), "overlap");
+        assert_fails(unique.timestamps(0, 6, 1), "6..=6 were allocated twice");
+        assert_fails(unique.timestamps(0, 12, 4), "9..=12 were allocated twice");
         assert_eq!(unique.timestamps(10, 20, 3), Ok(()));
     }
 
@@ -115,6 +116,6 @@ mod tests {
         unique.ids(&[new(10), new(20)]);
         assert_eq!(unique.check_ids(), Ok(()));
         unique.ids(&[new(21)]);
-        assert!(unique.check_ids().is_err());
+        assert_fails(unique.check_ids(), "I13 ids are unique");
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of the model: splits, merges, membership changes, and entries without effect.
 
 use super::*;
+use crate::failure::assert_fails;
 use proto::eraftpb::ConfChangeType;
 use proto::flotillapb::admin::{self, Cmd};
 use proto::flotillapb::{Admin, ChangePeers, Command, Mutation, Request, Session, mutation};
@@ -114,7 +115,8 @@ fn a_split_divides_data_and_invalidates_writes_of_the_old_epoch() {
     );
     write(&mut cluster, 2, (1, 1), "h").unwrap();
     assert_eq!(cluster.region(2).unwrap().data.len(), 1, "the write has an old epoch");
-    assert!(write(&mut cluster, 2, (1, 3), "h").is_err(), "outside of the region");
+    // Outside of the region.
+    assert_fails(write(&mut cluster, 2, (1, 3), "h"), "I10 exactly once: entry");
     assert_eq!(cluster.check_tiling(), Ok(()));
     assert_eq!(cluster.changes.splits, 1);
 }
@@ -147,7 +149,8 @@ fn a_merge_joins_ranges_data_and_sessions() {
     assert_eq!(cluster.data().len(), 1);
     assert_eq!(cluster.check_tiling(), Ok(()));
     let rollback = Cmd::RollbackMerge(admin::RollbackMerge { index });
-    assert!(apply_admin(&mut cluster, 4, rollback).is_err(), "committed and rolled back");
+    // Committed and rolled back.
+    assert_fails(apply_admin(&mut cluster, 4, rollback), "I15 merges are committed or rolled back");
 }
 
 #[test]
@@ -159,7 +162,7 @@ fn a_merge_that_was_rolled_back_must_not_be_committed() {
     let epoch = epoch_of(&cluster, 4);
     write(&mut cluster, 4, epoch, "x").unwrap();
     assert_eq!(cluster.region(4).unwrap().data.len(), 1, "it serves again");
-    assert!(commit(&mut cluster, 4, 2, index).is_err());
+    assert_fails(commit(&mut cluster, 4, 2, index), "I15 merges are committed or rolled back");
 }
 
 /// A split proposed before the merge was prepared must not divide the merge source.
@@ -234,6 +237,6 @@ fn entries_are_applied_without_gaps() {
     };
     assert_eq!(cluster.committed(2, &entry(6)), Ok(()));
     assert_eq!(cluster.committed(2, &entry(6)), Ok(()), "applied by a second store");
-    assert!(cluster.committed(2, &entry(8)).is_err());
-    assert!(cluster.committed(3, &entry(6)).is_err(), "no such region");
+    assert_fails(cluster.committed(2, &entry(8)), "region 2 applies index 8 before 7");
+    assert_fails(cluster.committed(3, &entry(6)), "region 3, which does not exist");
 }

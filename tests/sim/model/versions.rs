@@ -160,6 +160,7 @@ impl Versions {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failure::assert_fails;
     use txn::TimeStamp;
 
     #[test]
@@ -190,7 +191,7 @@ mod tests {
         assert!(versions.add(Cf::Write, &key, put(5)).is_ok(), "a commit may replace a rollback");
         assert!(versions.add(Cf::Write, &key, put(5)).is_ok(), "the same record again");
         assert_eq!(versions.for_checker()[&Bytes::from_static(b"x")].len(), 1);
-        assert!(versions.add(Cf::Write, &key, put(6)).is_err());
-        assert!(versions.add(Cf::Write, &key, rollback).is_err());
+        assert_fails(versions.add(Cf::Write, &key, put(6)), "I12 versions are immutable");
+        assert_fails(versions.add(Cf::Write, &key, rollback), "I12 versions are immutable");
     }
 }

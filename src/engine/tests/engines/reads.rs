@@ -88,7 +88,7 @@ fn a_large_block_can_be_left_to_another_thread() {
     // This opens the file, and caches nothing.
     assert_eq!(reads::in_bulk(|| count_rows(&engine)), Ok(ROWS + 1));
     assert_eq!(reads::without_large_blocks(|| get(7)), Ok(get(7)));
-    assert!(reads::without_large_blocks(|| get(ROWS)).is_err());
+    assert_eq!(reads::without_large_blocks(|| get(ROWS)), Err(NeedsDisk));
     assert_eq!(get(ROWS), Ok(Some(large)));
 }
 

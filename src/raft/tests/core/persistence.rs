@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use raft::{
-    Config, Entry, EntryKind, LogIndex, MemStorage, Message, MessageBody, NodeId, RawNode, Role,
-    Term, VoteRequest, VoteResponse,
+    Config, ConfigError, Entry, EntryKind, LogIndex, MemStorage, Message, MessageBody, NodeId,
+    RawNode, Role, StorageError, Term, VoteRequest, VoteResponse,
 };
 
 use crate::group::node::write;
@@ -132,10 +132,12 @@ fn the_commit_index_is_at_least_the_applied_index() {
     let raw = RawNode::new(&config, storage.clone()).unwrap();
     assert_eq!(raw.commit_index(), LogIndex(2));
     let config = Config { applied: LogIndex(3), ..config };
-    assert!(RawNode::new(&config, storage.clone()).is_err(), "applied entries are in the log");
+    let beyond = ConfigError::AppliedBeyondLog { applied: LogIndex(3), last_index: LogIndex(2) };
+    assert_eq!(RawNode::new(&config, storage.clone()).err(), Some(beyond.into()));
     storage.hard_state.term = Term(0);
     let config = Config { applied: LogIndex(0), ..config };
-    assert!(RawNode::new(&config, storage).is_err(), "no entry is newer than the term");
+    let corrupt = StorageError::Corrupt("last entry has term 1, the hard state 0".to_owned());
+    assert_eq!(RawNode::new(&config, storage).err(), Some(corrupt.into()));
 }
 
 /// After a restart the commit index may lag behind. A later membership change in the log proves

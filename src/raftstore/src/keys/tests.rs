@@ -167,5 +167,6 @@ fn the_last_region_covers_the_longest_keys() {
     }
     let longer = codec::encode(&[&longest[..], b"12345678"].concat());
     assert!(!Family::Lock.is_well_formed(&longer));
-    assert!(Key::decode(Cf::Lock, &longer).is_err());
+    let malformed = KeyDecodeError { cf: Cf::Lock, key: longer.clone() };
+    assert_eq!(Key::decode(Cf::Lock, &longer), Err(malformed));
 }

@@ -264,7 +264,8 @@ mod tests {
         let mut requests = ClientRequests::default();
         requests.proposals.push(LogIndex(6), Term(6), Instant::ZERO, vec![reply]);
         requests.fail_unproposed(&RegionError::StaleCommand);
-        assert!(receiver.try_recv().is_err() && !requests.is_idle());
+        assert_eq!(receiver.try_recv(), Err(std::sync::mpsc::TryRecvError::Empty));
+        assert!(!requests.is_idle());
         let gone = RegionError::RegionNotFound { region: 7.into() };
         requests.fail_all(&gone);
         assert_eq!(receiver.try_recv(), Ok(Err(gone)));

@@ -182,6 +182,8 @@ mod tests {
         state.siblings = [region(7, 2), region(8, 2)].into();
         let RegionError::EpochNotMatch { current } = state.epoch_not_match() else { panic!() };
         assert_eq!(current.iter().map(|region| region.id).collect::<Vec<_>>(), [7, 8]);
-        assert!(state.check_key(b"b").is_ok() && state.check_key(b"m").is_err());
+        assert_eq!(state.check_key(b"b"), Ok(()));
+        assert!(matches!(state.check_key(b"a"), Err(RegionError::KeyNotInRegion { .. })));
+        assert!(matches!(state.check_key(b"m"), Err(RegionError::EpochNotMatch { .. })));
     }
 }

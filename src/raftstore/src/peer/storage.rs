@@ -578,6 +578,7 @@ mod tests {
         let mut batch = WriteBatch::new();
         batch.put(Cf::Raft, Key::LogEntry(REGION, LogIndex(9)).encode(), &b"\xff\xff"[..]);
         engine.write(&batch).unwrap();
-        assert!(reload(&engine, START, 5).is_err(), "a damaged entry");
+        let error = reload(&engine, START, 5).map(|_| ()).unwrap_err();
+        assert!(error.contains("last log entry"), "{error}");
     }
 }

@@ -344,9 +344,12 @@ mod tests {
             "2_6_7_18446744073709551616.snapshot",
         ];
         for name in hostile {
-            assert!(name.parse::<SnapshotFileId>().is_err(), "{name}");
+            assert_eq!(name.parse::<SnapshotFileId>(), Err(NotASnapshotFile(name.to_owned())));
         }
-        assert!("9".repeat(4096).parse::<SnapshotFileId>().is_err());
+        assert_eq!(
+            "9".repeat(4096).parse::<SnapshotFileId>(),
+            Err(NotASnapshotFile("9".repeat(100)))
+        );
     }
 
     #[test]

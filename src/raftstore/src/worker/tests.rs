@@ -283,12 +283,12 @@ fn a_failed_sync_stops_the_store_with_a_reason() {
     put_somewhere(std::slice::from_ref(&router), "k", "v");
     one.engine.fail_next_sync("no such luck");
     let outcome = put(&router, "k", "w").recv_timeout(TIMEOUT).expect("an answer");
-    assert!(outcome.is_err(), "{outcome:?}");
+    assert!(matches!(outcome, Err(RegionError::StoreStopped { .. })), "{outcome:?}");
     let reason = one.fatal.recv_timeout(TIMEOUT).expect("reported");
     assert!(reason.contains("no such luck"), "{reason}");
     let refused = put(&router, "k", "w").recv_timeout(TIMEOUT).expect("an answer");
     assert!(matches!(refused, Err(RegionError::StoreStopped { .. })), "{refused:?}");
-    assert!(one.fatal.recv_timeout(Duration::from_millis(1)).is_err(), "reported once");
+    assert_eq!(one.fatal.recv_timeout(Duration::from_millis(1)).ok(), None, "reported once");
     one.worker.stop();
     let late = put(&router, "k", "w").recv_timeout(TIMEOUT).expect("an answer");
     assert_eq!(late, Err(RegionError::NotLeader { region: REGION.into(), leader: None }));

@@ -4,7 +4,7 @@
 use proto::eraftpb::{self, MessageType};
 use proto::metapb;
 use proto::raft_serverpb::RaftMessage;
-use raftstore::StoreMsg;
+use raftstore::{RegionError, StoreMsg};
 
 use super::cluster::Cluster;
 use super::members::{ID, learner, voter};
@@ -57,7 +57,8 @@ fn a_peer_without_its_snapshot_survives_a_restart_and_serves_no_requests() {
     assert!(status.region.peers.is_empty() && status.peer.id == 40);
     let write = cluster.write(4, super::cluster::put("k", "w"));
     cluster.settle();
-    assert!(write.take().unwrap().is_err());
+    let refused = write.take().unwrap();
+    assert!(matches!(refused, Err(RegionError::NotLeader { .. })), "{refused:?}");
     cluster.crash_and_restart(&[4]);
     assert_eq!(cluster.region(4, ID).unwrap().peer.id, 40);
     cluster.blocked_links.clear();

@@ -326,7 +326,8 @@ fn writes_go_on_while_peers_come_and_go() {
     }
     let stale = cluster.write(3, put("k", "w"));
     cluster.settle();
-    assert!(stale.take().unwrap().is_err());
+    let refused = stale.take().unwrap();
+    assert!(matches!(refused, Err(RegionError::RegionNotFound { .. })), "{refused:?}");
 }
 
 #[test]

@@ -139,7 +139,8 @@ fn a_replica_that_missed_a_merge_rollback_is_not_destroyed_as_merged() {
     let grown = request_merge(&mut cluster, middle, right);
     assert!(matches!(grown, Err(RegionError::Refused { .. })), "{grown:?}");
     let keys = vec![split_key("m")];
-    assert!(cluster.run_admin(right, AdminCommand::Split { keys }).is_err(), "it begins there");
+    let split = cluster.run_admin(right, AdminCommand::Split { keys });
+    assert!(matches!(split, Err(RegionError::Refused { .. })), "it begins there: {split:?}");
     let holder = target(&cluster, cluster.region_with("pear").id);
     assert_eq!(holder.start_key, cluster.region(3, right).expect("it lags").region.start_key);
     cluster.send(3, StoreMsg::RegionFound { asked: right.into(), holder });

@@ -149,9 +149,9 @@ fn a_merging_region_refuses_requests() {
         assert_eq!(error, Err(RegionError::Merging { region: right.into() }));
     }
     let split = cluster.run_admin(right, AdminCommand::Split { keys: vec![split_key("t")] });
-    assert!(split.is_err(), "{split:?}");
+    assert_eq!(split.err(), Some(RegionError::Merging { region: right.into() }));
     let again = request_merge(&mut cluster, right, LEFT);
-    assert!(again.is_err(), "{again:?}");
+    assert_eq!(again.err(), Some(RegionError::Merging { region: right.into() }));
     cluster.put_anywhere("apple", "the target serves");
     cluster.node(3).stall_log = false;
     check_merged(&mut cluster, right, LEFT);

@@ -406,8 +406,8 @@ fn requests_at_a_destroyed_peer_are_answered() {
     assert!(cluster.lease_read(1, "k").is_some(), "the lease lasts");
     cluster.send(1, StoreMsg::RegionFound { asked: ID.into(), holder });
     cluster.settle();
-    assert!(write.take().is_some_and(|outcome| outcome.is_err()));
-    assert!(read.take().is_some_and(|outcome| outcome.is_err()));
+    assert_eq!(write.take(), Some(Err(RegionError::StaleCommand)));
+    assert_eq!(read.take().unwrap().err(), Some(RegionError::RegionNotFound { region: ID.into() }));
     assert!(cluster.lease_read(1, "k").is_none(), "destroying the peer ends its read delegate");
     assert!(cluster.region(1, ID).is_none());
 }

@@ -1,6 +1,6 @@
 //! Peers get ticks only while they wait, and do periodic work only while they are active.
 
-use raftstore::StoreMsg;
+use raftstore::{RegionError, StoreMsg};
 
 use super::cluster::{Cluster, Slot, header};
 
@@ -150,7 +150,11 @@ fn an_isolated_idle_leader_serves_no_stale_reads() {
     assert_eq!(cluster.lease_read(1, "k"), None);
     let read = cluster.ask_read(1);
     cluster.tick(60);
-    assert!(matches!(read.take(), Some(Err(_))), "no quorum confirms it");
+    let error = read.take().unwrap().err();
+    assert!(
+        matches!(error, Some(RegionError::NotLeader { .. })),
+        "no quorum confirms it: {error:?}"
+    );
     cluster.blocked_links.clear();
     cluster.tick(IDLE_TICKS + 20);
     assert_eq!(idle_stores(&cluster), [1, 2, 3]);

@@ -297,8 +297,10 @@ mod tests {
         #[test]
         fn a_truncated_or_longer_record_is_refused(lock in any_lock(), cut: prop::sample::Index) {
             let record = lock.encode();
-            prop_assert!(Lock::decode(&record[..cut.index(record.len())]).is_err());
-            prop_assert!(Lock::decode(&[&record[..], b"x"].concat()).is_err());
+            let why = Lock::read(&record[..cut.index(record.len())]);
+            prop_assert!(matches!(why, Err("empty" | "truncated")), "{why:?}");
+            let why = Lock::read(&[&record[..], b"x"].concat());
+            prop_assert_eq!(why, Err("bytes behind the record"));
         }
 
         #[test]
@@ -326,10 +328,19 @@ mod tests {
     #[test]
     fn unknown_bytes_are_refused() {
         let record = Lock::new(LockKind::Lock, Bytes::from_static(b"k"), 8.into(), 1).encode();
-        for (at, byte) in [(0, 2), (1, b'X'), (2, 0x40), (2, 0x80)] {
+        for (at, byte, why) in [
+            (0, 2, "unknown format"),
+            (1, b'X', "unknown kind"),
+            (2, 0x40, "unknown flag"),
+            (2, 0x80, "unknown flag"),
+        ] {
             let mut wrong = record.to_vec();
             wrong[at] = byte;
-            assert!(Lock::decode(&wrong).is_err(), "byte {at} = {byte}");
+            assert_eq!(
+                Lock::decode(&wrong),
+                Err(Error::corrupt("a lock", &wrong, why)),
+                "byte {at} = {byte}"
+            );
         }
     }
 

@@ -190,7 +190,8 @@ mod tests {
 
         #[test]
         fn a_truncated_record_is_refused(write in any_write(), cut in 0usize..11) {
-            prop_assert!(Write::decode(&write.encode()[..cut]).is_err());
+            let why = if cut == 0 { "empty" } else { "truncated" };
+            prop_assert_eq!(Write::read(&write.encode()[..cut]), Err(why));
         }
 
         #[test]
@@ -218,11 +219,20 @@ mod tests {
     #[test]
     fn unknown_bytes_are_refused() {
         let record = Write::new(WriteKind::Delete, 8.into(), None).encode();
-        for (at, byte) in [(0, 0), (1, b'S'), (2, 0x08), (2, 0x80)] {
+        for (at, byte, why) in [
+            (0, 0, "unknown format"),
+            (1, b'S', "unknown kind"),
+            (2, 0x08, "unknown flag"),
+            (2, 0x80, "unknown flag"),
+        ] {
             let mut wrong = record.to_vec();
             wrong[at] = byte;
-            assert!(Write::decode(&wrong).is_err(), "byte {at} = {byte}");
+            assert_eq!(
+                Write::decode(&wrong),
+                Err(Error::corrupt("a write record", &wrong, why)),
+                "byte {at} = {byte}"
+            );
         }
-        assert!(Write::decode(&[&record[..], b"x"].concat()).is_err());
+        assert_eq!(Write::read(&[&record[..], b"x"].concat()), Err("bytes behind the record"));
     }
 }

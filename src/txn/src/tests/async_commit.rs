@@ -88,7 +88,11 @@ fn memory_locks_exist_until_the_write_is_applied() {
         }),
         Read::ScanLock(ScanLock { range: KeyRange::all(), max_ts: 100.into(), limit: 9 }),
     ] {
-        assert!(read.clone().prepare(&store.concurrency).is_err(), "{read:?}");
+        let reply = format!(
+            "{:?}",
+            read.clone().prepare(&store.concurrency).expect_err("it meets the lock")
+        );
+        assert!(reply.contains("Locked {"), "{read:?}: {reply}");
     }
     store.apply(&command, done);
     assert_eq!(store.get("k", 100).unwrap(), "v");

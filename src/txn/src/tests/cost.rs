@@ -53,8 +53,9 @@ fn use_keys(store: &Store, keys: &[&str]) {
     let changes = |op: MutationOp| keys.iter().map(|key| (*key, op.clone())).collect::<Vec<_>>();
     assert_eq!(store.get(keys[0], 40), None);
     assert_eq!(store.batch_get(keys, 40), []);
-    assert!(store.commit(keys, 41, 42).is_err());
-    store.status(check(keys[0], 43, 44.into())).unwrap_err();
+    assert!(matches!(store.commit(keys, 41, 42), Err(KeyError::Retryable(_))));
+    let status = store.status(check(keys[0], 43, 44.into()));
+    assert!(matches!(status, Err(KeyError::TxnNotFound { .. })), "{status:?}");
     store.secondaries(keys, 45);
     store.rollback(keys, 46).unwrap();
     store.write(&changes(MutationOp::Lock), 50, 51);

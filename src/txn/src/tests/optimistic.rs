@@ -125,7 +125,7 @@ fn a_repeated_commit_succeeds_and_a_commit_after_a_rollback_fails() {
 fn one_bad_key_commits_none() {
     let store = Store::new();
     store.prewrite(prewrite(&[("a", put("v"))], 10)).unwrap();
-    assert!(store.commit(&["a", "b"], 10, 20).is_err());
+    assert!(matches!(store.commit(&["a", "b"], 10, 20), Err(KeyError::Retryable(_))));
     assert!(store.lock("a").is_some());
 }
 

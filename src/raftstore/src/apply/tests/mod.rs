@@ -212,7 +212,8 @@ fn a_safe_point_rises_with_its_request_and_never_falls() {
     assert!(matches!(refused, WriteResult::Refused { .. }));
     assert_eq!(fixture.state().gc_safe_point, 70, "all of a request or nothing");
     let stale = Epoch { version: EPOCH.version + 1, ..EPOCH };
-    assert!(fixture.write_at(stale, vec![mutate(vec![raise(90)])])[0].is_err());
+    let refused = fixture.write_at(stale, vec![mutate(vec![raise(90)])])[0].clone();
+    assert!(matches!(refused, Err(RegionError::EpochNotMatch { .. })), "{refused:?}");
     assert_eq!(fixture.state().gc_safe_point, 70);
     let stored = fixture.engine.get(Cf::Raft, &Key::ApplyState(REGION.into()).encode());
     let stored = ApplyState::decode(&stored.expect("get").expect("stored")).expect("a state");
@@ -405,7 +406,11 @@ fn a_reply_belongs_to_its_index_and_term() {
     let (kept, won) = proposal(second.index, 6);
     let output = fixture.handle(vec![first, second], vec![overtaken, kept]);
     assert_eq!(lost.try_recv(), Ok(Err(RegionError::StaleCommand)), "another term's entry");
-    assert!(won.try_recv().is_err(), "not before the output is returned");
+    assert_eq!(
+        won.try_recv(),
+        Err(std::sync::mpsc::TryRecvError::Empty),
+        "not before the output is returned"
+    );
     output.replies.into_iter().for_each(|(reply, outcome)| reply.send(outcome));
     assert_eq!(won.try_recv(), Ok(Ok(WriteResult::Applied)));
 }

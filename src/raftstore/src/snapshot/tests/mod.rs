@@ -435,8 +435,9 @@ fn a_disk_error_ends_the_stream_and_leaves_no_file() {
         let taken = receiver.take(chunk);
         fail(2);
         let finished = receiver.take(footer);
-        let failed = taken.is_err() || finished.is_err();
-        assert_eq!(failed, at < 3, "step {at}");
+        let error = taken.as_ref().err().or(finished.as_ref().err());
+        let failed = matches!(error, Some(ReceiveError::Io(error)) if error.kind() == ErrorKind::StorageFull);
+        assert!(if at < 3 { failed } else { error.is_none() }, "step {at}: {error:?}");
         drop(receiver);
         assert_eq!(files.list().expect("list").is_empty(), failed);
     }

@@ -149,7 +149,11 @@ impl Simulation {
                     self.crash(store);
                     let engine = self.cluster.node(store).engine.clone();
                     engine.fail_next_sync("a loss of power");
-                    assert!(recovery::execute(&*engine, &plan).is_err());
+                    let executed = recovery::execute(&*engine, &plan);
+                    assert!(
+                        matches!(executed, Err(recovery::ExecuteError::Engine(_))),
+                        "{executed:?}"
+                    );
                     self.crash(store);
                     self.cluster.restart(store);
                 }
