@@ -130,3 +130,18 @@ impl Drop for Subscription<'_> {
         all.end(self.id, revision);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_subscription_waits_after_a_continued_record_has_raised_the_revision() {
+        let all = Mutex::new(Subscriptions::new(7));
+        let mut record = Record::default();
+        record.is_continued = true;
+        all.lock().advance(8, Some(&record));
+        let _subscription = Subscription::new(&all, 8, Vec::new());
+        assert_eq!(all.lock().waiting.len(), 1);
+    }
+}

@@ -535,3 +535,15 @@ pub(crate) async fn position_of(txn: &dyn Transaction, revision: i64) -> Result<
     };
     Ok(Position::before(first_revision))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_blob_without_its_value_is_damage() {
+        let key = Position { first_revision: 1, sequence: 1 }.part(BLOB, 0);
+        let error = Record::default().add_part(&key, b"").unwrap_err();
+        assert_eq!(error.to_string(), not_of_gateway(&key).to_string());
+    }
+}
