@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::flotillapb::RawCf;
+use proto::keys::successor;
 use proto::kvrpcpb::{RawChangesPage, RawChangesQuery};
 
 use crate::client::Client;
