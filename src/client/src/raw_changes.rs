@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::flotillapb::RawCf;
-use proto::keys::successor;
 use proto::kvrpcpb::{RawChangesPage, RawChangesQuery};
 
 use crate::client::Client;

@@ -115,8 +115,7 @@ fn a_split_divides_data_and_invalidates_writes_of_the_old_epoch() {
     );
     write(&mut cluster, 2, (1, 1), "h").unwrap();
     assert_eq!(cluster.region(2).unwrap().data.len(), 1, "the write has an old epoch");
-    // Outside of the region.
-    assert_fails(write(&mut cluster, 2, (1, 3), "h"), "I10 exactly once: entry");
+    assert_fails(write(&mut cluster, 2, (1, 3), "h"), "I8 writes stay inside their region");
     assert_eq!(cluster.check_tiling(), Ok(()));
     assert_eq!(cluster.changes.splits, 1);
 }

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proto::flotillapb::HistoryBreaks;
 use proto::key_set::KeySet;
-use proto::keys::successor;
 
 use crate::core::breaks::check_snapshot;
 use crate::error::Result;
