@@ -1,12 +1,15 @@
 //! Access fails closed: a removed name has no rights, and the restrictions in a certificate hold
 //! without an access file.
 
+use etcd::api::PutRequest;
+use etcd::api::kv_client::KvClient;
 use proto::kvrpcpb::RawPutRequest;
 use proto::tikvpb::tikv_client::TikvClient;
 use tonic::Code;
 
+use crate::harness::background::Background;
 use crate::harness::certificates::Certificates;
-use crate::harness::{Cluster, Layout, wait_for};
+use crate::harness::{Cluster, Layout, command, free_ports, wait_for, wait_for_async};
 
 const RULES: &str = "servers = ['store']\nadmins = ['admin']\n";
 
@@ -84,4 +87,55 @@ fn a_removed_name_has_no_rights_and_a_renewal_does_not_bring_it_back() {
 
     assert_eq!(certs.run("", "", "cert create . --client reports").0, 0);
     wait_for_outcome(&cluster, &certs, "reports", "put k w", "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_restrictions_of_the_access_file_hold_at_a_url_for_clients_of_etcd() {
+    let dir = tempfile::tempdir().unwrap();
+    let certs = Certificates(dir.path().to_owned());
+    assert_eq!(certs.run("", "", "cert create . --host 127.0.0.1").0, 0);
+    // These certificates state no rights, like those of clients from version 0.1.5.
+    for name in ["reports", "shop", "app", "unlisted"] {
+        certs.issue(name, "ca", 90, "extendedKeyUsage=clientAuth");
+    }
+    certs.create_authority("etcd");
+    certs.issue("apiserver", "etcd", 90, "extendedKeyUsage=clientAuth");
+    let authorities = ["ca.pem", "etcd.pem"].map(|file| std::fs::read(certs.0.join(file)).unwrap());
+    std::fs::write(certs.0.join("both.pem"), authorities.concat()).unwrap();
+    let file = certs.0.join("access.toml");
+    let rules = format!("{RULES}clients.reports.read_only = true\nclients.shop.prefix = 'shop/'\n");
+    std::fs::write(&file, format!("{rules}read_write = ['app']")).unwrap();
+
+    let [address, peer] = [(); 2].map(|()| format!("127.0.0.1:{}", free_ports(1)[0]));
+    let line = format!(
+        "as-etcd --data-dir data --listen-client-urls https://{address} --cert-file store.pem \
+         --key-file store.key --trusted-ca-file both.pem --listen-peer-urls https://{peer} \
+         --peer-cert-file store.pem --peer-key-file store.key --peer-trusted-ca-file ca.pem"
+    );
+    let mut member = command(&certs.0);
+    member.args(line.split(' ')).current_dir(&certs.0).env("FLOTILLA_ACCESS_PATH", &file);
+    let mut member = Background::spawn(member);
+    member.prints("ready to serve client requests", 1);
+
+    let put = async |name, key: &'static str| {
+        let request = PutRequest { key: key.into(), ..Default::default() };
+        KvClient::new(certs.channel(name, &address)).put(request).await.err()
+    };
+    for (name, key, expected) in [
+        ("apiserver", "k", None),
+        ("app", "k", None),
+        ("shop", "shop/k", None),
+        ("reports", "k", Some(Code::PermissionDenied)),
+        ("shop", "k", Some(Code::PermissionDenied)),
+    ] {
+        assert_eq!(put(name, key).await.map(|status| status.code()), expected, "{name}: {key}");
+    }
+    let refusal = put("unlisted", "k").await.expect("its restrictions are unknown");
+    let reason = certs.security("unlisted").diagnose(&address, &refusal).await.unwrap();
+    assert!(reason.contains("states no rights"), "{reason}");
+
+    std::fs::write(&file, format!("{rules}clients.app.read_only = true")).unwrap();
+    let is_refused =
+        async || put("app", "k").await.filter(|status| status.code() == Code::PermissionDenied);
+    wait_for_async("the new restriction", is_refused).await;
 }

@@ -172,13 +172,15 @@ impl Config {
                 return Err(SecurityError { setting, reason });
             }
         }
-        let loaded = Security::load_for_etcd_port(files);
+        let access_path = self.security.access_path();
+        let loaded = Security::load_for_etcd_port(SecurityConfig { access_path, ..files });
         let loaded = loaded.and_then(|security| security.with_protocols(protocols));
         loaded.and_then(|security| security.with_revocations(&self.crl_file)).map_err(|error| {
             let setting = match error.setting {
                 "ca_path" => "trusted_ca_file",
                 "key_path" => "key_file",
                 "crl_path" => "crl_file",
+                "access_path" => "access_path",
                 _ => "cert_file",
             };
             SecurityError { setting, ..error }

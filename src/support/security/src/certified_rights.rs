@@ -66,7 +66,7 @@ impl CertificateInfo {
         Ok(Rights::of_client(stated.read_only || given.read_only, prefix))
     }
 
-    /// The rights of the holder at a server that has no access file.
+    /// The rights of the holder where no access file lists it.
     pub(crate) fn rights_without_rules(&self) -> Result<Rights, String> {
         let name = self.name.as_str();
         match &self.rights {
@@ -75,8 +75,8 @@ impl CertificateInfo {
             // Up to version 0.1.5, `cert create` wrote restrictions only into the access file.
             None if self.issuer.starts_with(AUTHORITY_NAME) && !HOLDERS.contains(&name) => {
                 Err(format!(
-                    "the certificate of {name:?} states no rights, and the server has no access \
-                     file: set access_path, or renew it with `flotilla cert create`"
+                    "the certificate of {name:?} states no rights, and no access file of the \
+                     server lists it: set access_path, or renew it with `flotilla cert create`"
                 ))
             }
             None => Ok(Rights::of(Role::Admin)),

@@ -158,6 +158,18 @@ impl Credentials {
         certificate.restrict(rules.rights(name).ok_or_else(unlisted)?)
     }
 
+    /// The same at a port for etcd's clients, whose certificates may be from another authority.
+    /// A caller without restrictions is an admin there, and etcd's users decide what it may do.
+    pub(crate) fn rights_at_etcd_port(
+        &self,
+        certificate: &CertificateInfo,
+    ) -> Result<Rights, String> {
+        let listed = self.rules.as_ref().and_then(|rules| rules.rights(&certificate.name));
+        let given = listed.map_or_else(|| certificate.rights_without_rules(), Ok)?;
+        let is_restricted = given.role == Role::Restricted;
+        certificate.restrict(if is_restricted { given } else { Rights::of(Role::Admin) })
+    }
+
     /// Checks that servers with the same authorities would accept the own certificate now.
     pub(crate) fn verify(&self) -> Result<(), SecurityError> {
         let Files { ca, cert, .. } = &self.files;

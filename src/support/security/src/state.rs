@@ -46,7 +46,7 @@ enum Holder {
     Server,
     /// A server whose connections are encrypted, but have no verified certificates.
     UnverifiedServer,
-    /// A port that serves only etcd's API, whose users decide the rights.
+    /// A port that serves only etcd's API. It also admits names that the access file lacks.
     EtcdPort,
 }
 
@@ -54,15 +54,6 @@ impl Holder {
     /// Whether its own certificate is also one of a caller, from the authorities that it trusts.
     fn calls_its_kind(self) -> bool {
         matches!(self, Holder::Gateway | Holder::Server)
-    }
-
-    /// The role of every caller, if no access rules apply.
-    fn role_of_all(self) -> Option<Role> {
-        match self {
-            Holder::UnverifiedServer => Some(Role::Server),
-            Holder::EtcdPort => Some(Role::Admin),
-            Holder::Client | Holder::Gateway | Holder::Server => None,
-        }
     }
 }
 
@@ -293,9 +284,11 @@ impl Security {
         let tls =
             tls.ok_or_else(|| format!("the name {name:?} is not in the server's cert_allowed_cn"))?;
         tls.peers.read().check(certificate)?;
-        match tls.holder.role_of_all() {
-            Some(role) => certificate.restrict(Rights::of(role)),
-            None => tls.current.read().rights(certificate),
+        let current = tls.current.read();
+        match tls.holder {
+            Holder::UnverifiedServer => certificate.restrict(Rights::of(Role::Server)),
+            Holder::EtcdPort => current.rights_at_etcd_port(certificate),
+            Holder::Client | Holder::Gateway | Holder::Server => current.rights(certificate),
         }
     }
 
@@ -322,6 +315,11 @@ impl Security {
     pub fn own_certificate(&self) -> Option<(String, &Path)> {
         let tls = self.tls.as_ref()?;
         Some((tls.current.read().own.name.clone(), &tls.config.cert_path))
+    }
+
+    /// The access file; empty if there is none.
+    pub fn access_path(&self) -> PathBuf {
+        self.config().map(|config| config.access_path.clone()).unwrap_or_default()
     }
 
     pub(crate) fn connects_with_tls(&self) -> bool {
