@@ -86,6 +86,11 @@ impl Server {
         self.answer.as_ref().ok()?.get(name).copied()
     }
 
+    /// Whether other machines get data here with neither a certificate nor a member's secret.
+    pub(crate) fn is_exposed(&self) -> bool {
+        self.metric("plaintext_exposed") == Some(1) && self.metric("peer_port_closed") != Some(1)
+    }
+
     /// Whether this is an empty node that has no cluster yet.
     pub(crate) fn awaits_cluster(&self) -> bool {
         self.metric("awaits_cluster") == Some(1)

@@ -101,7 +101,7 @@ pub(super) fn file_limit(facts: &Facts) -> Option<Finding> {
 }
 
 pub(super) fn plaintext(facts: &Facts) -> Option<Finding> {
-    let exposed = || facts.servers().filter(|server| server.metric("plaintext_exposed") == Some(1));
+    let exposed = || facts.servers().filter(|server| server.is_exposed());
     exposed().next()?;
     let hosts = facts.servers().filter_map(|server| Some(server.address.rsplit_once(':')?.0));
     let hosts =

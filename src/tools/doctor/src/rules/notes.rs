@@ -54,7 +54,7 @@ pub(crate) fn security_warnings(facts: &Facts) -> Vec<String> {
 }
 
 fn plaintext<'a>(servers: impl Iterator<Item = &'a Server>) -> Option<String> {
-    let exposed = servers.filter(|server| server.metric("plaintext_exposed") == Some(1));
+    let exposed = servers.filter(|server| server.is_exposed());
     let exposed = joined(exposed.map(|server| &server.name), ", ");
     (!exposed.is_empty()).then(|| {
         format!(

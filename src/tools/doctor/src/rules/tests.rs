@@ -386,6 +386,21 @@ fn a_silent_gateway_and_the_security_of_a_running_one_are_only_notes() {
     assert!(certificate.contains("gateway g:1, or its authority, has expired"), "{certificate}");
 }
 
+#[test]
+fn plaintext_is_no_finding_at_a_peer_port_that_passwords_have_closed() {
+    for (closed, warnings) in [(0, 1), (1, 0)] {
+        let facts = facts(|cluster| {
+            let mut store = server(0);
+            let metrics = [("plaintext_exposed", 1), ("peer_port_closed", closed)];
+            let metrics = metrics.map(|(name, value)| (name.to_owned(), value));
+            store.answer.as_mut().unwrap().extend(metrics);
+            cluster.stores[0] = store;
+        });
+        assert_eq!(found(&facts).len(), warnings);
+        assert_eq!(super::notes::security_warnings(&facts).len(), warnings);
+    }
+}
+
 /// The nodes `n:1` to `n:3`. Both roles of the third give the answer of `third`.
 fn nodes(third: &Server) -> Facts {
     let role = |id: u64| {
