@@ -3,6 +3,9 @@
 //! The settings decide whether a connection uses TLS, never the scheme of an address, which may
 //! come from the network. tonic's own TLS is not used, because a channel that connects again would
 //! keep the certificate with which it was created.
+//!
+//! The public functions return boxed futures. The body of an `async fn` is compiled in each crate
+//! that awaits it, and these bodies contain the clients of HTTP/2 and TLS.
 
 use std::error::Error as _;
 use std::io;
@@ -12,12 +15,13 @@ use std::sync::atomic::AtomicUsize;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio_rustls::rustls::{self, CertificateError};
 use tonic::Status;
-use tonic::codegen::{BoxFuture, Service};
+use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint, Error, Uri};
 
 use crate::address::Address;
@@ -53,26 +57,28 @@ async fn present(secret: &PeerSecret, stream: &mut Box<dyn Stream>) -> io::Resul
 
 impl Security {
     /// Connects to an endpoint, whose scheme is `http` in any case.
-    pub async fn connect(&self, endpoint: &Endpoint) -> Result<Channel, Error> {
+    pub fn connect<'a>(&'a self, endpoint: &'a Endpoint) -> BoxFuture<'a, Result<Channel, Error>> {
         match self.needs_connector(endpoint) {
-            true => Box::pin(endpoint.connect_with_connector(Connector::new(self))).await,
-            false => endpoint.connect().await,
+            true => Box::pin(endpoint.connect_with_connector(Connector::new(self))),
+            false => Box::pin(endpoint.connect()),
         }
     }
 
     /// Like [`Security::connect`], and adds the bytes that arrive to `received`. They show progress
     /// long before a large message is complete.
-    pub async fn connect_counted(
-        &self,
-        endpoint: &Endpoint,
+    pub fn connect_counted<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
         received: Arc<AtomicUsize>,
-    ) -> Result<Channel, Error> {
-        let connector = Connector { security: self.clone(), received };
-        let endpoint = match self.is_of_restore {
-            true => endpoint.clone().user_agent(RESTORE_AGENT)?,
-            false => endpoint.clone(),
-        };
-        Box::pin(endpoint.connect_with_connector(connector)).await
+    ) -> BoxFuture<'a, Result<Channel, Error>> {
+        Box::pin(async move {
+            let connector = Connector { security: self.clone(), received };
+            let endpoint = match self.is_of_restore {
+                true => endpoint.clone().user_agent(RESTORE_AGENT)?,
+                false => endpoint.clone(),
+            };
+            endpoint.connect_with_connector(connector).await
+        })
     }
 
     /// Like [`Security::connect`], but the first call makes the connection.
@@ -105,7 +111,11 @@ impl Security {
     }
 
     /// Reads an HTTP page of a store or scheduler.
-    pub async fn get(&self, address: &str, path: &str) -> io::Result<String> {
+    pub fn get<'a>(&'a self, address: &'a str, path: &'a str) -> BoxFuture<'a, io::Result<String>> {
+        Box::pin(self.read_page(address, path))
+    }
+
+    async fn read_page(&self, address: &str, path: &str) -> io::Result<String> {
         let mut response = Vec::new();
         let exchange = async {
             let mut stream = self.open(&host_port(address)).await?;
@@ -128,19 +138,21 @@ impl Security {
     }
 
     /// Opens a connection to `host:port` that is ready for its first request.
-    pub async fn open(&self, address: &str) -> io::Result<Box<dyn Stream>> {
-        let mut stream = self.reach(address).await?;
-        if let Some(secret) = self.peer_secret()
-            && present(secret, &mut stream).await.is_err()
-        {
-            // A server of version 0.1.5 takes no secret. A later one that needs it ends this
-            // connection, so that the caller makes another.
-            stream = Box::pin(self.reach(address)).await?;
-        }
-        if let Some(Detour::OnBehalfOf(principal)) = self.detour.as_deref() {
-            stream.write_all(&Preamble::OnBehalfOf(principal.clone()).encode()).await?;
-        }
-        Ok(stream)
+    pub fn open<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
+        Box::pin(async move {
+            let mut stream = self.reach(address).await?;
+            if let Some(secret) = self.peer_secret()
+                && present(secret, &mut stream).await.is_err()
+            {
+                // A server of version 0.1.5 takes no secret. A later one that needs it ends this
+                // connection, so that the caller makes another.
+                stream = self.reach(address).await?;
+            }
+            if let Some(Detour::OnBehalfOf(principal)) = self.detour.as_deref() {
+                stream.write_all(&Preamble::OnBehalfOf(principal.clone()).encode()).await?;
+            }
+            Ok(stream)
+        })
     }
 
     async fn reach(&self, address: &str) -> io::Result<Box<dyn Stream>> {
@@ -251,7 +263,7 @@ impl Connector {
 impl Service<Uri> for Connector {
     type Response = TokioIo<Counted<Box<dyn Stream>>>;
     type Error = io::Error;
-    type Future = BoxFuture<Self::Response, io::Error>;
+    type Future = BoxFuture<'static, io::Result<Self::Response>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
