@@ -17,7 +17,8 @@ use super::response::ResponseBody;
 use super::schema::{Framing, Method, Schema};
 use crate::account::Account;
 use crate::call_table::is_for_servers;
-use crate::connection::caller::{Caller, ConnectionKind};
+use crate::connection::caller::Caller;
+use crate::connection::kind::ConnectionKind;
 use crate::refusals::Exceeded;
 
 /// The metadata key by which a client names the store to which its call is to be passed on.

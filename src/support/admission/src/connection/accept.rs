@@ -17,8 +17,9 @@ use parking_lot::Mutex;
 use security::{CallerLimits, CertificateInfo, Preamble, Principal, Rights, Role, Security};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::caller::{Caller, CallerInfo, ConnectionKind};
+use super::caller::{Caller, CallerInfo};
 use super::handshake::Start;
+use super::kind::{ConnectionKind, PREFACE};
 use super::probes::{Listener, Probe, Readiness};
 use super::registry::{PAUSE, Registration, Registry};
 use super::tunnel::{self, TunnelTargets};
@@ -261,7 +262,7 @@ impl Acceptor {
             handshake::answer(socket, &unread, status, text).await;
             return None;
         }
-        let is_http2 = unread.starts_with(handshake::PREFACE);
+        let is_http2 = unread.starts_with(PREFACE);
         let caller = match self.identify(ends, certificate, relayed, kind, is_http2) {
             Ok(caller) => {
                 secret.inspect(|secret| caller.0.peer_proof.note_secret(secret));

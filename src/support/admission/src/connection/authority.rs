@@ -11,7 +11,8 @@ use bytes::BufMut;
 use httlib_huffman::DecoderSpeed;
 use tonic::codegen::http::uri::Authority;
 
-use super::handshake::{FRAME_HEADER_BYTES, HEADERS, PREFACE};
+use super::handshake::HEADERS;
+use super::kind::{FRAME_HEADER_BYTES, PREFACE};
 
 /// Clients send no longer frames unless the server allows them.
 const FRAME_BYTES_MAX: usize = 16 << 10;

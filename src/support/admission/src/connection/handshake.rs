@@ -9,15 +9,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::Socket;
-use super::caller::ConnectionKind;
+use super::kind::{ConnectionKind, FRAME_HEADER_BYTES, PREFACE};
 
 const TLS_HANDSHAKE: u8 = 22;
-pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-pub(super) const FRAME_HEADER_BYTES: usize = 9;
 pub(super) const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
 const GOAWAY: u8 = 7;
-const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
 const REFUSED_STREAM: u32 = 7;
 const STREAM_ID_MAX: u32 = (1 << 31) - 1;
 /// The most bytes that are read in search of a preamble's end, or of a refused caller's first call.
@@ -75,7 +72,7 @@ pub(super) async fn read_start(socket: &mut Socket) -> io::Result<Start> {
     };
     let kind = match preamble {
         Some(Preamble::TunnelTo(_)) => ConnectionKind::Client,
-        _ => read_until(socket, &mut start, kind).await?,
+        _ => read_until(socket, &mut start, ConnectionKind::read).await?,
     };
     Ok(Start { secret, preamble, kind, unread: start.into() })
 }
@@ -110,18 +107,6 @@ async fn read_until<T>(
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
-}
-
-/// Returns `None` if more bytes are needed.
-fn kind(start: &[u8]) -> Option<ConnectionKind> {
-    let Some(frame) = start.strip_prefix(PREFACE) else {
-        return (!PREFACE.starts_with(start)).then_some(ConnectionKind::Client);
-    };
-    let (header, payload) = frame.split_at_checked(FRAME_HEADER_BYTES)?;
-    let [0, 0, length, SETTINGS, ..] = *header else { return Some(ConnectionKind::Client) };
-    let mut settings = payload.get(..length.into())?.chunks_exact(6);
-    let window = settings.find_map(|s| s.strip_prefix(&INITIAL_WINDOW_SIZE)?.try_into().ok());
-    Some(ConnectionKind::of_window(window.map_or(0, u32::from_be_bytes)))
 }
 
 /// Answers a probe, or tells a caller whose first bytes were `start` why it is refused. The HTTP
@@ -200,23 +185,4 @@ async fn close(mut socket: Socket, reply: &[u8]) {
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
     };
     let _ = tokio::time::timeout(LINGER, closing).await;
-}
-
-#[cfg(test)]
-mod tests {
-    use super::ConnectionKind::{Client, Link};
-    use super::*;
-    use crate::LINK_WINDOW_BYTES;
-
-    #[test]
-    fn a_link_is_known_by_its_window() {
-        for (window, expected) in [(LINK_WINDOW_BYTES, Link), (16 << 20, Client)] {
-            let frame = [0, 0, 12, SETTINGS, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 4];
-            let start = [PREFACE, &frame, &window.to_be_bytes()].concat();
-            assert!((0..start.len()).all(|read| kind(&start[..read]).is_none()));
-            assert_eq!(kind(&start), Some(expected));
-        }
-        assert_eq!(kind(b"POST"), Some(Client));
-        assert_eq!(kind(&[PREFACE, &[0xff; 9]].concat()), Some(Client));
-    }
 }
