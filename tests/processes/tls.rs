@@ -4,7 +4,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use client::TxnOptions;
+use proto::pdpb::GetMembersRequest;
+use proto::pdpb::pd_client::PdClient;
 use security::{AccessRules, CertificateInfo, NO_ACCESS_FILE, Security, SecurityConfig};
+use tonic::Code;
 
 use crate::harness::certificates::Certificates;
 use crate::harness::{Cluster, Layout, wait_for, wait_for_async};
@@ -52,6 +55,13 @@ async fn callers_without_a_valid_certificate_are_refused_and_told_why() {
         is_refused("expired", address, "CertificateExpired");
         is_refused("unlisted", address, "is not in the server's cert_allowed_cn");
         is_refused("app", &address.replace("127.0.0.1", "localhost"), "not valid for name");
+        wait_for_async("the reason in the status of a call", async || {
+            let mut plaintext = PdClient::connect(format!("http://{address}")).await.ok()?;
+            let refusal = plaintext.get_members(GetMembersRequest::default()).await.unwrap_err();
+            let has_reason = refusal.message().starts_with("the server requires TLS");
+            (refusal.code() == Code::Unavailable && has_reason).then_some(())
+        })
+        .await;
         wait_for("a line in the log", || process.log().contains("unlisted").then_some(()));
         let metrics = certs.security("app").get(address, "/metrics").await.unwrap();
         assert!(metrics.contains("_access_refused ") && !metrics.contains("_access_refused 0"));

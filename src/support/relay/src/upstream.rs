@@ -18,7 +18,9 @@ use parking_lot::Mutex;
 use security::Security;
 use tonic::body::Body;
 use tonic::codegen::StdError;
-use tonic::codegen::http::{HeaderName, HeaderValue, Request, Response, Uri, Version, header};
+use tonic::codegen::http::{
+    HeaderName, HeaderValue, Request, Response, StatusCode, Uri, Version, header,
+};
 use tonic::{Code, Status};
 
 /// Marks a call that has been passed on on behalf of its caller.
@@ -212,7 +214,10 @@ async fn open(
     tokio::spawn(connection);
     // The kernel accepts connections for a paused server too, and a write on one would be in doubt.
     let probe = Request::get(format!("http://{address}/livez")).body(Body::empty())?;
-    sender.send_request(probe).await?;
+    let status = sender.send_request(probe).await?.status();
+    if [StatusCode::FORBIDDEN, StatusCode::TOO_MANY_REQUESTS].contains(&status) {
+        return Err(format!("it refuses the connection: {status}").into());
+    }
     Ok(sender)
 }
 

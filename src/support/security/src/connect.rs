@@ -7,20 +7,17 @@
 //! The public functions return boxed futures. The body of an `async fn` is compiled in each crate
 //! that awaits it, and these bodies contain the clients of HTTP/2 and TLS.
 
-use std::error::Error as _;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio_rustls::rustls::{self, CertificateError};
-use tonic::Status;
 use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint, Error, Uri};
 
@@ -32,11 +29,10 @@ use crate::peer_secret::{PeerSecret, SECRET_RECEIVED};
 use crate::preamble::{Preamble, TUNNEL_OPENED};
 use crate::state::{Detour, Security};
 
-/// Time limit of [`Security::get`].
-const GET_TIMEOUT: Duration = Duration::from_secs(1);
 /// The port of an address without one, as in tonic's own connector.
 const HTTP_PORT: u16 = 80;
-const PAGE_BYTES_MAX: u64 = 1 << 20;
+/// The most that is read of a server's reason for refusing a tunnel.
+const REFUSAL_BYTES_MAX: u64 = 4096;
 
 /// The user agent of [`Security::for_restore`].
 pub const RESTORE_AGENT: &str = "flotilla-restore";
@@ -98,45 +94,6 @@ impl Security {
         has_name || is_own || self.connects_with_tls() || has_preamble
     }
 
-    /// Why TLS, or the lack of it, has made a call to `address` fail. The status of the call
-    /// reports a broken connection only: in TLS 1.3 a server refuses after the handshake has ended
-    /// for the client.
-    pub async fn diagnose(&self, address: &str, failed: &Status) -> Option<String> {
-        if !may_be_refusal(failed) {
-            return None;
-        }
-        // Any page but a probe needs a certificate, also one that does not exist.
-        let error = self.get(address, "/diagnose").await.err()?;
-        (error.kind() == io::ErrorKind::PermissionDenied).then(|| error.to_string())
-    }
-
-    /// Reads an HTTP page of a store or scheduler.
-    pub fn get<'a>(&'a self, address: &'a str, path: &'a str) -> BoxFuture<'a, io::Result<String>> {
-        Box::pin(self.read_page(address, path))
-    }
-
-    async fn read_page(&self, address: &str, path: &str) -> io::Result<String> {
-        let mut response = Vec::new();
-        let exchange = async {
-            let mut stream = self.open(&host_port(address)).await?;
-            stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await?;
-            stream.flush().await?;
-            stream.take(PAGE_BYTES_MAX).read_to_end(&mut response).await
-        };
-        let limit = self.time_limit(GET_TIMEOUT);
-        tokio::time::timeout(limit, Box::pin(exchange)).await?.map_err(explain)?;
-        let response = String::from_utf8_lossy(&response);
-        let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
-        match head.split(' ').nth(1) {
-            Some("200") => Ok(body.to_owned()),
-            Some("403") => {
-                let reason = body.lines().next().unwrap_or("").replace(char::is_control, "");
-                Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
-            }
-            _ => Err(io::Error::other(format!("{address} does not serve {path}"))),
-        }
-    }
-
     /// Opens a connection to `host:port` that is ready for its first request.
     pub fn open<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
@@ -179,7 +136,7 @@ impl Security {
         if answer == TUNNEL_OPENED {
             return Ok(stream);
         }
-        stream.take(PAGE_BYTES_MAX).read_to_end(&mut answer).await?;
+        stream.take(REFUSAL_BYTES_MAX).read_to_end(&mut answer).await?;
         let answer = String::from_utf8_lossy(&answer);
         let reason = answer.lines().last().unwrap_or_default().replace(char::is_control, "");
         Err(io::Error::other(format!("through {entry}: {reason}")))
@@ -193,7 +150,7 @@ impl Security {
     ) -> io::Result<Box<dyn Stream>> {
         let Some(connector) = self.connector() else { return Ok(Box::new(stream)) };
         let stream = connector.connect(server_name(address)?, stream).await;
-        Ok(Box::new(stream.map_err(explain)?))
+        Ok(Box::new(stream.map_err(|error| explain(&error).unwrap_or(error))?))
     }
 }
 
@@ -224,28 +181,19 @@ pub fn host_port(url: &str) -> String {
     url.split_once("://").map_or(url, |(_, rest)| rest).trim_end_matches('/').to_owned()
 }
 
-/// Whether a call has failed in a way that [`Security::diagnose`] may explain: in the transport,
-/// and not by a timeout, which would only occur again.
-fn may_be_refusal(status: &Status) -> bool {
-    let mut causes = std::iter::successors(status.source(), |cause| (*cause).source());
-    let timed_out = |error: &io::Error| error.kind() == io::ErrorKind::TimedOut;
-    status.source().is_some() && !causes.any(|cause| cause.downcast_ref().is_some_and(timed_out))
-}
-
 /// Rewrites an error of TLS for the user.
-fn explain(error: io::Error) -> io::Error {
-    let reason = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-        None => return error,
-        Some(rustls::Error::InvalidMessage(_)) => "the server does not use TLS".to_owned(),
-        Some(rustls::Error::AlertReceived(alert)) => {
+pub(crate) fn explain(error: &io::Error) -> Option<io::Error> {
+    let reason = match error.get_ref()?.downcast_ref()? {
+        rustls::Error::InvalidMessage(_) => "the server does not use TLS".to_owned(),
+        rustls::Error::AlertReceived(alert) => {
             format!("the server refuses the certificate in cert_path: {alert:?}")
         }
-        Some(rustls::Error::InvalidCertificate(
+        rustls::Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        )) => "the certificate of the server is not from an authority in ca_path".to_owned(),
-        Some(other) => format!("TLS: {other}"),
+        ) => "the certificate of the server is not from an authority in ca_path".to_owned(),
+        other => format!("TLS: {other}"),
     };
-    io::Error::new(io::ErrorKind::PermissionDenied, reason)
+    Some(io::Error::new(io::ErrorKind::PermissionDenied, reason))
 }
 
 #[derive(Clone)]

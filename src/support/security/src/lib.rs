@@ -6,7 +6,7 @@
 //! - [`verifier`], [`protocols`] and [`peers`]: the certificates, ciphers and callers it accepts.
 //!   [`revocation`] lists withdraw certificates.
 //! - [`peer_secret`]: what a member shows in place of a certificate.
-//! - [`connect`]: outgoing connections. Incoming ones are in `admission`.
+//! - [`connect`]: outgoing connections. Incoming ones are in `admission`. [`pages`] reads by HTTP.
 //! - [`address`]: where a server is. [`preamble`]: how a connection passes through another server.
 //!
 //! Tests: `access.rs`, and `tests/processes/tls.rs` with certificates from `openssl`.
@@ -21,6 +21,7 @@ mod connect;
 mod counted;
 mod credentials;
 mod names;
+mod pages;
 mod peer_secret;
 mod peers;
 mod preamble;
@@ -36,6 +37,7 @@ pub use self::certified_rights::{AUTHORITY_NAME, HOLDERS};
 pub use self::config::{SecurityConfig, SecurityError, TlsMode};
 pub use self::connect::{RESTORE_AGENT, Stream, connect_tcp, host_port, interface_to};
 pub use self::names::{await_any_name, dial_locally};
+pub use self::pages::connection_refusal;
 pub use self::peer_secret::{PeerSecret, SECRET_RECEIVED};
 pub use self::peers::Peers;
 pub use self::preamble::{Preamble, Principal, TUNNEL_OPENED};

@@ -38,7 +38,7 @@ impl Preamble {
     /// Each preamble ends with this.
     pub const END: &[u8] = b"\r\n\r\n";
 
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let line = match self {
             Preamble::TunnelTo(address) => format!("CONNECT {address} HTTP/1.0"),
             Preamble::Secret(secret) => format!("RELAY secret {}", secret.expose()),

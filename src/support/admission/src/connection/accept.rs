@@ -23,7 +23,7 @@ use super::kind::{ConnectionKind, PREFACE};
 use super::probes::{Listener, Probe, Readiness};
 use super::registry::{PAUSE, Registration, Registry};
 use super::tunnel::{self, TunnelTargets};
-use super::{Connection, handshake};
+use super::{Connection, handshake, reply};
 use crate::account::memory::MemoryLimits;
 use crate::account::progress::CHECK_INTERVAL;
 use crate::account::traffic::Traffic;
@@ -247,7 +247,7 @@ impl Acceptor {
                 return None;
             }
         };
-        let Start { secret, preamble, kind, unread } =
+        let Start { secret, preamble, kind, unread, request } =
             handshake::read_start(&mut socket).await.ok()?;
         let (relayed, tunnel_target) = match preamble {
             Some(Preamble::OnBehalfOf(principal)) => (Some(principal), None),
@@ -258,8 +258,7 @@ impl Acceptor {
         if let Some(probe) =
             Probe::of(&unread).filter(|_| is_anonymous || readiness.get().is_none())
         {
-            let (status, text) = probe.answer(readiness.get()).await;
-            handshake::answer(socket, &unread, status, text).await;
+            probe.answer(socket, unread, readiness.get()).await;
             return None;
         }
         let is_http2 = unread.starts_with(PREFACE);
@@ -270,7 +269,7 @@ impl Acceptor {
             }
             Err(reason) => {
                 self.refusals.add(&address, "connection", &reason);
-                handshake::forbid(socket, &unread, &reason).await;
+                Box::pin(reply::forbid(socket, request, &reason)).await;
                 return None;
             }
         };
@@ -283,8 +282,8 @@ impl Acceptor {
             && let Err(exceeded) = registration.admit_client(traffic).await
         {
             traffic.account.refuse("connection", exceeded);
-            let status = exceeded.http_status().to_string();
-            handshake::answer(socket, &unread, &status, &exceeded.to_string()).await;
+            let reason = exceeded.to_string();
+            Box::pin(reply::turn_away(socket, request, exceeded.http_status(), &reason)).await;
             return None;
         }
         let is_tunnel = tunnel_target.is_some();
@@ -292,7 +291,7 @@ impl Acceptor {
         let connection = Connection::new(socket, unread, caller, registration, is_tunnel);
         let Some(target) = tunnel_target else { return Some(connection) };
         let targets = self.tunnel_targets.lock().as_ref().and_then(Weak::upgrade);
-        tokio::spawn(tunnel::serve(connection, target, targets));
+        tokio::spawn(tunnel::serve(connection, request, target, targets));
         None
     }
 

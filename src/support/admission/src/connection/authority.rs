@@ -11,10 +11,11 @@ use bytes::BufMut;
 use httlib_huffman::DecoderSpeed;
 use tonic::codegen::http::uri::Authority;
 
-use super::handshake::HEADERS;
 use super::kind::{FRAME_HEADER_BYTES, PREFACE};
 
-/// Clients send no longer frames unless the server allows them.
+/// The type of a HEADERS frame.
+const HEADERS: u8 = 1;
+/// HTTP/2's default limit for a frame.
 const FRAME_BYTES_MAX: usize = 16 << 10;
 // The flags of a HEADERS frame that put bytes before its fields.
 const PADDED: u8 = 0x08;

@@ -1,9 +1,9 @@
 //! Incoming connections, with or without TLS.
 //!
 //! [`socket`] opens a port, [`accept`] takes a connection, and [`handshake`] finds out who calls
-//! and whether it carries Raft traffic. [`registry`] limits the number of connections. [`probes`]
-//! need no role. A [`tunnel`] leads to another server. [`gathered_frames`] saves system calls, and
-//! [`authority`] lets older clients pass h2.
+//! and its [`kind`]. [`registry`] limits the number of connections, and [`reply`] answers refused
+//! ones. [`probes`] need no role. A [`tunnel`] leads to another server. [`gathered_frames`] saves
+//! system calls, and [`authority`] lets older clients pass h2.
 
 pub(crate) mod accept;
 mod authority;
@@ -13,6 +13,7 @@ mod handshake;
 pub(crate) mod kind;
 pub(crate) mod probes;
 mod registry;
+mod reply;
 pub(crate) mod socket;
 pub(crate) mod tunnel;
 pub(crate) mod web_pages;
@@ -33,7 +34,6 @@ use tonic::transport::server::Connected;
 use self::authority::AuthorityRepair;
 use self::caller::Caller;
 use self::gathered_frames::GatheredFrames;
-use self::handshake::http_refusal;
 use self::kind::ConnectionKind;
 use self::registry::Registration;
 use crate::account::traffic::{UNREAD_BYTES_FREE, Unread};
@@ -49,6 +49,13 @@ impl Socket {
         match self {
             Socket::Plain(stream) => Pin::new(stream),
             Socket::Tls(stream) => Pin::new(stream),
+        }
+    }
+
+    fn into_stream(self) -> Box<dyn Stream> {
+        match self {
+            Socket::Plain(stream) => Box::new(stream),
+            Socket::Tls(stream) => stream,
         }
     }
 }
@@ -163,7 +170,9 @@ impl Connection {
     fn refuse_headers(&mut self, context: &mut Context<'_>) -> io::Error {
         let exceeded = Exceeded::Headers { max: UNREAD_BYTES_FREE };
         self.caller.0.traffic.account.refuse("connection", exceeded);
-        let reply = http_refusal(&exceeded.http_status().to_string(), &exceeded.to_string());
+        // hyper would answer by itself, but tonic cannot set its limit.
+        let status = exceeded.http_status();
+        let reply = format!("HTTP/1.0 {status}\r\ncontent-type: text/plain\r\n\r\n{exceeded}\n");
         // The connection is closed whether or not the caller takes it.
         let _ = self.socket.stream().poll_write(context, reply.as_bytes());
         io::Error::other(exceeded)

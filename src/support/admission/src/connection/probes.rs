@@ -8,24 +8,25 @@ use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tonic::body::Body;
-use tonic::codegen::http::{Method, Request, Uri};
+use tonic::codegen::http::header::CONTENT_TYPE;
+use tonic::codegen::http::request::Parts;
+use tonic::codegen::http::{HeaderValue, Request, Response, StatusCode, Uri};
 
-use super::{Connection, handshake, web_pages};
-use crate::HEADER_BYTES_MAX;
+use super::reply::answer_request;
+use super::{Connection, Socket, web_pages};
+use crate::call::authorize::plain_response;
 
 /// Connections that wait for the start of a server. Beyond this, the oldest are closed.
 const WAITING_MAX: usize = 64;
 /// A failed check is cached for this long, so that frequent probes do not load the cluster.
 const CHECK_PAUSE: Duration = Duration::from_millis(200);
-/// The time that a scrape has to complete its headers.
-const HEADERS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Tells why a server that has started is not ready, if so.
 pub type Readiness = Arc<dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
@@ -74,16 +75,14 @@ impl Probe {
         }
     }
 
-    /// The HTTP status and the text. A server has no `readiness` until it has started.
-    pub(super) async fn answer(
-        self,
-        readiness: Option<&Readiness>,
-    ) -> (&'static str, &'static str) {
-        match (self, readiness) {
-            (Probe::Liveness, _) => ("200 OK", "ok"),
-            (Probe::Readiness, Some(readiness)) if readiness().await.is_ok() => ("200 OK", "ok"),
-            (Probe::Readiness, _) => ("503 Service Unavailable", "not ready"),
-        }
+    /// A server has no `readiness` until it has started.
+    pub(super) async fn answer(self, socket: Socket, unread: Bytes, readiness: Option<&Readiness>) {
+        let (status, text) = match (self, readiness) {
+            (Probe::Liveness, _) => (StatusCode::OK, "ok"),
+            (Probe::Readiness, Some(check)) if check().await.is_ok() => (StatusCode::OK, "ok"),
+            (Probe::Readiness, _) => (StatusCode::SERVICE_UNAVAILABLE, "not ready"),
+        };
+        Box::pin(answer_request(socket, unread, &|_| plain_response(status, text))).await;
     }
 }
 
@@ -106,25 +105,21 @@ impl Scrape {
     }
 
     /// Sends the page, unless a web page asks for it, and closes the connection.
-    pub async fn answer(self, page: &str) {
-        let Scrape(mut connection) = self;
-        let reading = tokio::time::timeout(HEADERS_TIMEOUT, read_head(&mut connection));
-        let Ok(Some(head)) = reading.await else { return };
-        match web_pages::check(&connection.caller, &Method::GET, &web_pages::parse_headers(&head)) {
-            Ok(()) => handshake::send_metrics(connection.socket, page).await,
-            Err(text) => handshake::answer(connection.socket, &[], "403 Forbidden", &text).await,
-        }
+    pub fn answer(self, page: &str) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let Connection { socket, unread, caller, registration: _registration, .. } = self.0;
+            let respond = |request: &Parts| {
+                if let Err(text) = web_pages::check(&caller, &request.method, &request.headers) {
+                    return plain_response(StatusCode::FORBIDDEN, &text);
+                }
+                let mut response = Response::new(Body::new(page.to_owned()));
+                let content_type = HeaderValue::from_static(metrics::CONTENT_TYPE);
+                response.headers_mut().insert(CONTENT_TYPE, content_type);
+                response
+            };
+            answer_request(socket, unread, &respond).await;
+        })
     }
-}
-
-/// Reads a request of HTTP/1 up to its empty line. Returns `None` if it is too long or breaks off.
-async fn read_head(connection: &mut Connection) -> Option<Vec<u8>> {
-    let mut lines = BufReader::new(connection.take(HEADER_BYTES_MAX.into()));
-    let mut head = Vec::new();
-    while !head.ends_with(b"\n\r\n") && !head.ends_with(b"\n\n") {
-        lines.read_until(b'\n', &mut head).await.ok().filter(|bytes| *bytes > 0)?;
-    }
-    Some(head)
 }
 
 /// The port of a server that has not started yet.

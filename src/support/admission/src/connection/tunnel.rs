@@ -5,12 +5,15 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use security::{Address, TUNNEL_OPENED};
 use tokio::io::{AsyncWriteExt, copy_bidirectional};
 use tokio::net::TcpStream;
+use tonic::codegen::http::StatusCode;
 
-use super::{Connection, handshake};
+use super::{Connection, reply};
+use crate::call::authorize::plain_response;
 
 /// Decides where tunnels may lead.
 pub trait TunnelTargets: Send + Sync {
@@ -20,6 +23,7 @@ pub trait TunnelTargets: Send + Sync {
 
 pub(super) async fn serve(
     mut connection: Connection,
+    request: Bytes,
     target: Address,
     targets: Option<Arc<dyn TunnelTargets>>,
 ) {
@@ -30,7 +34,8 @@ pub(super) async fn serve(
     let mut target = match connected {
         Ok(target) => target,
         Err(reason) => {
-            return handshake::answer(connection.socket, &[], "502 Bad Gateway", &reason).await;
+            let respond = |_: &_| plain_response(StatusCode::BAD_GATEWAY, &reason);
+            return reply::answer_request(connection.socket, request, &respond).await;
         }
     };
     let passing = async {

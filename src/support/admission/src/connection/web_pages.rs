@@ -78,24 +78,22 @@ fn has_safe_host(headers: &HeaderMap, own_port: u16) -> bool {
         || MACHINE_NAME.as_ref() == Some(&name)
 }
 
-/// The headers in the lines of a request of HTTP/1. Other lines are left out.
-pub(crate) fn parse_headers(head: &[u8]) -> HeaderMap {
-    let header = |line: &[u8]| {
-        let (name, value) = line.split_at(line.iter().position(|byte| *byte == b':')?);
-        let value = header::HeaderValue::from_bytes(value[1..].trim_ascii()).ok()?;
-        Some((header::HeaderName::from_bytes(name).ok()?, value))
-    };
-    head.split(|byte| *byte == b'\n').filter_map(header).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const BROWSER: &str = "User-Agent: Mozilla/5.0\nAccept-Language: en";
 
+    fn parse_headers(head: &str) -> HeaderMap {
+        let lines = head.lines().map(|line| line.split_once(": ").expect("a header"));
+        let parse = |(name, value): (&str, &str)| {
+            (name.parse::<header::HeaderName>().expect("a name"), value.parse().expect("a value"))
+        };
+        lines.map(parse).collect()
+    }
+
     fn at_loopback(method: &Method, head: &str) -> Option<&'static str> {
-        refusal(method, &parse_headers(head.as_bytes()), Some(2379))
+        refusal(method, &parse_headers(head), Some(2379))
     }
 
     #[test]
@@ -110,7 +108,7 @@ mod tests {
             (Method::GET, "Sec-Fetch-Site: none", None),
             (Method::POST, "Sec-Fetch-Mode: cors", None),
         ] {
-            let headers = parse_headers(head.as_bytes());
+            let headers = parse_headers(head);
             assert_eq!(refusal(&method, &headers, None), expected, "{method} {head}");
         }
     }
@@ -128,7 +126,7 @@ mod tests {
             assert_eq!(get(host), Some(FOREIGN_HOST), "{host}");
         }
         assert_eq!(get("a.example:2379\nX-Forwarded-For: 10.0.0.1"), Some(FOREIGN_HOST));
-        let portless = parse_headers(format!("{BROWSER}\nHost: a.example").as_bytes());
+        let portless = parse_headers(&format!("{BROWSER}\nHost: a.example"));
         assert_eq!(refusal(&Method::GET, &portless, Some(80)), Some(FOREIGN_HOST));
         assert_eq!(refusal(&Method::GET, &portless, None), None);
     }
