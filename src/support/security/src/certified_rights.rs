@@ -108,15 +108,17 @@ mod tests {
     fn the_restrictions_of_the_certificate_and_of_the_server_both_hold() {
         let admin = Rights::of(Role::Admin);
         for (stated, given, expected) in [
-            (client(true, ""), admin.clone(), Some(client(true, ""))),
-            (client(true, ""), client(false, "a"), Some(client(true, "a"))),
-            (client(false, "ab"), client(true, "a"), Some(client(true, "ab"))),
-            (client(false, "a"), client(false, "b"), None),
-            (client(false, ""), admin.clone(), Some(admin.clone())),
-            (admin.clone(), client(true, ""), Some(client(true, ""))),
+            (client(true, ""), admin.clone(), client(true, "")),
+            (client(true, ""), client(false, "a"), client(true, "a")),
+            (client(false, "ab"), client(true, "a"), client(true, "ab")),
+            (client(false, ""), admin.clone(), admin.clone()),
+            (admin.clone(), client(true, ""), client(true, "")),
         ] {
             let certificate = CertificateInfo { rights: Some(stated), ..Default::default() };
-            assert_eq!(certificate.restrict(given).ok(), expected, "{certificate:?}");
+            assert_eq!(certificate.restrict(given), Ok(expected), "{certificate:?}");
         }
+        let other = CertificateInfo { rights: Some(client(false, "a")), ..Default::default() };
+        let error = other.restrict(client(false, "b")).unwrap_err();
+        assert!(error.contains("has the prefix \"a\""), "{error}");
     }
 }

@@ -138,6 +138,8 @@ impl Names {
 mod tests {
     use std::sync::mpsc;
 
+    use futures::FutureExt;
+
     use super::*;
 
     fn at(host: u8) -> Vec<SocketAddr> {
@@ -149,7 +151,7 @@ mod tests {
         static NAMES: Names = Names(Mutex::new(BTreeMap::new()));
         let (first, late) = mpsc::channel();
         let given_up = NAMES.resolve_with("a:1", move |_| Ok(late.recv().unwrap()));
-        assert!(tokio::time::timeout(Duration::ZERO, given_up).await.is_err());
+        assert!(given_up.now_or_never().is_none(), "the look-up is under way");
         let joined = NAMES.resolve_with("a:1", |_| panic!("a look-up is under way"));
         let (found, ()) = tokio::join!(biased; joined, async { first.send(at(1)).unwrap() });
         assert_eq!(found.unwrap(), at(1));

@@ -76,9 +76,6 @@ mod tests {
         assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(duration("2"), Ok(Duration::from_secs(2)));
         assert_eq!(duration("1m"), Ok(Duration::from_secs(60)));
-        assert!(duration("0s").is_err());
-        assert!(duration("s").is_err());
-        assert!(duration("5 parsecs").is_err());
         assert_eq!(duration("18446744073709551615ms"), Ok(Duration::from_millis(u64::MAX)));
     }
 
@@ -86,8 +83,23 @@ mod tests {
     fn the_parts_of_a_duration_are_added() {
         assert_eq!(duration("1h30m"), Ok(Duration::from_secs(5400)));
         assert_eq!(duration("0h1m2s3ms"), Ok(Duration::from_millis(62_003)));
-        for refused in ["", "1h30", "1 30m", "1h5M", "0h0m", "18446744073709551615ms2ms"] {
-            assert!(duration(refused).is_err(), "{refused}");
+    }
+
+    #[test]
+    fn a_refused_duration_has_its_reason() {
+        for (typed, reason) in [
+            ("", "is not a duration"),
+            ("s", "is not a duration"),
+            ("1h30", "is not a duration"),
+            ("5 parsecs", "unknown time unit ' parsecs'"),
+            ("1 30m", "unknown time unit ' 30m'"),
+            ("1h5M", "unknown time unit 'M'"),
+            ("0s", "is out of range"),
+            ("0h0m", "is out of range"),
+            ("18446744073709551615ms2ms", "is out of range"),
+        ] {
+            let error = duration(typed).unwrap_err();
+            assert!(error.contains(reason), "{typed}: {error}");
         }
     }
 }
