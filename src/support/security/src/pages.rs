@@ -45,7 +45,7 @@ impl Security {
         (error.kind() == io::ErrorKind::PermissionDenied).then(|| error.to_string())
     }
 
-    /// Reads an HTTP page of a store or scheduler. The future is boxed, so that it is compiled once.
+    /// Reads an HTTP page of a server. The future is boxed, so that it is compiled once.
     pub fn get<'a>(&'a self, address: &'a str, path: &'a str) -> BoxFuture<'a, io::Result<String>> {
         Box::pin(async move {
             let host = host_port(address);
