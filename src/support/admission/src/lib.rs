@@ -41,7 +41,7 @@ pub use self::account::CallerId;
 pub use self::account::lasting::LastingMemory;
 pub use self::account::memory::{LARGE_BYTES, MemoryLimits, Reservation};
 pub use self::account::result_memory::ResultMemory;
-pub use self::call::authorize::{Authorize, is_grpc};
+pub use self::call::authorize::Authorize;
 pub use self::call::deadline::Deadline;
 pub use self::call::limit::{FORWARD_KEY, Limit, is_unimplemented};
 pub use self::call::message_body::{BatchMessages, Extent, Message};
@@ -62,6 +62,7 @@ pub use self::open_files::OpenFiles;
 pub use self::peer_guard::{PeerAccess, PeerGuard};
 pub use self::reflection::with_reflection;
 pub use self::refusals::is_denial;
+pub use self::refusals::is_grpc;
 pub use self::role_port::{OpenPort, Port};
 pub use self::shared_port::{
     Callers, ForeignCalls, Gate, Mount, SharedPort, claim_for_cluster, reads_safe_point,
@@ -73,7 +74,6 @@ const EARLY_RESETS_MAX: usize = 8192;
 /// Streams that the server resets for errors of the protocol before it closes their connection.
 /// Without a limit, the resets pile up for a caller that does not read.
 const ERROR_RESETS_MAX: usize = 8192;
-const HEADER_BYTES_MAX: u32 = 16 << 10;
 
 /// A server for gRPC and HTTP/1.1, with the limits of HTTP/2 that all servers have.
 pub fn http_server(streams_per_connection_max: u32) -> tonic::transport::Server {
@@ -82,5 +82,5 @@ pub fn http_server(streams_per_connection_max: u32) -> tonic::transport::Server 
         .max_concurrent_streams(streams_per_connection_max)
         .http2_max_pending_accept_reset_streams(Some(EARLY_RESETS_MAX))
         .http2_max_local_error_reset_streams(Some(ERROR_RESETS_MAX))
-        .http2_max_header_list_size(HEADER_BYTES_MAX)
+        .http2_max_header_list_size(refusals::HEADER_BYTES_MAX)
 }

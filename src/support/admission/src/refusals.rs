@@ -10,8 +10,10 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::header::{CONTENT_TYPE, RETRY_AFTER};
-use tonic::codegen::http::{HeaderValue, Response, StatusCode};
+use tonic::codegen::http::{HeaderMap, HeaderValue, Response, StatusCode};
 
+/// Requests with larger headers are refused.
+pub(crate) const HEADER_BYTES_MAX: u32 = 16 << 10;
 /// Refusals that are logged in one interval; further ones are only counted.
 const LOGGED_MAX: u64 = 50;
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -54,6 +56,18 @@ impl Refusals {
                 "who" => %who, "what" => what, "reason" => reason, "refusals" => before + 1);
         }
     }
+}
+
+/// Whether a request has the content type of gRPC.
+pub fn is_grpc(headers: &HeaderMap) -> bool {
+    let content_type = headers.get(CONTENT_TYPE);
+    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+}
+
+pub(crate) fn plain_response(status: StatusCode, text: &str) -> Response<Body> {
+    let mut response = Response::new(Body::new(format!("{text}\n")));
+    *response.status_mut() = status;
+    response
 }
 
 /// A limit that a caller has exceeded, and the text by which it is told.

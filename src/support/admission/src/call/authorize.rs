@@ -14,6 +14,7 @@ use crate::call_table::declaration;
 use crate::connection::caller::Caller;
 use crate::connection::web_pages;
 use crate::declaration::Declaration;
+use crate::refusals::{is_grpc, plain_response};
 
 fn check<B>(request: &http::Request<B>, declared: Declaration) -> Result<(), Status> {
     let caller = request.extensions().get::<Caller>();
@@ -31,12 +32,6 @@ fn refuse<B>(request: &http::Request<B>, refusal: Status) -> http::Response<Body
     plain_response(http::StatusCode::FORBIDDEN, refusal.message())
 }
 
-/// Whether a request has the content type of gRPC.
-pub fn is_grpc(headers: &http::HeaderMap) -> bool {
-    let content_type = headers.get(http::header::CONTENT_TYPE);
-    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
-}
-
 /// Any web page can make a browser send such a request, with the certificate that the browser
 /// holds. It cannot make it send the content type of gRPC.
 fn calls_method_without_grpc<B>(request: &http::Request<B>) -> bool {
@@ -46,12 +41,6 @@ fn calls_method_without_grpc<B>(request: &http::Request<B>) -> bool {
     let path = request.uri().path();
     let service = path.trim_start_matches('/').split_once('/').map(|(service, _)| service);
     service.is_some_and(|service| service.contains('.'))
-}
-
-pub(crate) fn plain_response(status: http::StatusCode, text: &str) -> http::Response<Body> {
-    let mut response = http::Response::new(Body::new(format!("{text}\n")));
-    *response.status_mut() = status;
-    response
 }
 
 /// A service in front of all routes of a server.

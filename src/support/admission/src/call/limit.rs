@@ -10,7 +10,6 @@ use tonic::codegen::{BoxFuture, Service};
 use tonic::{Code, Status};
 
 use super::Call;
-use super::authorize::is_grpc;
 use super::link_body::LinkBody;
 use super::messages::limit_body;
 use super::response::ResponseBody;
@@ -19,7 +18,7 @@ use crate::account::Account;
 use crate::call_table::is_for_servers;
 use crate::connection::caller::Caller;
 use crate::connection::kind::ConnectionKind;
-use crate::refusals::Exceeded;
+use crate::refusals::{Exceeded, is_grpc};
 
 /// The metadata key by which a client names the store to which its call is to be passed on.
 pub const FORWARD_KEY: &str = "tikv-forwarded-host";

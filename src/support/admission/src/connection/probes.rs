@@ -21,7 +21,7 @@ use tonic::codegen::http::{HeaderValue, Request, Response, StatusCode, Uri};
 
 use super::reply::answer_request;
 use super::{Connection, Socket, web_pages};
-use crate::call::authorize::plain_response;
+use crate::refusals::plain_response;
 
 /// Connections that wait for the start of a server. Beyond this, the oldest are closed.
 const WAITING_MAX: usize = 64;

@@ -21,8 +21,7 @@ use tonic::codegen::http::{Request, Response, StatusCode};
 
 use super::Socket;
 use super::kind::PREFACE;
-use crate::HEADER_BYTES_MAX;
-use crate::call::authorize::{is_grpc, plain_response};
+use crate::refusals::{HEADER_BYTES_MAX, is_grpc, plain_response};
 
 /// The time that a caller of HTTP/1 has to send its request and read the response.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);

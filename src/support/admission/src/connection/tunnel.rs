@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tonic::codegen::http::StatusCode;
 
 use super::{Connection, reply};
-use crate::call::authorize::plain_response;
+use crate::refusals::plain_response;
 
 /// Decides where tunnels may lead.
 pub trait TunnelTargets: Send + Sync {

@@ -34,7 +34,6 @@ use tonic::service::Routes;
 pub use self::foreign_calls::{Callers, ForeignCalls, claim_for_cluster};
 pub use self::gate::Gate;
 use self::paths::target;
-use crate::call::authorize::{is_grpc, plain_response};
 use crate::call::deadline::Deadline;
 use crate::call::unary::UnaryCall;
 use crate::call_table::declaration;
@@ -42,6 +41,7 @@ use crate::connection::accept::Acceptor;
 use crate::connection::caller::Caller;
 use crate::connection::probes::Readiness;
 use crate::declaration::{Declaration, Mark, NodeRole, Target};
+use crate::refusals::{is_grpc, plain_response};
 
 /// How long a call waits for a scheduler or store that starts. Its caller can ask another node.
 const START_TIMEOUT: Duration = Duration::from_millis(500);

@@ -7,9 +7,9 @@ use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response, StatusCode, Uri, header};
 
 use super::{Gate, NodeRole, SharedPort, Slot, Unserved};
-use crate::call::authorize::plain_response;
 use crate::connection::probes::Readiness;
 use crate::metrics_page::metrics_response;
+use crate::refusals::plain_response;
 
 impl SharedPort {
     /// A node is ready when all the roles are that it runs, and its membership is complete.
