@@ -54,6 +54,7 @@ async fn acknowledged_writes_survive_power_cuts_of_separate_servers() {
     cut_power_under_load(1, "--memory-budget-bytes=16777216").await;
 }
 
+#[expect(clippy::print_stdout, reason = "the long run reports its figures")]
 async fn cut_power_under_load(schedulers: usize, least_memory: &str) {
     // Small limits, so that cuts meet flushes, splits and snapshots.
     let store_args = &[least_memory, "--region-max-bytes=4194304", "--log-gc-count=64"];
