@@ -154,6 +154,19 @@ fn a_title_above_the_header_is_skipped() {
 }
 
 #[test]
+fn a_title_or_a_header_may_have_quotes_and_line_breaks() {
+    let header = Options { header: Some(true), ..Options::default() };
+    for (title, note) in [("\"Users\n\nMarch\",\n", "to line 4"), ("Screens 27\",\n", "to line 2")]
+    {
+        check(&format!("{title}key,value\na,1\n"), &[("a", "1")], &[note, "as a header"]);
+        check_with(header.clone(), &format!("{title}id,name\na,1\n"), &[("a", "1")], &[note]);
+    }
+    for input in ["\"user\nid\",name\n1,x\n", "\"Users\nMarch\",\nid,name\n1,x\n"] {
+        assert_parts(&errors(input.as_bytes()), &["may be a header"]);
+    }
+}
+
+#[test]
 fn a_row_that_may_be_a_header_is_refused_before_any_record() {
     for (path, input, cause) in [
         ("a.csv", "id,name\n1,x\n", "line 1: \"id,name\" may be a header"),

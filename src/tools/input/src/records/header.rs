@@ -28,7 +28,7 @@ pub(super) struct Heading {
     pub(super) note: Option<String>,
 }
 
-/// A line that is not blank. It is a whole row, unless a cell has a line break.
+/// A line that is not blank, or the lines of a row of CSV whose cells have line breaks.
 struct Row {
     line: u64,
     /// The position of its first byte in the input.
@@ -177,6 +177,65 @@ fn rows_needed(format: InputFormat, options: &Options) -> usize {
     }
 }
 
+/// Where a row ends in the start of the input.
+#[derive(Clone, Copy)]
+struct RowEnd {
+    /// The position after its text.
+    text: usize,
+    /// The position of the next row. It equals `text` if no line end was read.
+    next: usize,
+    /// The number of line breaks in its cells.
+    line_breaks: u64,
+}
+
+/// The end of the line at `offset`, which is read into `start` if needed.
+fn end_of_line(start: &mut Vec<u8>, input: &mut impl BufRead, offset: usize) -> io::Result<RowEnd> {
+    if offset == start.len() {
+        start.extend(read_start(input, false)?);
+    }
+    let text =
+        memchr::memchr2(b'\n', b'\r', &start[offset..]).map_or(start.len(), |at| offset + at);
+    let line_end = if start[text..].starts_with(b"\r\n") { 2 } else { 1 };
+    Ok(RowEnd { text, next: start.len().min(text + line_end), line_breaks: 0 })
+}
+
+/// The end of the row of CSV at `offset`. If a quote is not closed within [`ROWS_MAX`] lines, it is
+/// the end of the first line.
+fn end_of_csv_row(
+    start: &mut Vec<u8>,
+    input: &mut impl BufRead,
+    offset: usize,
+    options: &Options,
+) -> io::Result<RowEnd> {
+    let first = end_of_line(start, input, offset)?;
+    if !ends_in_quotes(&start[offset..first.text], options) {
+        return Ok(first);
+    }
+    let mut end = first;
+    for line_breaks in 1..ROWS_MAX as u64 {
+        if end.next == end.text {
+            break;
+        }
+        end = end_of_line(start, input, end.next)?;
+        if memchr::memchr_iter(b'"', &start[offset..end.text]).count().is_multiple_of(2) {
+            return Ok(RowEnd { line_breaks, ..end });
+        }
+    }
+    Ok(first)
+}
+
+/// Whether the next line continues a cell. A quote within a cell, as in `27"`, opens nothing.
+fn ends_in_quotes(text: &[u8], options: &Options) -> bool {
+    let continued = [text, &b"\nx"[..]].concat();
+    let mut reader =
+        rows::reader(&continued[..], csv_delimiter(text, options), LineEnd::NewlineOrReturn);
+    text.contains(&b'"') && reader.byte_records().count() == 1
+}
+
+fn csv_delimiter(text: &[u8], options: &Options) -> u8 {
+    options.delimiter.or_else(|| delimiters(text).first().copied()).unwrap_or(b',')
+}
+
 /// The first rows, up to the one that has the names.
 fn first_rows(
     start: &mut Vec<u8>,
@@ -186,23 +245,21 @@ fn first_rows(
 ) -> Result<Vec<Row>, RecordError> {
     let mut rows = Vec::new();
     let mut next_offset = 0;
-    let mut line = 0;
+    let mut next_line = 1;
     let mut needed = rows_needed(format, options);
     while rows.len() < ROWS_MAX {
-        line += 1;
-        if next_offset == start.len() {
-            let more = read_start(input, false).map_err(|error| RecordError::Io { line, error })?;
-            start.extend(more);
-        }
-        let offset = next_offset;
-        let rest = &start[offset..];
-        if rest.is_empty() {
+        let (line, offset) = (next_line, next_offset);
+        let end = match format {
+            InputFormat::Csv => end_of_csv_row(start, input, offset, options),
+            _ => end_of_line(start, input, offset),
+        };
+        let end = end.map_err(|error| RecordError::Io { line, error })?;
+        if end.next == offset {
             break;
         }
-        let end = memchr::memchr2(b'\n', b'\r', rest);
-        let text = &rest[..end.unwrap_or(rest.len())];
-        let line_end = if rest[text.len()..].starts_with(b"\r\n") { 2 } else { 1 };
-        next_offset = start.len().min(offset + text.len() + line_end);
+        next_line += 1 + end.line_breaks;
+        next_offset = end.next;
+        let text = &start[offset..end.text];
         if text.trim_ascii().is_empty() {
             continue;
         }
@@ -214,12 +271,11 @@ fn first_rows(
             options.delimiter.get_or_insert(*delimiter);
             continue;
         }
-        let guess = || delimiters(text).first().copied().unwrap_or(b',');
         let is_tsv = format == InputFormat::Tsv;
-        let delimiter = if is_tsv { b'\t' } else { options.delimiter.unwrap_or_else(guess) };
+        let delimiter = if is_tsv { b'\t' } else { csv_delimiter(text, options) };
         let row = Row { line, offset, text: text.to_vec(), delimiter };
         // After an open quote, or a line that was read in part, the next line is not a row.
-        let is_whole = end.is_some() && memchr::memchr_iter(b'"', text).count().is_multiple_of(2);
+        let is_whole = end.next > end.text && !ends_in_quotes(text, options);
         needed -= usize::from(!row.is_title(delimiter));
         let is_last = !is_whole || needed == 0 || row.has_names(options);
         rows.push(row);
