@@ -234,6 +234,17 @@ fn a_title_of_two_cells_is_not_taken_for_the_header() {
 }
 
 #[test]
+fn a_record_below_a_header_with_one_name_is_not_taken_for_the_header() {
+    let header = Options { header: Some(true), ..Options::default() };
+    let by_id = Options { key_field: Some("id".to_owned()), ..header.clone() };
+    for (path, input) in [("a.csv", "id,\n1,x\n2,y\n"), ("a.tsv", "id\t\n1\tx\n2\ty\n")] {
+        let (pairs, _) = read(path, input.as_bytes(), header.clone());
+        assert!(matches!(&pairs[..], [Err(error)] if error.contains("--key-field")), "{pairs:?}");
+        assert_eq!(read(path, input.as_bytes(), by_id.clone()).0, [ok("1", "x"), ok("2", "y")]);
+    }
+}
+
+#[test]
 fn the_format_tsv_has_no_header_unless_an_option_says_so() {
     let tsv = Options { format: Some(InputFormat::Tsv), ..Options::default() };
     let (pairs, notes) = read("-", b"id\tname\nx\ty\n", tsv.clone());

@@ -329,6 +329,17 @@ fn choose_header<'a>(
                     first.line
                 ))
             }
+            // The header may have left the column of the values without a name.
+            [first, ..]
+                if options.key_field.is_none()
+                    && begins_with_record(&table)
+                    && rows.iter().any(|row| row.line < first.line && row.has_pair()) =>
+            {
+                first.refuse(
+                    "may be the header, or a record below it: name the column of the key with \
+                     --key-field",
+                )
+            }
             _ => Ok(table.first().copied()),
         };
     }
