@@ -195,6 +195,7 @@ fn a_first_row_that_is_unlike_the_second_needs_an_option() {
         "Column1,Column2\n1,2\n",
         "Report 2026,Q1\nid,name\n1,x\n",
         "Saved: today,10:30\nid,name\n1,x\n",
+        "1. Quarter,\n2025-01-01,\nid,name\n1,x\n",
     ] {
         for (path, delimiter) in [("a.csv", ","), ("a.tsv", "\t"), ("-", "\t")] {
             let input = rows.replace(',', delimiter);
@@ -231,6 +232,8 @@ fn a_title_of_two_cells_is_not_taken_for_the_header() {
         }
         assert_eq!(read(path, input.as_bytes(), by_id.clone()).0, [ok("1", "x"), ok("2", "y")]);
     }
+    let (pairs, _) = read("a.csv", b"# by Al, today\nid,name\nal,Oslo\n", header);
+    assert!(matches!(&pairs[..], [Err(error)] if error.contains("--key-field")), "{pairs:?}");
 }
 
 #[test]

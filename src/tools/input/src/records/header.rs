@@ -321,7 +321,7 @@ fn choose_header<'a>(
             [first, second, records @ ..]
                 if options.key_field.is_none()
                     && second.pattern().is_none()
-                    && begins_with_record(records) =>
+                    && (first.text.starts_with(b"#") || begins_with_record(records)) =>
             {
                 second.refuse(&format!(
                     "may be the header, or line {} above it: name the column of the key with \
@@ -344,10 +344,10 @@ fn choose_header<'a>(
         };
     }
     let pairs: Vec<&Row> = rows.iter().filter(|row| row.has_pair()).collect();
-    if options.is_scan_output() || begins_with_record(&pairs) {
+    // The rows above the first one with columns may be a title, even if they are alike.
+    let possible_header = table.first().filter(|row| row.pattern().is_none());
+    if options.is_scan_output() || (possible_header.is_none() && begins_with_record(&pairs)) {
         return Ok(None);
     }
-    // With `--header`, the rows above the first one with columns would be a title.
-    let doubtful = table.first().filter(|row| row.pattern().is_none()).or(pairs.first());
-    doubtful.map_or(Ok(None), |row| row.refuse(UNDECIDED))
+    possible_header.or(pairs.first()).map_or(Ok(None), |row| row.refuse(UNDECIDED))
 }
