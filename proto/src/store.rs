@@ -1,5 +1,5 @@
-//! Methods of the generated types that describe a store: its address as clients see it, and what an
-//! [`Impairment`] means.
+//! Methods of the generated types that describe a store: its address and version as clients see
+//! them, and what an [`Impairment`] means.
 //!
 //! A store has no address while another one is registered at the address it had. TiKV's client for
 //! Go refuses an empty address, and with it every region that has a peer on that store. So the
@@ -7,9 +7,14 @@
 //! back into an empty one.
 
 use crate::metapb::{Impairment, Store};
+use crate::version::Version;
 
 /// A valid address; connections to port 0 are refused at once.
 const NOWHERE: &str = "0.0.0.0:0";
+/// The release of TiKV whose protocol the stores speak.
+const TIKV_VERSION: &str = "8.5.0";
+/// In a record for clients, this separates TiKV's version from the store's own.
+const OWN_VERSION_MARK: &str = "-flotilla-";
 
 impl Store {
     /// The record for clients: its address is never empty.
@@ -26,6 +31,19 @@ impl Store {
             self.address.clear();
         }
         self
+    }
+
+    /// The record for clients: its version begins with a release of TiKV. Java's client compares
+    /// that. Below 4.0 it resolves locks with calls that are not served, and below 6.1 it refuses
+    /// API version 2.
+    pub fn with_tikv_version(mut self) -> Store {
+        self.version = format!("{TIKV_VERSION}{OWN_VERSION_MARK}{}", self.version);
+        self
+    }
+
+    /// The version of the store's binary, in a record for clients.
+    pub fn own_version(&self) -> Option<Version> {
+        Version::parse(self.version.split_once(OWN_VERSION_MARK)?.1)
     }
 }
 

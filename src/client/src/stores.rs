@@ -174,10 +174,11 @@ async fn get_addresses(scheduler: &Scheduler, known: &Entries) -> Result<(), Str
     let mut old = std::mem::take(&mut *all);
     for store in stores {
         let id = StoreId::from(store.id);
+        let version = store.own_version();
         let address = store.address;
         let link = old.remove(&id).and_then(|known| known.into_link_to(&address));
         if !address.is_empty() {
-            all.insert(id, StoreEntry { address, version: Version::parse(&store.version), link });
+            all.insert(id, StoreEntry { address, version, link });
         }
     }
     Ok(())

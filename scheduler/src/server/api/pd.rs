@@ -489,19 +489,12 @@ fn store_unknown(id: StoreId) -> pdpb::Error {
     pd_error(ErrorType::EntryNotFound, message)
 }
 
-/// The release of TiKV whose protocol the stores speak.
-const TIKV_VERSION: &str = "8.5.0";
-
 /// The record of a store for clients, with the time of its last heartbeat in nanoseconds.
-///
-/// Java's client compares the version with releases of TiKV. Below 4.0 it resolves locks with calls
-/// that are not served, and below 6.1 it refuses API version 2.
 fn client_record(store: core::StoreInfo, relay: Option<String>) -> proto::metapb::Store {
     let heartbeat_ns = store.last_heartbeat_ms.saturating_mul(1_000_000);
     let mut record = proto::metapb::Store {
         last_heartbeat: i64::try_from(heartbeat_ns).unwrap_or(i64::MAX),
-        version: format!("{TIKV_VERSION}-flotilla-{}", store.meta.version),
-        ..store.meta.with_valid_address()
+        ..store.meta.with_valid_address().with_tikv_version()
     };
     if let Some(relay) = relay {
         record.address.clone_from(&relay);

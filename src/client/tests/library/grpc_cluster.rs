@@ -200,7 +200,7 @@ impl Shared {
         self.address_requests.fetch_add(1, Ordering::SeqCst);
         let version = self.store_version.lock().to_owned();
         let store = Store { address: self.address.clone(), version, ..Default::default() };
-        let store = |id| Store { id, ..store.clone() };
+        let store = |id| Store { id, ..store.clone() }.with_tikv_version();
         GetAllStoresResponse { header: header(), stores: (1..=3).map(store).collect() }
     }
 
