@@ -5,6 +5,7 @@
 //! | `Settings.version` | items of the settings |
 //! | `barriers` and `pauses` of a checkpoint | items of its settings, in hex digits |
 //! | `version` of a request, `HistoryResponse.cluster_version` | gRPC metadata |
+//! | `ListStoresResponse.is_second_copy_undelayed` | an item of `ConfigResponse` |
 //!
 //! That release drops the fields when it stores a message or passes it on. So the functions `add_*`
 //! add the old form to what is sent or saved, and `read_*` fill the fields of what is received or
@@ -63,6 +64,11 @@ pub fn read_checkpoint(checkpoint: &mut SchedulerCheckpoint) {
     checkpoint.barriers = checkpoint.barriers.take().or(take_message(settings, BARRIERS));
     checkpoint.pauses = checkpoint.pauses.take().or(take_message(settings, PAUSES));
     read_settings(settings);
+}
+
+/// Whether a scheduler with these settings gives a second store its copies at once.
+pub fn is_second_copy_undelayed(items: &[ConfigItem]) -> bool {
+    items.iter().any(|item| item.name == "second_copy_delay_ms" && item.value == "0")
 }
 
 impl SchedulerCheckpoint {
@@ -161,6 +167,13 @@ mod tests {
             ..ConfigItem::default()
         };
         pairs.iter().map(item).collect()
+    }
+
+    #[test]
+    fn only_a_delay_of_0_makes_the_second_copy_undelayed() {
+        let with = |ms| items(&[("upgrade_finish_after_ms", "0"), ("second_copy_delay_ms", ms)]);
+        assert!(is_second_copy_undelayed(&with("0")));
+        assert!(!is_second_copy_undelayed(&with("60000")));
     }
 
     #[test]
