@@ -42,7 +42,7 @@ async fn an_insertion_and_its_read_need_no_scheduler() -> Result<()> {
     let commit_ts = insert(&client, "a", block.start, bound).await?;
     assert!(commit_ts >= bound, "{commit_ts} is below {bound}");
     let second = insert(&client, "a", block.start + 1, commit_ts).await;
-    assert_eq!(second, Err(Error::AlreadyExists { key: "a".into() }));
+    assert!(matches!(second, Err(Error::Conflict(_))), "it began before the first: {second:?}");
     let newest = client.newest_versions().get("a").await?;
     assert_eq!(newest, Some(block.start.to_string().into()));
     assert_eq!(cluster.timestamp_requests(), requests);
