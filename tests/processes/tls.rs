@@ -64,7 +64,10 @@ async fn callers_without_a_valid_certificate_are_refused_and_told_why() {
         .await;
         wait_for("a line in the log", || process.log().contains("unlisted").then_some(()));
         let metrics = certs.security("app").get(address, "/metrics").await.unwrap();
-        assert!(metrics.contains("_access_refused ") && !metrics.contains("_access_refused 0"));
+        assert!(
+            metrics.contains("_access_refused_total ")
+                && !metrics.contains("_access_refused_total 0")
+        );
         let anonymous = ["s_client", "-quiet", "-connect", address];
         let output = std::process::Command::new("openssl").args(anonymous).output().unwrap();
         assert!(String::from_utf8_lossy(&output.stderr).contains("certificate required"));

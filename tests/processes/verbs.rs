@@ -248,16 +248,16 @@ fn a_playground_continues_an_existing_cluster_of_another_size() {
         command.args(["playground", "--port", "0", "--exec", &exec, "--data-dir"]).arg(&data);
         Outcome::of(command.args(counts))
     };
-    run(&["--nodes", "3"], "put kept yes").ends(0);
+    run(&["--stores", "3"], "put kept yes").ends(0);
 
     // The number of schedulers is fixed. An additional store joins.
-    run(&["--nodes", "4", "--schedulers", "3"], "get kept")
+    run(&["--stores", "4", "--schedulers", "3"], "get kept")
         .is(0, "yes\n")
         .says("starting 1, not 3")
         .says("store-4");
 
     // All stores are started, because each may have data that the others need for a majority.
-    run(&["--nodes", "1"], "get kept").is(0, "yes\n").says("starting 4, not 1");
+    run(&["--stores", "1"], "get kept").is(0, "yes\n").says("starting 4, not 1");
 }
 
 #[test]

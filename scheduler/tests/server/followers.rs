@@ -102,7 +102,8 @@ async fn a_stream_through_a_follower_works_and_ends_with_the_leader() {
     group.kill(leader);
     let ended = tokio::time::timeout(DEADLINE, stream.message()).await;
     let status = ended.expect("it ends by itself").unwrap_err();
-    assert_eq!(status.code(), Code::Unavailable, "{status}");
+    // The follower ends the stream, or resets it if it first sees its connection break.
+    assert!(matches!(status.code(), Code::Unavailable | Code::Internal), "{status}");
     assert!(group.any_timestamp(header).await > second);
 }
 

@@ -390,7 +390,7 @@ fn a_silent_gateway_and_the_security_of_a_running_one_are_only_notes() {
 fn plaintext_is_no_finding_at_a_peer_port_that_passwords_have_closed() {
     for (closed, warnings) in [(0, 1), (1, 0)] {
         let facts = facts(|cluster| {
-            let mut store = server(0);
+            let mut store = Server { name: "store 1".to_owned(), ..server(0) };
             let metrics = [("plaintext_exposed", 1), ("peer_port_closed", closed)];
             let metrics = metrics.map(|(name, value)| (name.to_owned(), value));
             store.answer.as_mut().unwrap().extend(metrics);
