@@ -46,6 +46,9 @@ const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between attempts to write to the starting cluster.
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 
+/// Interval between requests for a page. With TLS, each costs both sides a handshake.
+const PAGE_INTERVAL: Duration = Duration::from_millis(200);
+
 /// A key that does not exist. Deleting it tests whether writes work, and changes nothing.
 const PROBE_KEY: &str = "flotilla/playground/probe";
 
@@ -177,7 +180,7 @@ async fn wait_for_write(endpoints: &[String], security: &Security) {
 async fn wait_for_page(addresses: &[String], path: &str, security: &Security) {
     for address in addresses {
         while security.get(address, path).await.is_err() {
-            tokio::time::sleep(PROBE_INTERVAL).await;
+            tokio::time::sleep(PAGE_INTERVAL).await;
         }
     }
 }
