@@ -163,18 +163,18 @@ class ApiServer(unittest.TestCase):
         print(f"{failures} attempts were repeated; {sum(len(each.listings) for each in collections)} lists are right")
 
     def write_under_kills(self, gateway, write, targets):
-        """A gateway and the leader of the log are down from the first quarter of the writes to the third."""
+        """A gateway's node, which leads the log, is down from the first quarter of the writes to the third."""
         start, half = time.monotonic(), len(targets) // 2
-        victims = [f"etcd-{gateway + 1}", eventually(self.cluster.log_leader)]
+        victim = f"node-{gateway + 1}"
+        eventually(self.cluster.move_log_leader, victim)
         writes = []
         for verb, part in [("kill", targets[:half]), ("start", targets[half:])]:
             writes += [self.writers.submit(write, *target) for target in part]
             writes[-len(part) // 2].result()
-            for victim in victims:
-                self.cluster.flotilla("playground", verb, victim)
+            self.cluster.flotilla("playground", verb, victim)
         for pending in writes:
             pending.result()
-        print(f"{write.__name__}: {len(targets)} objects in {time.monotonic() - start:.1f} s, with kills of {victims}")
+        print(f"{write.__name__}: {len(targets)} objects in {time.monotonic() - start:.1f} s, with a kill of {victim}")
 
     def check_reconnected(self, collection, gateway):
         """The API server's client for a kind sends every other request to a gateway to which it has a connection."""

@@ -90,7 +90,7 @@ class ControlPlane(contextlib.ExitStack):
 
     def print_logs(self, failure, *_):
         if failure:
-            for log in [*self.files.glob("*.log"), *Path(self.cluster.data_dir).glob("etcd-*.log")]:
+            for log in [*self.files.glob("*.log"), *Path(self.cluster.data_dir).glob("node-*.log")]:
                 print(f"{log.name} ends with:\n{log.read_text(errors='replace')[-4000:]}")
 
     def connect(self, timeout):

@@ -35,8 +35,9 @@ def metric(gateway, name):
         text = connection.getresponse().read().decode()
     finally:
         connection.close()
-    [value] = re.findall(rf"^flotilla_etcd_{name} (\d+)$", text, re.MULTILINE)
-    return int(value)
+    found = re.search(rf"^flotilla_etcd_{name} (\d+)$", text, re.MULTILINE)
+    assert found, f"the gateway at {gateway} has not started, or has no metric {name}"
+    return int(found[1])
 
 
 class Playground(playground.Playground):
