@@ -287,7 +287,8 @@ func TestALearnerDoesNotHideAWriteThatOnlyALogHas(t *testing.T) {
 	learner := newcomer(members)
 	must(voter.start(etcdBin).MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{learner.peerURL}, IsLearner: true}))
 	learner.spawn(etcdBin, "--initial-cluster-state=existing")
-	learner.awaitLog("published local member")
+	// Until then, etcd has no handler for the signal that stops it.
+	learner.awaitLog("notifying init daemon")
 	stopEtcd(learner, voter)
 	voter.start(etcdBin, lateCommits).put(ctx, "acknowledged", "", 0)
 	voter.process.kill()
