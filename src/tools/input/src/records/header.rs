@@ -248,7 +248,8 @@ fn first_rows(
     let mut next_line = 1;
     let mut needed = rows_needed(format, options);
     while rows.len() < ROWS_MAX {
-        let (line, offset) = (next_line, next_offset);
+        let line = next_line;
+        let offset = next_offset;
         let end = match format {
             InputFormat::Csv => end_of_csv_row(start, input, offset, options),
             _ => end_of_line(start, input, offset),
