@@ -294,7 +294,9 @@ async fn a_long_transaction_and_its_locks_are_found_and_explained() {
     let hex: String = key.bytes().map(|byte| format!("{byte:02x}")).collect();
     user.ok(&format!("txn --hex 'put {hex} 00'"));
     let commit = txn.commit().await;
-    assert!(matches!(commit, Err(client::Error::TooOld(_))), "{commit:?}");
+    // It is too old unless the collection had removed the old versions before the remedy.
+    let has_ended = matches!(commit, Err(client::Error::TooOld(_) | client::Error::RolledBack(_)));
+    assert!(has_ended, "{commit:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
