@@ -206,7 +206,7 @@ async fn a_node_starts_on_a_full_disk_and_serves_reads_and_deletions() {
     let mut cluster = Cluster::prepare(&Layout { stores: 1, store_args, ..Layout::default() });
     cluster.stores[0].data_dir = disk.data_dir();
     cluster.stores[0].start();
-    cluster.run("mput kept 1 other 2").ends(0);
+    wait_for("the node", || (cluster.run("mput kept 1 other 2").code == 0).then_some(()));
     let reserve = disk.data_dir().join("store/reserved_space");
     wait_for("the reserve", || (reserve.metadata().ok()?.len() > 0).then_some(()));
     cluster.stores[0].kill();

@@ -209,10 +209,10 @@ fn a_read_of_a_time_right_after_a_restart_has_the_value_of_that_time() {
     use admin::{Clock, SystemClock};
 
     let mut cluster = lone_node();
-    cluster.run("put --txn k before --timeout 60s").ends(0);
+    wait_for("the node", || (cluster.run("put --txn k before").code == 0).then_some(()));
     cluster.stores[0].kill();
     cluster.stores[0].start();
-    cluster.run("put --txn k after --timeout 60s").ends(0);
+    wait_for("the node", || (cluster.run("put --txn k after").code == 0).then_some(()));
     let time_ms = SystemClock.wall_ms() + 10;
     wait_for("that time", || (SystemClock.wall_ms() > time_ms + 10).then_some(()));
     let time = admin::text::time(time_ms << proto::limits::LOGICAL_BITS);
