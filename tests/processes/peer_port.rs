@@ -1,5 +1,6 @@
 //! While etcd's API asks for passwords, the peer port of its members serves only each other.
 
+use std::error::Error as _;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
@@ -8,6 +9,7 @@ use proto::kvrpcpb::GetRequest;
 use proto::tikvpb::tikv_client::TikvClient;
 use serde_json::{Value, json};
 use tonic::Code;
+use tonic::transport::Endpoint;
 
 use crate::as_etcd::{post, request};
 use crate::harness::background::Background;
@@ -98,10 +100,21 @@ impl Member {
         request(&self.peer.endpoints[0], &format!("GET {page}"), "", "").0
     }
 
-    /// The error of a read without a secret, which needs no scheduler.
+    /// The member's answer to a read without a secret, which needs no scheduler. A closed port ends
+    /// such connections now and then, so the read is repeated until it gets an answer.
     async fn refusal(&self) -> tonic::Status {
-        let mut client = TikvClient::connect(self.peer_url()).await.expect("a connection");
-        client.kv_get(GetRequest::default()).await.expect_err("a refusal")
+        let endpoint = Endpoint::from_shared(self.peer_url()).expect("a URL");
+        let mut client = TikvClient::new(endpoint.connect_lazy());
+        let mut broken_calls = Vec::new();
+        while broken_calls.len() < 10 {
+            let status = client.kv_get(GetRequest::default()).await.expect_err("a refusal");
+            // Only the errors of the connection have a source.
+            if status.source().is_none() {
+                return status;
+            }
+            broken_calls.push(status);
+        }
+        panic!("the member never answers: {broken_calls:?}");
     }
 }
 
