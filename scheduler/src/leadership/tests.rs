@@ -214,7 +214,8 @@ fn only_timestamps_are_served_until_the_last_page_is_loaded() {
     assert!(second.extend_timestamps(60_000).unwrap().task.is_some());
     assert!(second.committed(Term(7), &APPLIED, 60_000));
     assert!(second.timestamp(1, 60_000).unwrap().1.is_ok());
-    assert!(second.core().is_none() && second.with_core(|_| ()).is_err());
+    assert!(second.core().is_none());
+    assert_eq!(second.with_core(|_| ()), Err(NotServing));
     assert_eq!(second.decide(alloc).unwrap_err(), NotServing.into());
 
     let asked = second.missing_regions().unwrap();

@@ -45,5 +45,7 @@ fn a_lost_field_is_noticed() {
     let id = [1 << 3, 7];
     let unknown = [15 << 3, 1];
     (peer.exchange)(&id);
-    assert!(std::panic::catch_unwind(|| (peer.exchange)(&[id, unknown].concat())).is_err());
+    let outcome = std::panic::catch_unwind(|| (peer.exchange)(&[id, unknown].concat()));
+    let message = outcome.expect_err("a panic").downcast::<String>().expect("a message");
+    assert!(message.contains("the product's type lost a field"), "{message}");
 }
