@@ -30,6 +30,7 @@ use crate::snapshot::{self, MergedAway, ReceivedSnapshot, SnapshotInstall};
 #[derive(Debug)]
 pub(super) struct Received {
     pub(super) file: ReceivedSnapshot,
+    region: metapb::Region,
     /// The regions that must be destroyed before its installation.
     pub(super) merged: Vec<MergedAway>,
 }
@@ -212,10 +213,11 @@ impl Peer {
             return Err((SnapshotRefusal::Busy, file));
         }
         let checked = self.check_snapshot(&message);
-        if let Err(refusal) = checked.and_then(|meta| self.check_history(&meta)) {
-            return Err((refusal, file));
-        }
-        self.snapshot.received = Some(Box::new(Received { file, merged }));
+        let region = match checked.and_then(|meta| self.check_history(&meta).map(|()| meta)) {
+            Ok(meta) => meta.region,
+            Err(refusal) => return Err((refusal, file)),
+        };
+        self.snapshot.received = Some(Box::new(Received { file, region, merged }));
         self.step(message, context).map_err(|error| {
             let received = self.snapshot.take_received().expect("it was received just now");
             (SnapshotRefusal::Raft(error), received.file)
@@ -269,7 +271,7 @@ impl Peer {
         out: &mut ReadyBuilder,
     ) {
         let received = self.snapshot.take_received().expect("raft accepts only what was received");
-        let Received { file, merged } = received;
+        let Received { file, merged, .. } = received;
         let meta = snapshot::decode_meta(snapshot.data.clone()).expect("checked on receipt");
         assert_eq!(meta.index, snapshot.index, "checked on receipt");
         let handed_before = self.apply.skip_to(meta.index);
@@ -296,9 +298,11 @@ impl Peer {
         self.snapshot.on_merge_source_destroyed(source);
     }
 
-    /// The region as it will be once the snapshot is installed.
+    /// The region as it will be once the snapshot is installed. Its range is taken from the receipt
+    /// on, because other snapshots may arrive before Raft has decided.
     pub(crate) fn arriving_region(&self) -> Option<&metapb::Region> {
-        self.snapshot.install.as_ref().map(|install| &install.what.meta.region)
+        let received = self.snapshot.received.as_ref().map(|received| &received.region);
+        received.or(self.snapshot.install.as_ref().map(|install| &install.what.meta.region))
     }
 
     /// Starts the installer, if the snapshot is ready for it and the store allows another one.

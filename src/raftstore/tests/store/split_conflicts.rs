@@ -10,6 +10,7 @@ use raftstore::StoreMsg;
 use raftstore::keys::Key;
 
 use super::cluster::{Cluster, REGION};
+use super::members::learner;
 use super::regions::split_key;
 
 const OLD_REGION: u64 = REGION.get();
@@ -96,6 +97,27 @@ fn a_newer_peer_that_waits_for_its_snapshot_is_not_replaced() {
     let part = cluster.region(3, NEW_REGION).expect("it waits");
     assert_eq!((part.peer.id, part.region.peers.len()), (NEW_PEER_ON_3 + 1, 0));
     assert_eq!(cluster.stored(3, "pear"), None);
+}
+
+#[test]
+fn snapshots_from_before_and_after_a_split_that_arrive_together_are_not_both_installed() {
+    let mut cluster = Cluster::with_members(4, &[1, 2, 3]);
+    cluster.put_anywhere("pear", "1");
+    cluster.node(1).stall_snapshots = true;
+    cluster.change_peers(&[learner(40, 4)]).unwrap();
+    cluster.until("a snapshot of all keys", |cluster| cluster.nodes[0].seen.snapshots.len() == 1);
+    assert_eq!(cluster.split(OLD_REGION, &["m"]), [NEW_REGION]);
+    cluster.until("a snapshot of the part", |cluster| cluster.nodes[0].seen.snapshots.len() == 2);
+    cluster.put_anywhere("pear", "2");
+
+    cluster.node(1).stall_snapshots = false;
+    cluster.node(4).stall_installs = true;
+    cluster.turn_only(1);
+    cluster.settle();
+    let installed = cluster.node(4).seen.installs.iter().map(|install| install.region.get());
+    assert_eq!(Vec::from_iter(installed), [OLD_REGION]);
+    cluster.node(4).stall_installs = false;
+    cluster.until("the last write", |cluster| cluster.stored(4, "pear").as_deref() == Some("2"));
 }
 
 #[test]
