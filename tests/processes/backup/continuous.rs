@@ -29,10 +29,16 @@ impl Followed<'_> {
     }
 
     /// Waits until the backup covers `at`, and returns the totals of its transactional data.
+    #[expect(clippy::print_stdout, reason = "a failed test shows why it has waited")]
     fn totals(&self, at: u64) -> Value {
+        let mut last_refusal = String::new();
         wait_for("the backup of a moment", || {
             let outcome =
                 self.cluster.run(&format!("backup verify {} --at {at} -o json", self.dir));
+            if outcome.stderr != last_refusal {
+                println!("at {at}: {}", outcome.stderr);
+                last_refusal.clone_from(&outcome.stderr);
+            }
             serde_json::from_str::<Value>(&outcome.stdout)
                 .ok()
                 .map(|found| found["transactional"].clone())

@@ -53,7 +53,16 @@ impl Background {
 }
 
 impl Drop for Background {
+    #[expect(clippy::print_stdout, reason = "the output belongs to the failed test")]
     fn drop(&mut self) {
+        let ending = self.child.try_wait();
         let _ = self.child.kill().and_then(|()| self.child.wait());
+        if std::thread::panicking() {
+            let printed =
+                self.output.each_ref().map(|file| std::fs::read(file).unwrap_or_default());
+            let printed = printed.concat();
+            let end = String::from_utf8_lossy(&printed[printed.len().saturating_sub(4096)..]);
+            println!("--- a command in the background, exit status {ending:?}\n{end}");
+        }
     }
 }
