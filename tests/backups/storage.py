@@ -166,6 +166,18 @@ def download_outlasts_outage(case: Case) -> None:
     run_through_outage(case, "verify")
 
 
+def object_removed_in_download(case: Case) -> None:
+    """A reader of a continuous backup goes on with other files only if it learns that this one is gone."""
+    case.new_cluster(LARGE_MIB)
+    case.start("backup", "save", case.url).ends()
+    case.relay.leave_after(WITHIN_FIRST_PART)
+    verify = case.start("backup", "verify", case.url)
+    wait_until("the download is interrupted", case.relay.is_away)
+    case.s3.request("DELETE", case.prefix.rstrip("/"))
+    case.relay.come_back()
+    verify.ends(1, "there is no such object")
+
+
 def follower_outlasts_killed_server(case: Case) -> None:
     server = case.stack.enter_context(running_seaweed())
     case.environment.update(server.variables())
@@ -229,7 +241,14 @@ def names_are_written_once(case: Case) -> None:
     case.new_cluster(LARGE_MIB)
     follower = case.start("backup", "follow", case.url, "--keep", "4s")
     wait_until("the follower has removed its first base", lambda: follower.has_said(".base: its moments are older"))
-    case.check_progress(follower)
+
+    def changes() -> list[str]:
+        return sorted(key for key in case.s3.keys(case.prefix) if key.endswith(".changes"))
+
+    # A `verify` beside the follower would have to end before its moment is removed.
+    earlier = set(changes())
+    case.start("--txn", "put", "new", "value").ends()
+    wait_until("the follower has written further files", lambda: len(set(changes()) - earlier) >= 2)
     rewritten = {key: count for key, count in Counter(case.s3.versions(case.prefix)).items() if count > 1}
     assert all(key.endswith(("follow.head", "follow.catalogue")) and count <= 2 for key, count in rewritten.items()), (
         rewritten
@@ -238,7 +257,8 @@ def names_are_written_once(case: Case) -> None:
     # The lease still tells that the newest files are missing, although the head is old.
     time.sleep(5)
     follower.kill()
-    for key in sorted(key for key in case.s3.keys(case.prefix) if key.endswith(".changes"))[-3:]:
+    assert case.json("backup", "verify", case.url)["transactional"]["keys"] == 1
+    for key in changes()[-3:]:
         case.s3.request("DELETE", key)
     case.start("backup", "verify", case.url).ends(1, "missing")
 
@@ -266,6 +286,7 @@ CASES = [
     lease_lost_in_upload,
     upload_outlasts_outage,
     download_outlasts_outage,
+    object_removed_in_download,
     follower_outlasts_killed_server,
     many_objects,
     two_followers,
@@ -277,6 +298,7 @@ VENDOR_CASES = [
     save_killed_in_upload,
     follower_killed_in_upload,
     lease_lost_in_upload,
+    object_removed_in_download,
     many_objects,
     two_followers,
     names_are_written_once,

@@ -83,7 +83,11 @@ impl Download {
                     Ok(bytes)
                 }
                 Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
-                _ => Err(io::Error::other("the object was replaced while it was read")),
+                _ => {
+                    // Some servers also answer a removed object with an unmet condition.
+                    bucket.head(&object.location).await?;
+                    Err(io::Error::other("the object was replaced while it was read"))
+                }
             }
         })
     }
