@@ -26,9 +26,9 @@ pub enum FaultKind {
     CrashLeader,
     /// Most or all stores crash at the same time.
     CrashMany,
-    /// A process is paused while its clock continues.
+    /// A process is paused. Its clock stands still, unless reads rely on it.
     Pause,
-    /// A leader is paused while its clock continues.
+    /// A leader is paused.
     PauseLeader,
     /// A process is killed without losing any writes.
     Kill,
@@ -60,7 +60,7 @@ pub enum FaultKind {
     SlowApply,
     /// The scheduler's leader crashes.
     CrashScheduler,
-    /// The scheduler's leader is paused while its clock continues.
+    /// The scheduler's leader is paused.
     PauseScheduler,
     /// The scheduler's leader is partitioned from the other nodes, the stores, or both.
     IsolateScheduler,

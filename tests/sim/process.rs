@@ -1,8 +1,8 @@
 //! A simulated process: the real store and apply worker, with queues in place of the threads of a
 //! real process.
 //!
-//! A process is down (only its disk exists), running, or paused (it handles no events, but its
-//! clock continues).
+//! A process is down (only its disk exists), running, or paused (it handles no events). The
+//! clock of a paused process stands still, unless the run trusts clocks for its reads.
 
 use super::clock::Clock;
 use super::counting_engine::CountingEngine;

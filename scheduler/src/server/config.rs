@@ -1,6 +1,7 @@
 //! Settings of a scheduler process.
 
 use proto::internalpb::Opening;
+use raftstore::ReadMode;
 use security::{Address, Security};
 use settings::{ConfigError, Declared};
 
@@ -44,6 +45,9 @@ settings::declare! {
         /// Milliseconds without a report after which the peers of a store are recreated on other
         /// stores; read only when the cluster is created.
         max_store_down_ms: u64 = core::Config::default().max_store_down_ms;
+        /// How the leader proves that it still leads: read-index asks a majority for each answer;
+        /// lease is faster, and only for machines that are never paused.
+        reads: ReadMode = ReadMode::ReadIndex;
         /// Number from which the id of a new cluster is derived, for tests; unset: random.
         cluster_id_seed: Option<u64> = None, for_tests = true;
     }

@@ -143,7 +143,7 @@ async fn run(
         let _ = fatal.send(reason.to_owned());
     };
     let (replica, receiver) =
-        Replica::start(&members, security, engine, files, on_fatal, &logger).await?;
+        Replica::start(&members, &config, engine, files, on_fatal, &logger).await?;
     if members.len() == 1 {
         replica.campaign();
     }

@@ -19,14 +19,15 @@ use raftstore::worker::{
     Clock, Router, SchedulerSender, StoreEnvironment, StoreParts, Worker, WorkerOptions,
 };
 use raftstore::{
-    AdminCommand, AdminRequest, LocalReader, ReadPermit, ReadRequest, RegionError, RegionFilter,
-    RegionStatus, Reply, Store, StoreMsg, StoreStatus, WriteRequest,
+    AdminCommand, AdminRequest, LocalReader, ReadMode, ReadPermit, ReadRequest, RegionError,
+    RegionFilter, RegionStatus, Reply, Store, StoreMsg, StoreStatus, WriteRequest,
 };
 use security::Security;
 use slog::Logger;
 use tokio::sync::{Notify, oneshot};
 use transport::{RateLimiter, Receiver, SnapshotReceiveOptions, Transport};
 
+use super::config::Config;
 use super::error::Error;
 use super::members::{Members, random, registry};
 use crate::journal::{self, JournalError, Page};
@@ -66,11 +67,12 @@ pub(super) struct Replica {
 
 /// Settings of the embedded store, with a new seed for each start. All members have the same
 /// timeouts, on which their leases rely.
-fn config(members: &Members) -> raftstore::Config {
+fn store_config(members: &Members, reads: ReadMode) -> raftstore::Config {
     let identity = members.identity();
     let seed = random();
     raftstore::Config {
         seed,
+        reads,
         // The region is never split, so its size is not measured; and it is never idle for long.
         region_max_bytes: u64::MAX,
         region_max_keys: u64::MAX,
@@ -88,13 +90,14 @@ impl Replica {
     /// receiver takes the messages of other members.
     pub(super) async fn start(
         members: &Arc<Members>,
-        security: &Security,
+        settings: &Config,
         engine: Arc<dyn Engine>,
         files: Arc<dyn SnapshotFiles>,
         on_fatal: impl FnOnce(&str) + Send + 'static,
         log: &Logger,
     ) -> Result<(Replica, Receiver), Error> {
-        let config = config(members);
+        let security = &settings.security;
+        let config = store_config(members, settings.reads);
         let tick = config.tick();
         let store = Store::open(config, engine.clone(), files.as_ref())?;
         let counters = Arc::new(transport::Counters::default());
@@ -229,17 +232,12 @@ impl Replica {
         self.role_changed.notified().await;
     }
 
-    /// Whether this member holds a lease of `term` now.
-    fn has_lease(&self, term: Term) -> bool {
-        self.reader.read(&journal::header(term), || self.clock.now(), |_| ()).is_ok()
-    }
-
     /// Confirms that this member leads in `term`, at some moment after the call.
     pub(super) async fn confirm(&self, term: Term) -> Result<(), RegionError> {
-        if self.has_lease(term) {
+        if self.reader.check_lease(&journal::header(term), self.clock.now()).is_ok() {
             return Ok(());
         }
-        self.permit(term).await?.read(|_| ())
+        self.permit(term).await.map(drop)
     }
 
     async fn permit(&self, term: Term) -> Result<ReadPermit, RegionError> {

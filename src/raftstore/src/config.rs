@@ -33,8 +33,8 @@ pub const MERGED_REQUESTS_MAX: usize = 1024;
 /// proposals back.
 pub const QUEUED_WRITES_BYTES_MAX: usize = 64 << 20;
 
-/// Maximum number of a region's reads that wait for a read index. Further reads are refused as not
-/// ready.
+/// Maximum number of a store's reads that wait for pings, and of a region's reads that wait for a
+/// read index. Further reads are refused as not ready.
 pub const WAITING_READS_MAX: usize = 64 << 10;
 
 /// Maximum number of a region's unconfirmed ReadIndex rounds. Further reads wait for the next
@@ -65,11 +65,12 @@ pub const REPORT_TIMEOUT_MS: u64 = 150_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ReadMode {
-    /// The leader relies on its lease, and asks a quorum if it has none.
+    /// The leader asks a majority after the read has arrived, and trusts no clock.
     #[default]
-    Lease,
-    /// The leader always asks a quorum, and trusts no clock.
     ReadIndex,
+    /// The leader relies on earlier answers for the length of a lease. A machine whose clock stands
+    /// still while it is paused may then serve old data.
+    Lease,
 }
 
 settings::declare! {
@@ -83,8 +84,9 @@ settings::declare! {
         /// Ticks without a leader before an election; the actual number is random, up to twice
         /// this, and less if the leader's store has failed.
         election_timeout_ticks as election_ticks: u32 = 12, max = ELECTION_TICKS_MAX;
-        /// How reads are made linearizable: lease (fast, relies on clocks), or read-index.
-        reads: ReadMode = ReadMode::Lease;
+        /// How a leader proves that it still leads: read-index asks a majority for each read; lease
+        /// is faster, and only for machines that are never paused.
+        reads: ReadMode = ReadMode::ReadIndex;
         /// Number of applied entries above which a region's Raft log is compacted, even if it is
         /// smaller than the region.
         log_gc_count_limit as log_gc_count: u64 = 1_000_000, min = 1;
@@ -301,7 +303,7 @@ mod tests {
 
     #[test]
     fn a_lease_that_could_outlast_the_election_timeout_is_refused() {
-        let mut config = config();
+        let mut config = Config { reads: ReadMode::Lease, ..config() };
         config.lease_ms = config.lease_ms_max();
         assert_eq!(config.validate(), Ok(()));
         config.lease_ms += 1;

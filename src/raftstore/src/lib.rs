@@ -84,5 +84,6 @@ pub use scheduler_wire::Instruction;
 pub use snapshot::{MemFiles, ReceiveLimits, ReceivedSnapshot, SnapshotFiles, SnapshotReceiver};
 pub use status::{RegionFilter, RegionStatus, StoreStatus};
 pub use store::{Identity, Store};
+pub use store_leases::PingNumber;
 pub use store_reports::DiskUsage;
 pub use time::Instant;

@@ -1,10 +1,15 @@
 //! Linearizable reads on the caller's own thread.
 //!
 //! For every region that it leads, the store loop publishes a [`ReadDelegate`]: the region, the
-//! term, and the lease. A reader on any thread finds the delegate, checks the lease,
+//! term, and the lease. A read usually asks the store loop ([`crate::msg::ReadRequest`]), which
+//! answers with a [`ReadPermit`] for one engine read once other stores have confirmed the lease.
+//!
+//! A read needs no store loop if its lease holds by itself: that of a region's only voter always
+//! does, and any other for a while if the store trusts its clock. The reader then checks the lease,
 //! reads the engine, and checks the lease *again*. If the lease held at both times, it held during
-//! the read, so no other leader can have acknowledged a write that the engine did not show. The
-//! loop invalidates a delegate before it acts on anything that ends the leadership or makes the
+//! the read, so no other leader can have acknowledged a write that the engine did not show.
+//!
+//! The loop invalidates a delegate before it acts on anything that ends the leadership or makes the
 //! data inconsistent (a vote, a step-down, a snapshot installation).
 //!
 //! # Invariants
@@ -14,9 +19,6 @@
 //! 2. An invalid delegate never becomes valid again. Its safe point only rises.
 //! 3. Each check compares the lease with the clock, so a process that was paused cannot use an
 //!    expired lease.
-//!
-//! If the check fails, the read goes to the store loop ([`crate::msg::ReadRequest`]), which answers
-//! with a [`ReadPermit`] for one engine read.
 //!
 //! A long read takes a snapshot of the engine between the two checks, and reads it after them
 //! ([`KeptGrant`]): the snapshot does not change, whatever becomes of the region.
@@ -35,7 +37,7 @@ use raft::Term;
 use crate::error::RegionError;
 use crate::read_load::{ReadCounters, ReadLoad, ReadMeter};
 use crate::request_header::RequestHeader;
-use crate::store_leases::Lease;
+use crate::store_leases::{Lease, PingNumber};
 use crate::summary::ChangeIndex;
 use crate::time::Instant;
 
@@ -117,6 +119,19 @@ impl ReadDelegate {
         now.ns() < self.lease_until_ns.load(Ordering::SeqCst) || now < self.compute_lease_end()
     }
 
+    /// Whether the answers to the pings after `last_ping` have confirmed the lease.
+    pub(crate) fn is_confirmed(&self, last_ping: PingNumber) -> bool {
+        self.lease.lock().is_confirmed(&self.region, self.peer, last_ping)
+    }
+
+    pub(crate) fn can_be_confirmed(&self) -> bool {
+        self.lease.lock().can_be_confirmed(&self.region, self.peer)
+    }
+
+    pub(crate) fn region(&self) -> &metapb::Region {
+        &self.region
+    }
+
     fn compute_lease_end(&self) -> Instant {
         let lease = self.lease.lock();
         let end = lease.end(&self.region, self.peer);
@@ -185,6 +200,35 @@ impl ReadRegistry {
 
     fn find(&self, region: RegionId) -> Option<Arc<ReadDelegate>> {
         self.delegates.read().get(&region).cloned()
+    }
+
+    /// The delegate for a read on `store`, if it meets `condition`. This counts as activity.
+    fn admit(
+        &self,
+        store: StoreId,
+        header: &RequestHeader,
+        condition: impl Fn(&ReadDelegate) -> bool,
+    ) -> Result<Arc<ReadDelegate>, ReadMiss> {
+        header.check_store(store).map_err(ReadMiss::Refused)?;
+        let delegate = self.find(header.region).filter(|delegate| condition(delegate));
+        let delegate = delegate.ok_or(ReadMiss::NoLease)?;
+        header.check_peer(delegate.peer).map_err(ReadMiss::Refused)?;
+        header.check_term(delegate.term).map_err(ReadMiss::Refused)?;
+        // The store loop can answer with the regions that this one was split into.
+        header.check_version(&delegate.region).map_err(|_| ReadMiss::NoLease)?;
+        if delegate.takes_report() {
+            self.read_regions.lock().push(header.region);
+        }
+        Ok(delegate)
+    }
+
+    /// The delegate for a read on `store` that the answers to pings can confirm.
+    pub(crate) fn admit_to_pings(
+        &self,
+        store: StoreId,
+        header: &RequestHeader,
+    ) -> Option<Arc<ReadDelegate>> {
+        self.admit(store, header, ReadDelegate::can_be_confirmed).ok()
     }
 }
 
@@ -310,33 +354,53 @@ impl LocalReader {
         now: impl Fn() -> Instant,
         read: impl FnOnce(Grant<'_>) -> T,
     ) -> Result<T, ReadMiss> {
-        header.check_store(self.store).map_err(ReadMiss::Refused)?;
-        let delegate = self.registry.find(header.region).ok_or(ReadMiss::NoLease)?;
-        if !delegate.has_lease(now()) {
-            return Err(ReadMiss::NoLease);
-        }
-        header.check_peer(delegate.peer).map_err(ReadMiss::Refused)?;
-        header.check_term(delegate.term).map_err(ReadMiss::Refused)?;
-        // The store loop can answer with the regions that this one was split into.
-        header.check_version(&delegate.region).map_err(|_| ReadMiss::NoLease)?;
-        if delegate.takes_report() {
-            self.registry.read_regions.lock().push(header.region);
-        }
+        self.read_while(header, |delegate| delegate.has_lease(now()), read)
+    }
+
+    /// Reads like [`LocalReader::read_granted`], but without a lease, so the data may be stale.
+    /// Nothing may be answered from them until a write in the grant's term has succeeded, or the
+    /// leadership was confirmed afterwards.
+    pub fn read_unconfirmed<T>(
+        &self,
+        header: &RequestHeader,
+        read: impl FnOnce(Grant<'_>) -> T,
+    ) -> Result<T, ReadMiss> {
+        self.read_while(header, ReadDelegate::is_valid, read)
+    }
+
+    /// Succeeds if a read would need no permit at `now`. It counts as no load.
+    pub fn check_lease(&self, header: &RequestHeader, now: Instant) -> Result<(), ReadMiss> {
+        self.registry.admit(self.store, header, |delegate| delegate.has_lease(now)).map(drop)
+    }
+
+    fn read_while<T>(
+        &self,
+        header: &RequestHeader,
+        condition: impl Fn(&ReadDelegate) -> bool,
+        read: impl FnOnce(Grant<'_>) -> T,
+    ) -> Result<T, ReadMiss> {
+        let delegate = self.registry.admit(self.store, header, &condition)?;
         let meter = delegate.counters.meter();
         let value = read(delegate.grant(&meter));
         delegate.counters.add(meter);
         // The engine must be read before the lease is checked again.
         fence(Ordering::SeqCst);
-        if delegate.has_lease(now()) { Ok(value) } else { Err(ReadMiss::NoLease) }
+        if condition(&delegate) { Ok(value) } else { Err(ReadMiss::NoLease) }
     }
 }
 
 impl LocalReader {
-    /// The regions that a local read would be served from at `now`, each with its leader's term.
-    /// This is for checks and tests; it does not count as a read.
-    pub fn leases(&self, now: Instant) -> Vec<(Arc<metapb::Region>, Term)> {
+    /// The regions whose leases hold at `now`, or were confirmed after `last_ping`, each with its
+    /// leader's term. This is for checks and tests; it does not count as a read.
+    pub fn leases(
+        &self,
+        last_ping: Option<PingNumber>,
+        now: Instant,
+    ) -> Vec<(Arc<metapb::Region>, Term)> {
         let delegates = self.registry.delegates.read();
-        let leased = delegates.values().filter(|delegate| delegate.has_lease(now));
+        let leased = delegates.values().filter(|delegate| {
+            delegate.has_lease(now) || last_ping.is_some_and(|ping| delegate.is_confirmed(ping))
+        });
         leased.map(|delegate| (delegate.region.clone(), delegate.term)).collect()
     }
 

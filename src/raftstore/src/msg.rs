@@ -24,6 +24,7 @@ use crate::log_read::{LogRead, LogReadResult};
 use crate::reply::Reply;
 use crate::snapshot::{ReceivedSnapshot, SnapshotInstall};
 use crate::status::{RegionFilter, StoreStatus};
+use crate::store_leases::PingNumber;
 use crate::store_reports::DiskUsage;
 use crate::summary::ScanMark;
 
@@ -53,8 +54,11 @@ pub enum StoreMsg {
     /// A message from another store.
     Raft(RaftMessage),
     Write(WriteRequest),
-    /// A client's read that the lease did not cover.
+    /// A client's read that needs the answers of other stores.
     Read(ReadRequest),
+    /// Pings all stores, and replies when their answers have confirmed the leases that they can.
+    /// The reply is for [`ChangeIndex::answer`](crate::summary::ChangeIndex::answer).
+    ConfirmLeases(Reply<PingNumber>),
     /// The log write with this number and all earlier ones are durable.
     Persisted {
         /// [`LogWrite::number`].

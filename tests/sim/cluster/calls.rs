@@ -156,8 +156,7 @@ impl Cluster {
 
     pub(super) fn send_to_store(&mut self, attempt: u64, send: &StoreRequest, what: RequestKind) {
         let lease = match self.calls.read_mode {
-            ReadMode::Lease => true,
-            ReadMode::ReadIndex => false,
+            ReadMode::Lease | ReadMode::ReadIndex => true,
             ReadMode::Mixed => self.calls.rng.chance(500),
         };
         let mut header = RequestHeader::new(send.region, send.epoch);

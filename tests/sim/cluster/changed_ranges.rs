@@ -11,6 +11,7 @@ use proto::coverage::{Coverage, Question};
 use proto::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use proto::key_set::KeySet;
 use proto::kvrpcpb;
+use raftstore::PingNumber;
 use txn::Key;
 use txn::read::memory_locks_for_attesting;
 use txn::record::{Write, WriteKind};
@@ -43,9 +44,18 @@ impl Cluster {
                 break;
             }
             let request = coverage.request(store_id(store), question);
-            let Some(answer) = self.answer_changed_ranges(store, &request) else { continue };
+            let mut last_ping = None;
+            if self.awaits_pings(store) {
+                if !self.processes[store].paused {
+                    last_ping = self.confirm_leases_at_once(store)?;
+                }
+                self.check_leases(store, last_ping)?;
+            }
+            let Some(answer) = self.answer_changed_ranges(store, &request, last_ping) else {
+                continue;
+            };
             let by_this_store = self.attested_keys(store, &request, &answer);
-            self.check_attested(store, &request, &by_this_store)?;
+            self.check_attested(store, &request, &by_this_store, last_ping)?;
             if !self.loses_message() {
                 coverage.on_answer(store_id(store), &answer);
                 attested.insert_all(&by_this_store);
@@ -63,11 +73,18 @@ impl Cluster {
         Ok(unattested.ranges().map(|range| (range.start_key, range.end_key)).collect())
     }
 
+    fn awaits_pings(&self, store: usize) -> bool {
+        let process = &self.processes[store];
+        let now = process.clock.read(self.now());
+        process.running.iter().any(|running| running.reader.change_index().awaits_pings(None, now))
+    }
+
     /// Answers as `server::kv::changed_ranges` does.
     fn answer_changed_ranges(
         &mut self,
         store: usize,
         request: &ChangedRangesRequest,
+        last_ping: Option<PingNumber>,
     ) -> Option<ChangedRangesResponse> {
         let checks_locks = self.process_rng.chance(LOCK_CHECK_PER_MILLE);
         let process = &self.processes[store];
@@ -83,7 +100,7 @@ impl Cluster {
                 memory_locks_for_attesting(&*running.txn.concurrency, &keys, request.up_to.into())
             }
         };
-        Some(index.answer(request, &memory_locks, || process.clock.read(self.now())))
+        Some(index.answer(request, &memory_locks, last_ping, || process.clock.read(self.now())))
     }
 
     /// What an answer means, without relying on the reader's list.
@@ -96,7 +113,8 @@ impl Cluster {
         let process = &self.processes[store];
         let index = process.running.as_ref().expect("it has answered").reader.change_index();
         let for_whole_list = ChangedRangesRequest { version: 0, ..request.clone() };
-        let whole_list = index.answer(&for_whole_list, &[], || process.clock.read(self.now()));
+        let whole_list =
+            index.answer(&for_whole_list, &[], None, || process.clock.read(self.now()));
         let mut keys = KeySet::default();
         for range in &whole_list.gained {
             keys.insert(&range.start_key, &range.end_key);
@@ -112,12 +130,13 @@ impl Cluster {
         store: usize,
         request: &ChangedRangesRequest,
         attested: &KeySet,
+        last_ping: Option<PingNumber>,
     ) -> Result<(), Failure> {
         let fail = |what: String| {
             Err(Failure::new(PROPERTY, format!("store {} attests to {what}", store + 1)))
         };
         let mut without_lease = attested.clone();
-        for (region, _) in self.leases(store) {
+        for (region, _) in self.leases_after(store, last_ping) {
             match request.raw {
                 true => without_lease.remove(&region.start_key, &region.end_key),
                 false

@@ -62,6 +62,10 @@ impl Cluster {
         self.held.filter = None;
     }
 
+    pub(super) fn is_filtering(&self) -> bool {
+        self.held.filter.is_some()
+    }
+
     pub fn is_holding(&self, filter: impl Fn(Envelope) -> bool) -> bool {
         self.held.messages.iter().any(|(envelope, _)| filter(*envelope))
     }

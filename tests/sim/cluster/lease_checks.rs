@@ -5,6 +5,7 @@ use super::quorum_checks::has_majority;
 use crate::invariants::{Failure, one_lease};
 use proto::metapb;
 use raft::Term;
+use raftstore::PingNumber;
 use std::sync::Arc;
 
 /// With more regions, a store's leases are checked only at its ticks and when a leader appears.
@@ -13,9 +14,18 @@ const REGIONS_FOR_EACH_EVENT_MAX: usize = 64;
 impl Cluster {
     /// The regions from which a store would serve a local read now, each with its leader's term.
     pub(crate) fn leases(&self, store: usize) -> Vec<(Arc<metapb::Region>, Term)> {
+        self.leases_after(store, None)
+    }
+
+    /// Also counts the leases that the pings after `last_ping` have confirmed.
+    pub(super) fn leases_after(
+        &self,
+        store: usize,
+        last_ping: Option<PingNumber>,
+    ) -> Vec<(Arc<metapb::Region>, Term)> {
         let process = &self.processes[store];
         let Some(running) = &process.running else { return Vec::new() };
-        running.reader.leases(process.clock.read(self.now()))
+        running.reader.leases(last_ping, process.clock.read(self.now()))
     }
 
     pub(crate) fn has_lease(&self, store: usize, region: u64) -> bool {
@@ -29,11 +39,16 @@ impl Cluster {
         is_tick: bool,
     ) -> Result<(), Failure> {
         let is_small = self.invariants.one_lease.region_count() <= REGIONS_FOR_EACH_EVENT_MAX;
-        if is_small || is_tick { self.check_leases(store) } else { Ok(()) }
+        if is_small || is_tick { self.check_leases(store, None) } else { Ok(()) }
     }
 
-    fn check_leases(&mut self, store: usize) -> Result<(), Failure> {
-        for (region, term) in self.leases(store) {
+    /// `last_ping` must be of this very moment.
+    pub(super) fn check_leases(
+        &mut self,
+        store: usize,
+        last_ping: Option<PingNumber>,
+    ) -> Result<(), Failure> {
+        for (region, term) in self.leases_after(store, last_ping) {
             self.invariants.one_lease.check_term(store, region.id, term.0)?;
             if !self.is_scheduler_node(store) {
                 self.invariants.one_lease.check_keys(store, &region)?;
@@ -44,7 +59,7 @@ impl Cluster {
 
     /// Invariant I8 for all stores, when a later leader has appeared.
     pub(super) fn check_all_leases(&mut self) -> Result<(), Failure> {
-        (0..self.processes.len()).try_for_each(|store| self.check_leases(store))
+        (0..self.processes.len()).try_for_each(|store| self.check_leases(store, None))
     }
 
     /// While a store holds a lease, a majority must be unable to vote against it. This finds an

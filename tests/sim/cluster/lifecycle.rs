@@ -46,7 +46,7 @@ impl Cluster {
             Fault::Close(store) => self.close_connections(store),
             Fault::Crash(store, keep) => self.crash(store, keep),
             Fault::Restart(store) => self.start(store)?,
-            Fault::Pause(store) => self.processes[store].paused = self.processes[store].is_up(),
+            Fault::Pause(store) => self.pause(store),
             Fault::Resume(store) => self.resume(store)?,
             Fault::SlowDisk(store, slow) => self.processes[store].slow_disk = slow,
             Fault::SlowApply(store, slow) => self.processes[store].slow_apply = slow,
@@ -166,20 +166,18 @@ impl Cluster {
         self.counts.starts += 1;
         let process = &mut self.processes[store];
         process.incarnation += 1;
+        process.clock.resume(self.queue.now());
         process.state_since = self.queue.now();
         let is_scheduler_node = self.is_scheduler_node(store);
         let cluster_id =
             if is_scheduler_node { SCHEDULER_CLUSTER } else { self.store_config.cluster_id };
         let hibernate_ticks = if is_scheduler_node { 0 } else { self.store_config.hibernate_ticks };
-        // Allocating timestamps requires a lease, whatever read mode the stores use.
-        let reads = if is_scheduler_node { ReadMode::Lease } else { self.store_config.reads };
         let process = &mut self.processes[store];
         let is_mixed = self.config.mixed_leases && !is_scheduler_node;
         let divisor = if is_mixed { 1 + (store as u64 + process.incarnation) % 4 } else { 1 };
         let config = Config {
             lease_ms: self.store_config.lease_ms.div_ceil(divisor),
             hibernate_ticks,
-            reads,
             cluster_id,
             store_id: store_id(store),
             // Another seed gives other election timeouts after a restart.
@@ -232,12 +230,21 @@ impl Cluster {
         Ok(())
     }
 
+    fn pause(&mut self, store: usize) {
+        let process = &mut self.processes[store];
+        process.paused = process.is_up();
+        if process.paused && self.store_config.reads != ReadMode::Lease {
+            process.clock.stop(self.queue.now());
+        }
+    }
+
     fn resume(&mut self, store: usize) -> Result<(), Failure> {
         let process = &mut self.processes[store];
         if !process.paused {
             return Ok(());
         }
         process.paused = false;
+        process.clock.resume(self.queue.now());
         process.state_since = self.queue.now();
         let stalled = std::mem::take(&mut process.stalled);
         for (incarnation, event) in stalled {

@@ -26,6 +26,7 @@ mod calls;
 mod changed_ranges;
 mod connections;
 mod held_messages;
+mod instant_pings;
 mod lease_checks;
 mod lifecycle;
 mod log_reader;

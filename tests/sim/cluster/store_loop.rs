@@ -57,22 +57,7 @@ impl Cluster {
 
     fn handle_event(&mut self, store: usize, event: StoreEvent) -> Result<(), Failure> {
         match event {
-            StoreEvent::Raft(message) => {
-                let sender = store_index(message.from_peer.as_ref().map_or(0, |p| p.store_id));
-                let briefs = message.briefs.iter().map(|brief| brief.region_id);
-                for region in briefs.chain([message.region_id]) {
-                    self.last_received.insert((region, store, sender), self.queue.now());
-                }
-                let ping = message.ping.as_ref().and_then(|ping| ping.kind.as_ref());
-                if matches!(ping, Some(PingKind::SlowWrite(_) | PingKind::Response(_))) {
-                    self.store_heard.insert((store, sender), self.queue.now());
-                }
-                let rejected = message.message.as_ref().is_some_and(|inner| inner.reject);
-                self.handle_msg(store, StoreMsg::Raft(*message));
-                if rejected {
-                    self.check_nodes()?;
-                }
-            }
+            StoreEvent::Raft(message) => self.receive_raft(store, *message)?,
             StoreEvent::Tick => self.tick(store),
             StoreEvent::Ready => return self.turn(store),
             StoreEvent::Synced => self.synced(store),
@@ -110,6 +95,25 @@ impl Cluster {
         }
         self.handle_replies(store);
         Ok(())
+    }
+
+    pub(super) fn receive_raft(
+        &mut self,
+        store: usize,
+        message: RaftMessage,
+    ) -> Result<(), Failure> {
+        let sender = store_index(message.from_peer.as_ref().map_or(0, |p| p.store_id));
+        let briefs = message.briefs.iter().map(|brief| brief.region_id);
+        for region in briefs.chain([message.region_id]) {
+            self.last_received.insert((region, store, sender), self.queue.now());
+        }
+        let ping = message.ping.as_ref().and_then(|ping| ping.kind.as_ref());
+        if matches!(ping, Some(PingKind::SlowWrite(_) | PingKind::Response(_))) {
+            self.store_heard.insert((store, sender), self.queue.now());
+        }
+        let rejected = message.message.as_ref().is_some_and(|inner| inner.reject);
+        self.handle_msg(store, StoreMsg::Raft(message));
+        if rejected { self.check_nodes() } else { Ok(()) }
     }
 
     /// Reports a failed connection to the sender of an event that reached no process.
@@ -244,7 +248,7 @@ impl Cluster {
         }
     }
 
-    fn send(&mut self, from: usize, message: RaftMessage) -> Result<(), Failure> {
+    pub(super) fn send(&mut self, from: usize, message: RaftMessage) -> Result<(), Failure> {
         let to = store_index(message.to_peer.as_ref().map_or(0, |peer| peer.store_id));
         if to >= self.processes.len() || to == from {
             let what = format!("store {} sends to store {}: {message:?}", from + 1, to + 1);

@@ -23,9 +23,9 @@ pub use txn::TxnConfig;
 pub enum ReadMode {
     /// Reads rely on the leader's lease, and bypass the store loop where possible.
     Lease,
-    /// Reads use a read index, which asks a quorum and needs no clock.
+    /// A majority confirms each read. No clock is trusted, so those of paused machines stand still.
     ReadIndex,
-    /// Each read uses the lease or a read index, at random.
+    /// Each read relies on the lease or asks the store loop, at random.
     Mixed,
 }
 
@@ -274,7 +274,7 @@ impl SimConfig {
             inflight_messages_max: *rng.pick(&[1, 2, 8, 64]),
             read_mode: *rng.pick(&[
                 ReadMode::Lease,
-                ReadMode::Lease,
+                ReadMode::ReadIndex,
                 ReadMode::ReadIndex,
                 ReadMode::Mixed,
             ]),

@@ -16,6 +16,11 @@ pub(super) const ALL: &[Scenario] = &[
         script: leader_applies_split_late,
     },
     Scenario {
+        name: "pings-during-late-split",
+        configure: super::pauses::by_pings,
+        script: pings_during_late_split,
+    },
+    Scenario {
         name: "peer-created-before-split",
         configure: |config| config.stores = 4,
         script: peer_created_before_split,
@@ -126,6 +131,18 @@ fn leader_applies_split_late(run: &mut Run) -> Result {
             Ok(())
         },
     )?;
+    run.run_for(TICK)
+}
+
+/// The new region acknowledges a write, while the followers of the old one go on answering pings.
+fn pings_during_late_split(run: &mut Run) -> Result {
+    let undivided = run.region_of(RIGHT);
+    run.cluster.set_apply_hangs(0, true);
+    let new = split(run)?;
+    run.until("the new region has a leader", |cluster| cluster.leader_of(new).is_some())?;
+    run.put(run.cluster.leader_of(new).unwrap_or_default(), RIGHT);
+    run.run_for(TICK)?;
+    run.get(0, &undivided, RIGHT);
     run.run_for(TICK)
 }
 

@@ -3,7 +3,6 @@
 
 use super::script::{ELECTION, LEFT, REGION, Result, Scenario, TICK};
 use crate::cluster::Cluster;
-use crate::config::ReadMode;
 use crate::faults::{Fault, Keep};
 use crate::run::Run;
 use crate::time::Nanos;
@@ -12,11 +11,6 @@ use proto::eraftpb::MessageType::{MsgRequestPreVote, MsgTimeoutNow};
 pub(super) const ALL: &[Scenario] = &[
     Scenario { name: "late-acknowledgements", configure: |_| {}, script: late_acknowledgements },
     Scenario { name: "vote-after-restart", configure: |_| {}, script: vote_after_restart },
-    Scenario {
-        name: "late-heartbeat-responses",
-        configure: |config| config.read_mode = ReadMode::ReadIndex,
-        script: late_heartbeat_responses,
-    },
     Scenario {
         name: "closed-connections",
         configure: |config| config.drift_ppm_max = 100_000,
@@ -73,30 +67,6 @@ fn vote_after_restart(run: &mut Run) -> Result {
     run.cluster.stop_holding();
     run.cluster.release(|_| true);
     run.await_new_leader()?;
-    run.run_for(TICK)
-}
-
-/// Responses to old heartbeats reach a partitioned leader that has just asked for a confirmation.
-fn late_heartbeat_responses(run: &mut Run) -> Result {
-    let region = run.region_of(LEFT);
-    run.cluster.hold(|message| message.to == 0 && message.has_context);
-    run.repeat_until(
-        "a read is confirmed",
-        |cluster| cluster.is_holding(|_| true),
-        |run| {
-            run.get(0, &region, LEFT);
-            Ok(())
-        },
-    )?;
-    run.cluster.partition(&[0], &[1, 2]);
-    // The pause keeps the leader from stepping down, until its successor has committed an entry.
-    run.cluster.inject(Fault::Pause(0))?;
-    run.await_new_leader()?;
-    run.run_for(TICK.times(3))?;
-    run.cluster.inject(Fault::Resume(0))?;
-    run.get(0, &region, LEFT);
-    run.run_for(Nanos::millis(1))?;
-    run.cluster.release(|_| true);
     run.run_for(TICK)
 }
 

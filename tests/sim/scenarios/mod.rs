@@ -13,6 +13,7 @@ mod idle;
 mod leases;
 mod log;
 mod membership;
+mod pauses;
 mod script;
 mod scripted_txn;
 mod transactions;
@@ -27,6 +28,7 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
         upgrade::ALL,
         elections::ALL,
         leases::ALL,
+        pauses::ALL,
         idle::ALL,
         membership::ALL,
         boundaries::ALL,

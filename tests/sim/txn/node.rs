@@ -16,7 +16,7 @@ use txn::TimeStamp;
 use txn::command::Command;
 use txn::concurrency::{ConcurrencyManager, Leadership};
 use txn::deadlock::{Deadlock, Detector, WaitForEdge};
-use txn::executor::{CommandId, Effect, Executor, Limits};
+use txn::executor::{CommandId, CommandResult, Effect, Executor, Limits};
 use txn::read::Read;
 
 /// Where the result of a command goes.
@@ -24,6 +24,8 @@ use txn::read::Read;
 pub struct Callback {
     pub attempt: u64,
     pub respond: Respond,
+    /// Whether the command's last snapshot lacked an acknowledged write.
+    pub is_stale: bool,
 }
 
 pub type Effects = Vec<Effect<Callback, RegionError, RequestHeader>>;
@@ -96,6 +98,8 @@ pub enum TxnStoreReply {
     MayRead(TxnRead, Result<ReadPermit, RegionError>),
     /// The permit for a command.
     MayRun(CommandId, Arc<Command>, Result<ReadPermit, RegionError>),
+    /// The result of a command that has written nothing, once its leadership is confirmed or lost.
+    Confirmed(Callback, CommandResult<RegionError>),
     /// The first mark of a scan is applied.
     ScanBegun(RequestHeader, ScanMark),
     /// The result of a write.

@@ -238,7 +238,7 @@ async fn report(
     report: RegionInfo,
 ) -> Result<Option<pdpb::RegionHeartbeatResponse>, Refusal> {
     let known = driver
-        .with_core_in_turn(|core, now_ms| {
+        .take_report(|core, now_ms| {
             let known = core.knows_region(&report.meta);
             known.then(|| core.region_heartbeat(report.clone(), now_ms))
         })

@@ -428,7 +428,7 @@ impl Driver {
         &self,
         decide: impl FnOnce(&mut Leadership, u64) -> Decided<R>,
     ) -> Result<R, Refusal> {
-        let _order = self.change_order.lock().await;
+        let order = self.change_order.lock().await;
         if self.is_stopped() {
             return Err(self.refusal());
         }
@@ -441,6 +441,7 @@ impl Driver {
             leadership::Refusal::Busy => unreachable!("one change at a time holds the order"),
         })?;
         let Some(task) = task else {
+            drop(order);
             self.confirm(term).await?;
             return Ok(answer);
         };

@@ -10,14 +10,14 @@ use crate::core::walk::Walk;
 use crate::core::{self, Scheduler};
 
 impl Driver {
-    /// Like [`Self::with_core`], in turn with the other work over regions.
-    pub(in crate::server) async fn with_core_in_turn<R>(
+    /// Takes the report of a region, in turn with the other work over regions. The leadership is not
+    /// confirmed, which would cost a round trip for each region: stores check every instruction.
+    pub(in crate::server) async fn take_report<R>(
         &self,
         step: impl FnOnce(&mut Scheduler, u64) -> R,
     ) -> Result<R, Refusal> {
         self.await_regions().await;
-        let (term, answer) = self.unconfirmed_in_turn(step).await?;
-        self.confirm(term).await?;
+        let (_, answer) = self.unconfirmed_in_turn(step).await?;
         Ok(answer)
     }
 

@@ -6,8 +6,8 @@
 //! 2. Every follower that was asked to bind is released, after the delegate was withdrawn.
 //! 3. There is no lease during a transfer. Once `MsgTimeoutNow` was sent there is none for the rest
 //!    of the term: that message may arrive at any time, and its election ends bindings.
-//! 4. While a split or merge is proposed and not applied, renewals do not extend the lease
-//!    ([`Peer::propose_boundary_change`]).
+//! 4. While a split or merge is proposed and not applied, answers to pings neither confirm nor
+//!    extend the lease ([`Peer::propose_boundary_change`]).
 
 use std::sync::Arc;
 
@@ -152,13 +152,16 @@ impl Peer {
         std::mem::take(&mut self.outgoing.notices)
     }
 
-    /// A boundary change was proposed. Until it is applied, the lease lasts no longer than one that
-    /// begins now.
+    /// A boundary change was proposed. Until it is applied, pings confirm nothing, and the lease
+    /// lasts no longer than one that begins now.
     pub(super) fn limit_lease(&mut self, context: &Context<'_>) {
         // A new peer on a store with shorter timeouts would campaign before a longer lease ends.
         let leases = self.region.others().filter_map(|p| context.reports.of(p.store_id).lease());
         let shortest = leases.fold(context.config.lease(), Ord::min);
-        self.leadership.lease.boundary_limit = context.now + shortest;
+        self.leadership.lease.boundary_limit = match context.config.reads {
+            ReadMode::Lease => context.now + shortest,
+            ReadMode::ReadIndex => Instant::ZERO,
+        };
         self.publish_lease(context);
     }
 
@@ -166,7 +169,7 @@ impl Peer {
     pub(super) fn publish_lease(&self, context: &Context<'_>) {
         let Some(delegate) = self.leadership.delegate() else { return };
         let state = &self.leadership.lease;
-        let limit = if state.is_void || context.config.reads != ReadMode::Lease {
+        let limit = if state.is_void {
             Instant::ZERO
         } else if self.is_changing_boundaries() {
             state.boundary_limit

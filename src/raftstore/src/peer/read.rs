@@ -1,4 +1,4 @@
-//! Reads that no lease covers, and the ReadIndex rounds that confirm the leadership for them (Raft
+//! Reads for which pings cannot confirm the leadership, and the ReadIndex rounds that do so (Raft
 //! thesis, section 6.4).
 //!
 //! A read waits → a round starts with the next `StoreReady` and takes all that wait → Raft confirms

@@ -28,7 +28,8 @@ impl Store {
             StoreMsg::Tick => self.on_tick(),
             StoreMsg::Raft(message) => self.on_raft(message),
             StoreMsg::Write(write) => self.on_request(ClientRequest::Write(write)),
-            StoreMsg::Read(read) => self.on_request(ClientRequest::Read(read)),
+            StoreMsg::Read(read) => self.on_read(read),
+            StoreMsg::ConfirmLeases(reply) => self.on_confirm_leases(reply),
             StoreMsg::Persisted { number } => self.on_persisted(number),
             StoreMsg::WriteFailed { reason } => self.poison(reason),
             StoreMsg::DiskUsage(usage) => self.on_disk_usage(usage),
@@ -79,6 +80,7 @@ impl Store {
         self.env.kept_log_bytes = self.peers.kept_log_bytes();
         let failures = self.detect_failures();
         self.tick_pings();
+        self.tick_ping_waits();
         self.run_timers();
         self.tick_failover(&failures);
         self.leave_if_impaired();
@@ -276,6 +278,7 @@ impl Store {
             peer.fail_all(&error);
         }
         self.waiting_requests.fail_all(&error);
+        self.ping_waits.fail_all(&error);
         for reply in self.log_writes.abandon() {
             reply.fail(error.clone());
         }
@@ -292,6 +295,7 @@ impl Store {
             StoreMsg::Write(write) => write.reply.fail(error),
             StoreMsg::MarkScan { reply, .. } => reply.fail(error),
             StoreMsg::Read(read) => read.reply.fail(error),
+            StoreMsg::ConfirmLeases(reply) => reply.fail(error),
             StoreMsg::Bootstrap { reply, .. }
             | StoreMsg::Fence { reply, .. }
             | StoreMsg::TransferLeader { reply, .. } => {

@@ -24,6 +24,7 @@
 //! | `creation`, `stale`, `destroy` | peers: created by a message, found to be removed, destroyed |
 //! | `visits` | visits of peers, and their timers |
 //! | `pings` | support between stores, and notices for followers |
+//! | `ping_waits` | reads that wait for the answers to pings |
 //! | `failover` | elections after another store has failed |
 //! | `election_turns` | the limit of elections under way |
 //! | `impairment` | leaders leave a store that cannot serve |
@@ -63,6 +64,7 @@ mod merge;
 mod open;
 mod overload;
 mod peers;
+mod ping_waits;
 mod pings;
 mod ready;
 mod requests;
@@ -93,6 +95,7 @@ use self::failover::Failover;
 use self::impairment::CommitWait;
 use self::merge::Merges;
 use self::peers::{Agenda, Peers};
+use self::ping_waits::PingWaits;
 use self::ready::PendingOutput;
 use self::requests::WaitingRequests;
 use self::session_expiry::SessionRounds;
@@ -118,6 +121,7 @@ pub struct Store {
     session_rounds: SessionRounds,
     failover: Failover,
     waiting_requests: WaitingRequests,
+    ping_waits: PingWaits,
     election_turns: ElectionTurns,
     /// Regions whose leader here has waited for a commit, until there is one.
     commit_waits: BTreeMap<RegionId, CommitWait>,
@@ -165,6 +169,7 @@ impl Store {
             session_rounds: SessionRounds::default(),
             failover: Failover::default(),
             waiting_requests: WaitingRequests::default(),
+            ping_waits: PingWaits::default(),
             election_turns: ElectionTurns::new(),
             commit_waits: BTreeMap::new(),
             fence: Fence::default(),

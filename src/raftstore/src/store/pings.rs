@@ -132,5 +132,6 @@ impl Store {
                 peer.on_bound(from, confirmed, &support, context);
             });
         }
+        self.on_ping_answered(support.answered_ping());
     }
 }

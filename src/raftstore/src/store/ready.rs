@@ -4,6 +4,7 @@ use engine::WriteBatch;
 use proto::ids::{RegionId, StoreId};
 use proto::internalpb::ping::Kind as PingKind;
 use proto::metapb;
+use proto::raft_serverpb::RaftMessage;
 
 use super::{Drain, Store};
 use crate::apply::ApplyTask;
@@ -82,6 +83,25 @@ impl Store {
         self.request_snapshots(&requests.snapshots, &mut out);
         self.start_destroys(&mut out);
         self.finish_ready(out)
+    }
+
+    /// Takes only the pings and their responses. A driver sends them while it delays the next
+    /// [`Store::ready`], because reads wait for them.
+    pub fn ready_pings(&mut self, now: Instant) -> Vec<RaftMessage> {
+        self.env.now = self.env.now.max(now);
+        if self.poisoned.is_some() {
+            return Vec::new();
+        }
+        self.with_pings(Vec::new())
+    }
+
+    /// Puts the pings before other messages, and the store's report into all.
+    fn with_pings(&mut self, mut messages: Vec<RaftMessage>) -> Vec<RaftMessage> {
+        messages.splice(..0, self.take_pings());
+        let report = self.env.report();
+        messages.iter_mut().for_each(|message| report.write_to(message));
+        self.counters.messages_sent += messages.len() as u64;
+        messages
     }
 
     /// Visits a peer that has something for this `StoreReady`.
@@ -179,12 +199,10 @@ impl Store {
     fn finish_ready(&mut self, out: ReadyBuilder) -> StoreReady {
         let ReadyBuilder { mut ready, outbox, write_number, batch, sync, log_writes, .. } = out;
         self.log_writes = log_writes;
-        ready.messages = outbox.into_messages();
-        let of_peers = ready.messages.iter().map(|message| message.briefs.len().max(1) as u64);
+        let messages = outbox.into_messages();
+        let of_peers = messages.iter().map(|message| message.briefs.len().max(1) as u64);
         self.counters.peer_messages_sent += of_peers.sum::<u64>();
-        ready.messages.splice(..0, self.take_pings());
-        let report = self.env.report();
-        ready.messages.iter_mut().for_each(|message| report.write_to(message));
+        ready.messages = self.with_pings(messages);
         if sync || !batch.is_empty() || self.log_writes.next_is_awaited() {
             self.counters.log_writes += 1;
             self.counters.log_write_bytes += batch.size_bytes() as u64;
@@ -199,7 +217,6 @@ impl Store {
         self.installing.extend(ready.installs.iter().map(|install| install.region));
         self.counters.snapshots_sent += ready.snapshots.len() as u64;
         self.counters.snapshots_installed += ready.installs.len() as u64;
-        self.counters.messages_sent += ready.messages.len() as u64;
         if self.drain == Drain::Running
             && self.peers.values().all(|peer| peer.is_drained(&self.env.context()))
         {

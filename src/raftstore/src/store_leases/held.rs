@@ -14,8 +14,8 @@ use std::time::Duration;
 use proto::ids::StoreId;
 use proto::internalpb::{Notice, SupportRequest, SupportResponse};
 
-use super::lease::{Support, SupportId};
-use crate::config::Config;
+use super::lease::{PingNumber, Support, SupportId};
+use crate::config::{Config, ReadMode};
 use crate::store_liveness::StoreLiveness;
 use crate::time::Instant;
 
@@ -55,8 +55,6 @@ struct Giver {
     shared_regions: usize,
     /// The support under the newest id.
     support: Option<Arc<Support>>,
-    /// When the newest ping was sent that has been answered.
-    answered_ping: Instant,
     standing: Standing,
     /// For how many ticks it has been absent.
     absent_ticks: u64,
@@ -74,12 +72,12 @@ impl Giver {
         }
     }
 
-    fn request(&mut self, now: Instant, config: &Config) -> SupportRequest {
+    fn request(&mut self, number: PingNumber, config: &Config) -> SupportRequest {
         let queue = &mut self.queue;
         let sent = std::mem::replace(&mut queue.sent, queue.notices.len());
         SupportRequest {
             holder_id: self.holder_id,
-            sent_ns: now.ns(),
+            sent_ns: number.0,
             lease_ms: config.announced_lease_ms(),
             first_unacknowledged: queue.first,
             first_notice: queue.first + sent as u64,
@@ -95,12 +93,14 @@ pub(crate) struct HeldSupport {
     /// The stores that get a ping with the next `StoreReady`, each once.
     due: Vec<StoreId>,
     last_holder_id: u64,
+    last_ping: PingNumber,
 }
 
 impl HeldSupport {
     pub(crate) fn new(config: &Config) -> HeldSupport {
         let last_holder_id = config.process_id();
-        HeldSupport { givers: BTreeMap::new(), due: Vec::new(), last_holder_id }
+        let last_ping = PingNumber::default();
+        HeldSupport { givers: BTreeMap::new(), due: Vec::new(), last_holder_id, last_ping }
     }
 
     /// One more region here has a peer on `store`.
@@ -157,12 +157,19 @@ impl HeldSupport {
         }
     }
 
+    /// All pings that are sent from now on have higher numbers.
+    pub(crate) fn last_ping(&self) -> PingNumber {
+        self.last_ping
+    }
+
     pub(crate) fn take_requests(
         &mut self,
         now: Instant,
         config: &Config,
     ) -> Vec<(StoreId, SupportRequest)> {
-        let request = |store| Some((store, self.givers.get_mut(&store)?.request(now, config)));
+        self.last_ping = self.last_ping.next(now);
+        let number = self.last_ping;
+        let request = |store| Some((store, self.givers.get_mut(&store)?.request(number, config)));
         self.due.drain(..).filter_map(request).collect()
     }
 
@@ -177,19 +184,21 @@ impl HeldSupport {
         config: &Config,
     ) -> Option<Arc<Support>> {
         let giver = self.givers.get_mut(&store)?;
-        let sent = Instant::from_ns(response.sent_ns);
-        if response.holder_id != giver.holder_id || sent > now {
+        let ping = PingNumber(response.sent_ns);
+        if response.holder_id != giver.holder_id || ping > self.last_ping {
             return None;
         }
         let id = SupportId(response.support_id);
         let support = match &giver.support {
             Some(support) if support.id() == id => support.clone(),
-            _ if sent < giver.answered_ping => return None,
+            Some(support) if ping < support.answered_ping() => return None,
             _ => giver.support.insert(Arc::new(Support::new(id))).clone(),
         };
-        let lease_ms = response.lease_ms.min(config.announced_lease_ms());
-        support.renew(sent + Duration::from_millis(lease_ms.into()), tick);
-        giver.answered_ping = giver.answered_ping.max(sent);
+        support.renew(ping, tick);
+        if config.reads == ReadMode::Lease {
+            let lease_ms = response.lease_ms.min(config.announced_lease_ms());
+            support.trust_until(ping.sent().min(now) + Duration::from_millis(lease_ms.into()));
+        }
         giver.queue.acknowledge(response.next_notice);
         Some(support)
     }

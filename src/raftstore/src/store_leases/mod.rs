@@ -7,17 +7,22 @@
 //! nor campaigns. A leader has a *lease* while it and its bound, supported voters are a majority.
 //! Pings also carry *notices* from leaders to followers.
 //!
+//! A lease is *confirmed* for a read when such a majority has answered pings that were sent after
+//! the read arrived. Only a store that trusts its clock ([`crate::ReadMode::Lease`]) also relies on
+//! earlier answers, for the length of a lease.
+//!
 //! | file | |
 //! |---|---|
 //! | `given` | answering pings, and withdrawing support |
 //! | `held` | sending pings and notices, and what their answers grant |
-//! | `lease` | when a leader's lease ends |
+//! | `lease` | when a leader's lease is confirmed, and when it ends |
 //!
 //! # Invariants
 //! 1. Support ends at its holder before it ends at its giver. The holder counts a lease from the
 //!    sending of a ping. The giver counts from its arrival, and adds the drift of both clocks.
 //! 2. A support id that was withdrawn is never given again, not even after a restart.
 //! 3. Under one support id, notices are handled once and in order.
+//! 4. A later ping has a higher number, whatever the clock does.
 //!
 //! Nothing here is persisted. `docs/internals/failover.md` proves that leases are safe.
 //!
@@ -31,4 +36,5 @@ mod tests;
 
 pub(crate) use self::given::GivenSupport;
 pub(crate) use self::held::{HeldSupport, Standing};
+pub use self::lease::PingNumber;
 pub(crate) use self::lease::{Lease, Support, SupportId};

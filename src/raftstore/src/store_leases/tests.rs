@@ -7,7 +7,7 @@ use proto::internalpb::{Notice, SupportRequest, SupportResponse};
 use proto::metapb::{self, PeerRole};
 
 use super::{GivenSupport, HeldSupport, Lease, Support, SupportId};
-use crate::config::Config;
+use crate::config::{Config, ReadMode};
 use crate::store_liveness::StoreLiveness;
 use crate::time::Instant;
 
@@ -15,7 +15,7 @@ const HOLDER: StoreId = StoreId::new(1);
 const GIVER: StoreId = StoreId::new(2);
 
 fn config() -> Config {
-    Config { lease_ms: 180, ..Config::new(1, HOLDER) }
+    Config { lease_ms: 180, reads: ReadMode::Lease, ..Config::new(1, HOLDER) }
 }
 
 fn holder(seed: u64) -> HeldSupport {
@@ -54,6 +54,34 @@ fn support_counts_from_the_sending_of_the_ping() {
     let mut held = holder(1);
     let (response, _) = answer(&mut giver(1), ping(&mut held, 20));
     assert_eq!(take(&mut held, &response).unwrap().until(), Instant::from_ms(200));
+}
+
+#[test]
+fn by_default_an_answer_is_good_for_no_time() {
+    let mut held = holder(1);
+    let (response, _) = answer(&mut giver(1), ping(&mut held, 20));
+    let default = Config::new(1, HOLDER);
+    let support = held.on_response(GIVER, &response, 0, Instant::from_ms(20), &default);
+    assert_eq!(support.unwrap().until(), Instant::ZERO);
+}
+
+#[test]
+fn pings_are_told_apart_while_the_clock_stands_still() {
+    let mut held = holder(1);
+    let mut given = giver(1);
+    let (earlier, _) = answer(&mut given, ping(&mut held, 20));
+    let last_ping = held.last_ping();
+    let (later, _) = answer(&mut given, ping(&mut held, 20));
+    assert_eq!(take(&mut held, &earlier).unwrap().answered_ping(), last_ping);
+    assert!(take(&mut held, &later).unwrap().answered_ping() > last_ping);
+}
+
+#[test]
+fn a_response_to_a_ping_that_was_never_sent_grants_nothing() {
+    let mut held = holder(1);
+    let (response, _) = answer(&mut giver(1), ping(&mut held, 20));
+    let future = SupportResponse { sent_ns: response.sent_ns + 1, ..response };
+    assert!(take(&mut held, &future).is_none());
 }
 
 #[test]
@@ -128,7 +156,7 @@ fn lease_end(roles: &[PeerRole]) -> Instant {
     let peers = (1..).zip([PeerRole::Voter].iter().chain(roles)).map(peer).collect();
     let bound = |id: u64| {
         let support = Support::new(SupportId(id));
-        support.renew(Instant::from_ms(id), 0);
+        support.trust_until(Instant::from_ms(id));
         (id.into(), Arc::new(support))
     };
     let lease = Lease { followers: (2..=5).map(bound).collect(), limit: Instant::MAX };

@@ -6,7 +6,8 @@
 //! 1. The caller has raised `max_ts` to `up_to`, and has then collected the memory locks. So a
 //!    commit timestamp that this store computes later is above `up_to`.
 //! 2. The region has no such commit and no lock. Any other commit up to `up_to` would have one.
-//! 3. Its lease holds, so there is no later leader. One that follows fetches a timestamp first.
+//! 3. Its lease has held since the request arrived, so there was no later leader when `up_to` was
+//!    allocated. One that follows fetches a timestamp first.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -21,16 +22,27 @@ use proto::kvrpcpb::KeyRange;
 use proto::metapb;
 
 use super::index::{ChangeIndex, State};
+use crate::store_leases::PingNumber;
 use crate::time::Instant;
 
 type Regions = Vec<Arc<metapb::Region>>;
 
 impl ChangeIndex {
-    /// `memory_locks` are encoded keys. `now` reads the clock of the store loop.
+    /// Whether the answers to pings would let the store attest to more regions.
+    pub fn awaits_pings(&self, last_ping: Option<PingNumber>, now: Instant) -> bool {
+        let state = self.lock();
+        let mut groups = state.lease_groups.values();
+        groups.any(|group| !group.has_lease(last_ping, now) && group.can_be_confirmed())
+    }
+
+    /// `memory_locks` are encoded keys. `last_ping` is the reply to a
+    /// [`StoreMsg::ConfirmLeases`](crate::StoreMsg::ConfirmLeases) that was sent after the request
+    /// arrived. `now` reads the clock of the store loop.
     pub fn answer(
         &self,
         request: &ChangedRangesRequest,
         memory_locks: &[Bytes],
+        last_ping: Option<PingNumber>,
         now: impl FnOnce() -> Instant,
     ) -> ChangedRangesResponse {
         let state = self.lock();
@@ -39,7 +51,7 @@ impl ChangeIndex {
             false => state.with_commits_or_locks(request.after, memory_locks),
         };
         // The clock is read last, so each lease that holds has held for all that was read.
-        named.extend(state.without_lease(now()));
+        named.extend(state.without_lease(last_ping, now()));
         let changed = state.regions_of(named);
         let differences = state.list_differences(request.version);
         let is_whole_list = differences.is_none();
@@ -75,8 +87,13 @@ impl State {
         above(&self.by_raw_version, if is_own_version { since } else { 0 }).collect()
     }
 
-    fn without_lease(&self, now: Instant) -> impl Iterator<Item = RegionId> {
-        let lapsed = self.lease_groups.values().filter(move |group| !group.has_lease(now));
+    fn without_lease(
+        &self,
+        last_ping: Option<PingNumber>,
+        now: Instant,
+    ) -> impl Iterator<Item = RegionId> {
+        let lapsed =
+            self.lease_groups.values().filter(move |group| !group.has_lease(last_ping, now));
         lapsed.flat_map(|group| &group.members).copied()
     }
 
@@ -170,7 +187,7 @@ mod tests {
 
     fn ask(index: &ChangeIndex, version: u64, raw: bool) -> ChangedRangesResponse {
         let request = ChangedRangesRequest { raw, after: 10, version, ..Default::default() };
-        index.answer(&request, &[], || Instant::ZERO)
+        index.answer(&request, &[], None, || Instant::ZERO)
     }
 
     #[test]
@@ -185,7 +202,7 @@ mod tests {
         index.before_write([(3.into(), applied(11, 0, 0)), (5.into(), applied(10, 9, 0))]);
         index.set_lease(7.into(), &Lease { limit: Instant::from_ms(100), ..Lease::default() });
         let request = ChangedRangesRequest { after: 10, version, ..Default::default() };
-        let answer = index.answer(&request, &[encode(b"0009/locked")], || Instant::ZERO);
+        let answer = index.answer(&request, &[encode(b"0009/locked")], None, || Instant::ZERO);
         assert_eq!(answer.changed, [3, 5, 7, 9].map(range));
 
         index.on_unlocked(5.into(), LogIndex(8));

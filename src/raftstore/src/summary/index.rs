@@ -19,7 +19,7 @@ use proto::metapb;
 use raft::{LogIndex, Term};
 
 use super::{Summary, UNKNOWN_COMMIT};
-use crate::store_leases::Lease;
+use crate::store_leases::{Lease, PingNumber};
 use crate::time::Instant;
 
 /// A reader that has missed more changes of the list gets the whole list.
@@ -91,8 +91,14 @@ pub(super) struct LeaseGroup {
 }
 
 impl LeaseGroup {
-    pub(super) fn has_lease(&self, now: Instant) -> bool {
-        now < self.lease.end(&self.region, self.leader)
+    /// Whether the pings after `last_ping` have confirmed the lease, or it lasts until `now`.
+    pub(super) fn has_lease(&self, last_ping: Option<PingNumber>, now: Instant) -> bool {
+        last_ping.is_some_and(|ping| self.lease.is_confirmed(&self.region, self.leader, ping))
+            || now < self.lease.end(&self.region, self.leader)
+    }
+
+    pub(super) fn can_be_confirmed(&self) -> bool {
+        self.lease.can_be_confirmed(&self.region, self.leader)
     }
 }
 
@@ -274,7 +280,7 @@ impl State {
     fn join_lease_group(&mut self, id: RegionId, lease: &Lease) {
         self.leave_lease_group(id);
         let Some(led) = self.led.get_mut(&id) else { return };
-        // A lease has a limit during a transfer, a split or a merge, and while leases are off.
+        // A lease has a limit during a transfer, a split or a merge.
         let (key, lease) = match lease.limit {
             Instant::MAX => (lease_key(&led.region, led.peer, lease), lease),
             _ => (LeaseKey::default(), &Lease::default()),

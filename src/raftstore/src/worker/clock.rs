@@ -7,8 +7,8 @@ use nix::time::{ClockId, clock_gettime};
 use crate::time::Instant;
 
 /// A clock that never goes back and also counts the time while the machine is suspended. The clock
-/// of `std::time::Instant` stands still then, and a lease would outlive the election of another
-/// leader. Reading it costs the same: neither needs a system call.
+/// of `std::time::Instant` stands still then, and a lease that is trusted by the clock would
+/// outlive the election of another leader. Reading it costs the same: neither needs a system call.
 ///
 /// Copies share their origin, so their readings can be compared.
 #[derive(Clone, Copy, Debug)]

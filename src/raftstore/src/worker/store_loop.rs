@@ -142,6 +142,9 @@ impl StoreLoop {
             && self.handle_ready(now)
             && self.has_room_in_log()
             && self.handle_ready(now);
+        if !self.has_room_in_log() {
+            self.send_pings(now);
+        }
         // Without a waiting write no timer is set: the first one wakes the loop, which sets it.
         let (waiting, _) = self.router.inbox.lengths();
         let goal = self.progress.group_commit.missed_goal(waiting, now).filter(|_| waiting > 0);
@@ -152,6 +155,14 @@ impl StoreLoop {
 
     fn has_room_in_log(&self) -> bool {
         self.progress.begun_write - self.progress.durable_write < LOG_WRITES_IN_FLIGHT_MAX
+    }
+
+    /// Reads wait for pings and their responses, and must not wait for a disk.
+    fn send_pings(&mut self, now: Instant) {
+        let pings = self.store.ready_pings(now);
+        if !pings.is_empty() {
+            self.transport.send(pings);
+        }
     }
 
     /// Executes the store's output. Returns whether there was any.

@@ -22,8 +22,8 @@ use raftstore::snapshot::{
 };
 use raftstore::store::format;
 use raftstore::{
-    Applier, Config, Instant, LocalReader, ReadPermit, ReadRequest, RegionError, RegionStatus,
-    Reply, RequestHeader, Store, StoreMsg, StoreReady, WriteRequest,
+    Applier, Config, Instant, LocalReader, ReadMode, ReadPermit, ReadRequest, RegionError,
+    RegionStatus, Reply, RequestHeader, Store, StoreMsg, StoreReady, WriteRequest,
 };
 
 #[path = "network.rs"]
@@ -176,7 +176,9 @@ impl Cluster {
 
     /// `count` stores, of which `members` have a peer of one region. There is no leader yet.
     pub(crate) fn of(count: u64, members: &[u64], adjust: impl FnOnce(&mut Config)) -> Cluster {
-        let mut config = Config::new(CLUSTER, StoreId::from(1));
+        // With trusted clocks, a test sees at any moment whether a store would serve a read.
+        let mut config =
+            Config { reads: ReadMode::Lease, ..Config::new(CLUSTER, StoreId::from(1)) };
         adjust(&mut config);
         let mut cluster = Cluster {
             config,

@@ -1,11 +1,18 @@
 //! Reads return every write that was acknowledged before, with and without a lease.
 
-use raftstore::{ReadMode, RegionError};
+use raftstore::{ReadMode, RegionError, Reply, StoreMsg};
 
 use super::cluster::{Cluster, Slot, put};
 
 fn read(permit: &raftstore::ReadPermit, cluster: &Cluster, store: u64, key: &str) -> String {
     permit.read(|_| cluster.stored(store, key)).unwrap().unwrap_or_default()
+}
+
+fn by_pings() -> Cluster {
+    let mut cluster = Cluster::led_by_with(1, |config| config.reads = ReadMode::ReadIndex);
+    cluster.put(1, "k", "v");
+    cluster.tick(4);
+    cluster
 }
 
 #[test]
@@ -29,11 +36,15 @@ fn a_lease_needs_no_disk() {
 }
 
 #[test]
-fn without_a_lease_a_quorum_is_asked() {
-    let mut cluster = Cluster::led_by_with(1, |config| config.reads = ReadMode::ReadIndex);
-    cluster.put(1, "k", "v");
+fn one_ping_to_each_follower_confirms_all_reads_of_a_turn() {
+    let mut cluster = by_pings();
     assert_eq!(cluster.lease_read(1, "k"), None);
     let slots: Vec<Slot<_>> = (0..10).map(|_| cluster.ask_read(1)).collect();
+    cluster.turn_only(1);
+    let are_pings = cluster.wire.iter().map(|(_, message)| message.ping.is_some());
+    assert_eq!(Vec::from_iter(are_pings), [true, true]);
+    assert!(slots.iter().all(|slot| slot.take().is_none()));
+    cluster.isolate(3);
     cluster.settle();
     for slot in slots {
         let permit = slot.take().unwrap().unwrap();
@@ -42,9 +53,82 @@ fn without_a_lease_a_quorum_is_asked() {
 }
 
 #[test]
+fn a_ping_from_before_a_read_does_not_confirm_it() {
+    let mut cluster = by_pings();
+    let first = cluster.ask_read(1);
+    cluster.turn_only(1);
+    cluster.deliver();
+    let second = cluster.ask_read(1);
+    cluster.turn_only(2);
+    cluster.deliver();
+    assert!(matches!(first.take(), Some(Ok(_))));
+    assert!(second.take().is_none(), "the clock has not moved, but its ping is not even sent");
+    cluster.settle();
+    assert!(matches!(second.take(), Some(Ok(_))));
+}
+
+#[test]
+fn a_read_sends_its_ping_while_an_earlier_one_is_unanswered() {
+    let mut cluster = by_pings();
+    let first = cluster.ask_read(1);
+    cluster.turn_only(1);
+    cluster.wire.clear();
+    let second = cluster.ask_read(1);
+    cluster.settle();
+    assert!(matches!((first.take(), second.take()), (Some(Ok(_)), Some(Ok(_)))));
+}
+
+#[test]
+fn pings_confirm_a_read_without_any_disk() {
+    let mut cluster = by_pings();
+    for store in 1..=3 {
+        cluster.node(store).stall_log = true;
+    }
+    let _write = cluster.write(1, put("k", "w"));
+    cluster.settle();
+    let slot = cluster.ask_read(1);
+    let now = cluster.now;
+    for store in [1, 2] {
+        let pings = cluster.node(store).store.ready_pings(now);
+        cluster.wire.extend(pings.into_iter().map(|ping| (store.into(), ping)));
+        cluster.deliver();
+    }
+    assert_eq!(read(&slot.take().unwrap().unwrap(), &cluster, 1, "k"), "v");
+}
+
+#[test]
+fn the_only_voter_needs_no_ping() {
+    let mut cluster = Cluster::of(1, &[1], |config| config.reads = ReadMode::ReadIndex);
+    cluster.elect();
+    cluster.put(1, "k", "v");
+    assert_eq!(cluster.lease_read(1, "k"), Some(Some("v".to_owned())));
+}
+
+#[test]
+fn a_store_attests_only_to_the_regions_that_later_pings_confirm() {
+    let mut cluster = by_pings();
+    let confirmed_regions = |cluster: &mut Cluster| {
+        let (sender, replies) = std::sync::mpsc::channel();
+        let reply = Reply::new(move |outcome| sender.send(outcome).unwrap());
+        cluster.send(1, StoreMsg::ConfirmLeases(reply));
+        assert_eq!(replies.try_recv(), Err(std::sync::mpsc::TryRecvError::Empty));
+        cluster.tick(6);
+        let last_ping = replies.try_recv().unwrap().unwrap();
+        cluster.reader(1).leases(Some(last_ping), cluster.now).len()
+    };
+    assert_eq!(confirmed_regions(&mut cluster), 1);
+    cluster.isolate(1);
+    assert_eq!(confirmed_regions(&mut cluster), 0);
+}
+
+#[test]
 fn a_read_waits_until_its_index_is_applied() {
     let mut cluster = Cluster::led_by(1);
     cluster.put(1, "k", "old");
+    // After a transfer that has failed, reads need a read index.
+    cluster.begin_transfer(2);
+    cluster.isolate(2);
+    cluster.tick(20);
     cluster.node(1).stall_apply = true;
     let _write = cluster.write(1, put("k", "new"));
     cluster.settle();
@@ -72,10 +156,11 @@ fn a_leader_without_a_quorum_serves_no_read() {
 
 #[test]
 fn a_read_survives_a_lost_round() {
-    let mut cluster = Cluster::led_by_with(1, |config| config.reads = ReadMode::ReadIndex);
+    let mut cluster = by_pings();
     cluster.isolate(1);
     let slot = cluster.ask_read(1);
-    cluster.tick(3);
+    // The read gives up on pings after six ticks, and then loses its first round of heartbeats.
+    cluster.tick(7);
     cluster.blocked_links.clear();
     cluster.tick(6);
     assert!(matches!(slot.take(), Some(Ok(_))), "another round was started");

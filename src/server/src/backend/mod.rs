@@ -1,10 +1,9 @@
 //! The storage behind the services: a replicated store or a local engine, behind one trait.
 //!
-//! - *Lease read* ([`Backend::read_now`]): runs on the network thread. The leader's lease is
-//!   checked before and after the read.
-//! - *Read permit*: granted by the store loop when there is no lease, once a quorum has confirmed
-//!   leadership and everything committed before is applied. It is used on the thread that sends the
-//!   response, so the store loop never reads for a client.
+//! - *Read permit*: granted by the store loop once a majority has confirmed the leadership. It is
+//!   used on the thread that sends the response, so the store loop never reads for a client.
+//! - *Lease read* ([`Backend::read_now`]): needs no permit, because the leader is the only voter or
+//!   trusts its clock. It runs on the network thread, between two checks of the lease.
 //! - *Long read* ([`LongRead`]): what a network thread has not finished within its slice
 //!   ([`time_limit`]) or without the disk is read again on another thread, from a snapshot that was
 //!   taken under the lease or permit.
@@ -39,7 +38,9 @@ use raftstore::keys::{self, RawCf};
 use raftstore::raw_changes::ChangeNotes;
 use raftstore::raw_value::{self, RawValue, UnixMs};
 use raftstore::summary::ChangeIndex;
-use raftstore::{Grant, ReadMeter, ReadMiss, ReadPermit, RegionError, Reply, RequestHeader};
+use raftstore::{
+    Grant, PingNumber, ReadMeter, ReadMiss, ReadPermit, RegionError, Reply, RequestHeader,
+};
 use txn::concurrency::Leadership;
 use txn::{RegionSnapshot, ReplyMemory, TimeStamp};
 
@@ -54,6 +55,18 @@ pub(crate) type ReadFn<'a> = &'a mut dyn FnMut(&RegionReader<'_>);
 pub(crate) trait Backend: Send + Sync + 'static {
     /// Reads at once if the leader's lease allows it.
     fn read_now(&self, header: &RequestHeader, read: ReadFn<'_>) -> Result<(), ReadMiss>;
+
+    /// Reads at once if this store believes to lead. See [`raftstore::LocalReader::read_unconfirmed`].
+    fn read_unconfirmed(&self, header: &RequestHeader, read: ReadFn<'_>) -> Result<(), ReadMiss>;
+
+    /// Replies once it is certain that there was no later leader at the time of this call.
+    fn confirm_leadership(&self, leadership: Leadership, reply: Reply<()>);
+
+    /// Whether [`Backend::changed_ranges`] attests to more after [`Backend::confirm_leases`].
+    fn awaits_pings(&self) -> bool;
+
+    /// See [`raftstore::StoreMsg::ConfirmLeases`].
+    fn confirm_leases(&self, reply: Reply<PingNumber>);
 
     fn request_permit(&self, header: RequestHeader, reply: Reply<ReadPermit>);
 
@@ -83,6 +96,7 @@ pub(crate) trait Backend: Send + Sync + 'static {
         &self,
         request: &ChangedRangesRequest,
         memory_locks: &[Bytes],
+        last_ping: Option<PingNumber>,
     ) -> ChangedRangesResponse;
 
     /// Finds out which regions no longer hold locks. It may wait for the disk.

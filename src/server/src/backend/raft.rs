@@ -1,6 +1,6 @@
 //! The replicated store.
 //!
-//! Lease reads run on the network thread. Without a lease, the store loop grants a read permit.
+//! Reads run on the network thread, with a permit of the store loop or under a lease.
 //! Writes are proposed through the store loop and answered by the apply thread.
 
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use raftstore::raw_changes::ChangeNotes;
 use raftstore::summary::ChangeIndex;
 use raftstore::worker::{Clock, Router, Worker};
 use raftstore::{
-    AdminCommand, AdminRequest, LocalReader, ReadMiss, ReadPermit, ReadRequest, RegionError, Reply,
-    RequestHeader, StoreMsg, WriteRequest,
+    AdminCommand, AdminRequest, LocalReader, PingNumber, ReadMiss, ReadPermit, ReadRequest,
+    RegionError, Reply, RequestHeader, StoreMsg, WriteRequest,
 };
 
 use tokio::sync::oneshot;
@@ -57,6 +57,32 @@ impl Backend for RaftBackend {
             .read_granted(header, clock, |grant| read(&RegionReader::granted(&*self.engine, grant)))
     }
 
+    fn read_unconfirmed(&self, header: &RequestHeader, read: ReadFn<'_>) -> Result<(), ReadMiss> {
+        self.reader
+            .read_unconfirmed(header, |grant| read(&RegionReader::granted(&*self.engine, grant)))
+    }
+
+    fn confirm_leadership(&self, leadership: Leadership, reply: Reply<()>) {
+        let Leadership { region, term, version } = leadership;
+        let header = RequestHeader::in_term(region, version, raft::Term(term));
+        match self.reader.check_lease(&header, self.clock.now()) {
+            Ok(()) => reply.send(Ok(())),
+            Err(ReadMiss::Refused(error)) => reply.fail(error),
+            Err(ReadMiss::NoLease) => {
+                let on_permit = |permit: Result<ReadPermit, _>| reply.send(permit.map(drop));
+                self.request_permit(header, Reply::new(on_permit));
+            }
+        }
+    }
+
+    fn awaits_pings(&self) -> bool {
+        self.change_index().awaits_pings(None, self.clock.now())
+    }
+
+    fn confirm_leases(&self, reply: Reply<PingNumber>) {
+        self.send(StoreMsg::ConfirmLeases(reply));
+    }
+
     fn request_permit(&self, header: RequestHeader, reply: Reply<ReadPermit>) {
         self.send(StoreMsg::Read(ReadRequest { header, reply }));
     }
@@ -94,8 +120,9 @@ impl Backend for RaftBackend {
         &self,
         request: &ChangedRangesRequest,
         memory_locks: &[Bytes],
+        last_ping: Option<PingNumber>,
     ) -> ChangedRangesResponse {
-        self.change_index().answer(request, memory_locks, || self.clock.now())
+        self.change_index().answer(request, memory_locks, last_ping, || self.clock.now())
     }
 
     fn check_locks(&self) {

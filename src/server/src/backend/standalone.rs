@@ -26,7 +26,7 @@ use raftstore::command::{Mutation, Request, WriteResult};
 use raftstore::raw_changes::ChangeNotes;
 use raftstore::summary::ChangeIndex;
 use raftstore::worker::{WorkQueue, WorkSender};
-use raftstore::{ReadMiss, ReadPermit, RegionError, Reply, RequestHeader};
+use raftstore::{PingNumber, ReadMiss, ReadPermit, RegionError, Reply, RequestHeader};
 use txn::concurrency::Leadership;
 
 use super::{Backend, ReadFn, RegionReader};
@@ -84,7 +84,12 @@ impl Backend for StandaloneBackend {
     }
 
     /// It keeps no summary, and so attests to nothing.
-    fn changed_ranges(&self, _: &ChangedRangesRequest, _: &[Bytes]) -> ChangedRangesResponse {
+    fn changed_ranges(
+        &self,
+        _: &ChangedRangesRequest,
+        _: &[Bytes],
+        _: Option<PingNumber>,
+    ) -> ChangedRangesResponse {
         ChangedRangesResponse { is_whole_list: true, ..ChangedRangesResponse::default() }
     }
 
@@ -94,6 +99,22 @@ impl Backend for StandaloneBackend {
         self.failure.check().map_err(ReadMiss::Refused)?;
         read(&RegionReader::new(&*self.engine, &self.whole_region));
         Ok(())
+    }
+
+    fn read_unconfirmed(&self, header: &RequestHeader, read: ReadFn<'_>) -> Result<(), ReadMiss> {
+        self.read_now(header, read)
+    }
+
+    fn confirm_leadership(&self, _: Leadership, reply: Reply<()>) {
+        reply.send(Ok(()));
+    }
+
+    fn awaits_pings(&self) -> bool {
+        false
+    }
+
+    fn confirm_leases(&self, reply: Reply<PingNumber>) {
+        reply.send(Ok(PingNumber::default()));
     }
 
     fn request_permit(&self, _header: RequestHeader, reply: Reply<ReadPermit>) {

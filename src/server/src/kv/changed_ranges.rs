@@ -1,12 +1,13 @@
 //! `ChangedRanges`: names the ranges that a reader of changes has to read, and attests to the other
 //! ones that this store leads. [`raftstore::summary`] decides the answer. It reads no region, and
-//! so wakes none.
+//! so wakes none. To attest is to read, so the leases are confirmed first.
 //!
 //! Tests: `tests/cluster/changed_ranges.rs`.
 
 use std::time::Duration;
 
 use proto::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
+use raftstore::{PingNumber, RegionError, Reply};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 use txn::TimeStamp;
@@ -29,8 +30,25 @@ impl KvHandlers {
         if let Err(invalid) = self.check_changed_ranges(&request) {
             return sink.send(self.reject(invalid));
         }
+        if !self.backend.awaits_pings() {
+            return self.name_ranges(request, None, sink);
+        }
+        let handlers = self.clone();
+        let reply = Reply::new(move |last_ping: Result<PingNumber, RegionError>| match last_ping {
+            Ok(ping) => sink.defer(move |sink| handlers.name_ranges(request, Some(ping), sink)),
+            Err(error) => sink.send(handlers.region_error(error)),
+        });
+        self.backend.confirm_leases(reply);
+    }
+
+    fn name_ranges(
+        &self,
+        request: ChangedRangesRequest,
+        last_ping: Option<PingNumber>,
+        sink: ResponseSink<ChangedRangesResponse>,
+    ) {
         if request.raw {
-            return sink.send(self.backend.changed_ranges(&request, &[]));
+            return sink.send(self.backend.changed_ranges(&request, &[], last_ping));
         }
         let up_to = ("up_to", TimeStamp::new(request.up_to));
         let refusal = |refusal: txn::wire::InvalidRequest| ChangedRangesResponse {
@@ -38,8 +56,8 @@ impl KvHandlers {
             ..ChangedRangesResponse::default()
         };
         self.check_timestamp(up_to, sink, refusal, move |handlers, sink| match request.after {
-            u64::MAX => handlers.name_locks(request, sink),
-            _ => handlers.name_commits(&request, sink),
+            u64::MAX => handlers.name_locks(request, last_ping, sink),
+            _ => handlers.name_commits(&request, last_ping, sink),
         });
     }
 
@@ -56,13 +74,14 @@ impl KvHandlers {
     fn name_commits(
         &self,
         request: &ChangedRangesRequest,
+        last_ping: Option<PingNumber>,
         sink: ResponseSink<ChangedRangesResponse>,
     ) {
         let keys = encoded_range(&request.start_key, &request.end_key);
         // Without the memory, the regions of the range are scanned when they are first written.
         let memory = self.memory_for(sink.origin());
         self.txn_runner.watched_ranges().subscribe(keys, DataKind::Attested, memory);
-        sink.send(self.attest(request));
+        sink.send(self.attest(request, last_ping));
         if self.backend.change_index().has_locks_to_check()
             && let Ok(turn) = self.lock_check_turn.clone().try_lock_owned()
         {
@@ -72,19 +91,28 @@ impl KvHandlers {
     }
 
     /// Answers a search for old locks, which would otherwise visit every region that has had one.
-    fn name_locks(&self, request: ChangedRangesRequest, sink: ResponseSink<ChangedRangesResponse>) {
+    fn name_locks(
+        &self,
+        request: ChangedRangesRequest,
+        last_ping: Option<PingNumber>,
+        sink: ResponseSink<ChangedRangesResponse>,
+    ) {
         let handlers = self.clone();
         tokio::spawn(async move {
             handlers.check_locks(handlers.lock_check_turn.clone().lock_owned().await).await;
-            sink.send(handlers.attest(&request));
+            sink.send(handlers.attest(&request, last_ping));
         });
     }
 
-    fn attest(&self, request: &ChangedRangesRequest) -> ChangedRangesResponse {
+    fn attest(
+        &self,
+        request: &ChangedRangesRequest,
+        last_ping: Option<PingNumber>,
+    ) -> ChangedRangesResponse {
         let keys = encoded_range(&request.start_key, &request.end_key);
         let concurrency = self.txn_runner.concurrency();
         let memory_locks = memory_locks_for_attesting(concurrency, &keys, request.up_to.into());
-        self.backend.changed_ranges(request, &memory_locks)
+        self.backend.changed_ranges(request, &memory_locks, last_ping)
     }
 
     /// Returns after the check, and keeps the turn for the pause.

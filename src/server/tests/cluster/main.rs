@@ -60,7 +60,7 @@ async fn three_stores_serve_through_the_leader() {
     assert_eq!((status.regions.len(), status.poisoned.as_str()), (2, ""));
     let writes = cluster.counter_sum("writes").await;
     assert!(writes >= 50, "{writes} writes were counter_sum");
-    for name in ["log_syncs", "messages_sent", "engine_syncs", "replies", "reads_by_lease"] {
+    for name in ["log_syncs", "messages_sent", "engine_syncs", "replies", "reads_by_quorum"] {
         assert!(cluster.counter_sum(name).await > 0, "{name}");
     }
     let metrics = cluster.http(leader, "/metrics").await;
@@ -209,10 +209,20 @@ async fn a_failed_sync_stops_the_store_with_the_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn read_index_needs_no_lease() {
+async fn leases_serve_reads_for_those_who_choose_them() {
     let mut settings = Config::default();
-    settings.raftstore.reads = ReadMode::ReadIndex;
+    settings.raftstore.reads = ReadMode::Lease;
     let cluster = Cluster::start_with(3, settings).await;
+    eventually("a read by lease", async || {
+        assert!(cluster.get(b"k").await.not_found);
+        (cluster.counter_sum("reads_by_lease").await > 0).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn by_default_a_majority_confirms_each_read() {
+    let cluster = Cluster::start(3).await;
     assert!(cluster.get(b"k").await.not_found);
     assert_eq!(cluster.counter_sum("reads_by_lease").await, 0);
     assert!(cluster.counter_sum("reads_by_quorum").await > 0);

@@ -110,13 +110,13 @@ async fn write_and_read(settings: Config) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn committed_values_are_read_by_lease() {
+async fn committed_values_are_read() {
     write_and_read(Config::default()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn committed_values_are_read_by_read_index() {
-    let raftstore = raftstore::Config { reads: ReadMode::ReadIndex, ..Default::default() };
+async fn committed_values_are_read_by_lease() {
+    let raftstore = raftstore::Config { reads: ReadMode::Lease, ..Default::default() };
     write_and_read(Config { raftstore, ..Config::default() }).await;
 }
 

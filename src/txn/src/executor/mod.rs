@@ -35,8 +35,12 @@
 //!
 //! # Leadership
 //! A snapshot belongs to one [`Leadership`]; the write carries it, and the store refuses the write
-//! under any other. When a leadership ends, its waiting commands get a reply
-//! ([`Executor::on_leadership_lost`]), because the lock may now be released on another store.
+//! under any other. So a snapshot needs no proof that there is no later leader: a write that
+//! succeeds is one. A command that writes nothing is a read, and its reply waits for that proof
+//! ([`Effect::ReplyIfLeader`]), without its latches.
+//!
+//! When a leadership ends, its waiting commands get a reply ([`Executor::on_leadership_lost`]),
+//! because the lock may now be released on another store.
 //!
 //! Tests: `executor/tests/` step by step, `executor/tests/random.rs` many commands over few keys
 //! and an unreliable store.
@@ -99,6 +103,9 @@ pub enum Effect<T, E, H> {
     },
     /// Pass the result to the callback.
     Reply { callback: T, result: CommandResult<E> },
+    /// Confirm that the leadership still holds, and then pass the result to the callback. If that
+    /// fails, pass [`CommandResult::StoreError`].
+    ReplyIfLeader { leadership: Leadership, callback: T, result: CommandResult<E> },
     /// Report a new wait to the deadlock detector. May end with [`Executor::on_deadlock`].
     WaitStarted(deadlock::WaitForEdge),
     /// Report the end of the wait.
@@ -127,7 +134,7 @@ pub enum CommandResult<E> {
 pub enum Unavailable {
     #[error("too many pending requests")]
     Overloaded,
-    #[error("leadership was lost while the command waited for a lock")]
+    #[error("leadership was lost before the command ended")]
     LeadershipLost,
     #[error("could not get a timestamp from the scheduler")]
     NoTimestamp,
@@ -199,7 +206,13 @@ impl<T, E, H> Executor<T, E, H> {
         now: Duration,
     ) -> Vec<Effect<T, E, H>> {
         self.processed_at = now;
+        let unconfirmed = self.running(id).unconfirmed;
         match outcome {
+            // Nothing can confirm the leadership of an earlier batch any more.
+            _ if unconfirmed.is_some_and(|earlier| earlier != leadership) => {
+                let result = CommandResult::Unavailable(Unavailable::LeadershipLost);
+                self.finish(id, result, LockChanges::default());
+            }
             Outcome::Wait(wait) => self.wait(id, leadership, wait, now),
             Outcome::Done(Done { modifies, next, released, safe_point, memory_locks: _ }) => {
                 let woken_at = self.running(id).woken_at.clone();
@@ -207,9 +220,11 @@ impl<T, E, H> Executor<T, E, H> {
                     |key: &Key| woken_at.as_ref() == Some(key) || self.queue.has_waiters(key);
                 let changed = LockChanges::new(&modifies, released, watched);
                 if modifies.is_empty() && safe_point.is_zero() {
+                    self.running(id).unconfirmed = Some(leadership);
                     self.applied(id, next, changed);
                 } else {
                     let task = self.running(id);
+                    task.unconfirmed = None;
                     task.stage = Stage::Writing(next, changed, (leadership, modifies.clone()));
                     let target = task.target.clone();
                     self.effects.push(Effect::Write {
@@ -342,7 +357,13 @@ impl<T, E, H> Executor<T, E, H> {
         let keys = self.remove_memory_locks(id);
         let Some(task) = self.tasks.remove(&id) else { unreachable!("{id:?} is not pending") };
         self.bytes -= task.bytes;
-        self.effects.push(Effect::Reply { callback: task.callback, result });
+        let callback = task.callback;
+        self.effects.push(match (task.unconfirmed, &result) {
+            (Some(leadership), CommandResult::Reply(_)) => {
+                Effect::ReplyIfLeader { leadership, callback, result }
+            }
+            _ => Effect::Reply { callback, result },
+        });
         self.release(id, &keys);
         self.update_wait_queue(changed, task.woken_at);
     }

@@ -24,6 +24,8 @@ pub(super) struct Task<T, H> {
     pub(super) bytes: usize,
     pub(super) callback: T,
     pub(super) stage: Stage,
+    /// The leadership of the last snapshot, if the command has written nothing since.
+    pub(super) unconfirmed: Option<Leadership>,
     /// The key at which the command waited for a lock and was woken. When it ends, the next command
     /// there must be woken.
     pub(super) woken_at: Option<Key>,
@@ -58,6 +60,7 @@ impl<T, H> Task<T, H> {
             bytes,
             callback,
             stage: Stage::Latching,
+            unconfirmed: None,
             woken_at: None,
             wait_until: None,
             holder_changed_at: None,

@@ -120,7 +120,7 @@ impl Cluster {
         match work {
             ParsedRequest::Read(read) => self.read_versions(store, ask, (read, respond)),
             ParsedRequest::Command(command) => {
-                let callback = Callback { attempt: ask.attempt, respond };
+                let callback = Callback { attempt: ask.attempt, respond, is_stale: false };
                 let Some(running) = &mut self.processes[store].running else { return Ok(()) };
                 let effects = running.txn.executor.submit(ask.header, command, 1, callback);
                 self.carry_effects_out(store, effects, Thread::Here);
@@ -163,6 +163,9 @@ impl Cluster {
                     self.propose(store, (id, leadership), modifies, safe_point);
                 }
                 Effect::Reply { callback, result } => self.answer(callback, result),
+                Effect::ReplyIfLeader { leadership, callback, result } => {
+                    self.answer_if_leader(store, leadership, callback, result);
+                }
                 Effect::WaitStarted(wait) => {
                     self.tell_detector(store, wait, true);
                     self.schedule_tick(store);
@@ -175,7 +178,39 @@ impl Cluster {
         }
     }
 
+    fn answer_if_leader(
+        &mut self,
+        store: usize,
+        leadership: Leadership,
+        callback: Callback,
+        result: CommandResult<RegionError>,
+    ) {
+        let process = &self.processes[store];
+        let Some(running) = &process.running else { return };
+        let Leadership { region, term, version } = leadership;
+        let header = RequestHeader::in_term(region, version, raft::Term(term));
+        match running.reader.check_lease(&header, process.clock.read(self.queue.now())) {
+            Ok(()) => self.answer(callback, result),
+            Err(ReadMiss::Refused(error)) => {
+                self.answer(callback, CommandResult::StoreError(error))
+            }
+            Err(ReadMiss::NoLease) => {
+                let reply_sender = process.reply_sender();
+                let reply = Reply::new(move |permit: Result<_, RegionError>| {
+                    let result = permit.map_or_else(CommandResult::StoreError, |_| result);
+                    let confirmed = TxnStoreReply::Confirmed(callback, result);
+                    let _ = reply_sender.send(StoreReply::Txn(confirmed));
+                });
+                self.handle_msg(store, StoreMsg::Read(ReadRequest { header, reply }));
+            }
+        }
+    }
+
     fn answer(&mut self, callback: Callback, answer: CommandResult<RegionError>) {
+        if callback.is_stale && matches!(answer, CommandResult::Reply(_)) {
+            let what = format!("a command that writes nothing answers {answer:?} from old data");
+            self.txns.violation.get_or_insert(Failure::new("I7 stale read", what));
+        }
         let answer = match answer {
             CommandResult::Reply(reply) => ClientReply::Transacted((callback.respond)(reply)),
             CommandResult::Corrupt(error) => panic!("transactional data cannot be read: {error:?}"),
@@ -196,16 +231,10 @@ impl Cluster {
     /// Takes a snapshot of the command's region and processes it.
     fn process(&mut self, store: usize, id: CommandId, to: &RequestHeader, command: &Arc<Command>) {
         let process = &self.processes[store];
-        let now = self.queue.now();
         let Some(running) = &process.running else { return };
         let header = to.clone();
-        let clock = process.clock;
         let engine = process.engine();
-        let taken = running.reader.read_granted(
-            &header,
-            || clock.read(now),
-            |grant| view(engine.as_ref(), grant),
-        );
+        let taken = running.reader.read_unconfirmed(&header, |grant| view(engine.as_ref(), grant));
         match taken {
             Ok((leadership, view)) => self.process_on(store, id, command, leadership, &view),
             Err(ReadMiss::Refused(error)) => self.failed(store, id, error),
@@ -245,7 +274,20 @@ impl Cluster {
             Ok(outcome) => {
                 self.mark(command, &outcome);
                 self.check_lifetime(store, command, &outcome);
-                self.update(store, |node| node.executor.on_processed(id, leadership, outcome, now));
+                let region = leadership.region.get();
+                let applied = self.apply_state(store, region).applied_index.0;
+                let is_stale = matches!(outcome, Outcome::Done(_))
+                    && applied < self.invariants.fresh_reads.position(region);
+                self.update(store, |node| {
+                    let mut effects = node.executor.on_processed(id, leadership, outcome, now);
+                    if let Some(
+                        Effect::Reply { callback, .. } | Effect::ReplyIfLeader { callback, .. },
+                    ) = effects.first_mut()
+                    {
+                        callback.is_stale = is_stale;
+                    }
+                    effects
+                });
             }
             Err(error) => self.failed(store, id, region_error(error, leadership, view)),
         }
@@ -313,6 +355,7 @@ impl Cluster {
             TxnStoreReply::MayRun(id, _, Err(error)) => {
                 self.run_on_worker(store, TxnEvent::Failed(id, error))
             }
+            TxnStoreReply::Confirmed(callback, result) => self.answer(callback, result),
             TxnStoreReply::ScanBegun(header, mark) => self.scan(store, header, mark),
             TxnStoreReply::Wrote(id, result) => {
                 let result = result.and_then(WriteResult::into_transactional);

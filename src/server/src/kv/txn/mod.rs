@@ -3,11 +3,12 @@
 //!
 //! # Threads
 //! A command whose latches are free runs on the network thread that received it: it takes its
-//! snapshot under the leader's lease, is processed and proposed; the apply thread sends the
-//! response. Other steps run on one *transaction worker* thread and are counted in `txn_hops`:
+//! snapshot, is processed and proposed; the apply thread sends the response. If it writes nothing,
+//! the store loop does, once the leadership is confirmed. Other steps run on one *transaction
+//! worker* thread and are counted in `txn_hops`:
 //! - commands that had to wait for latches, a lock or a timestamp: the apply thread wakes them, and
 //!   it must not read;
-//! - commands that need a read permit because there is no lease;
+//! - commands that need a read permit because their leader does not serve yet;
 //! - long commands: those that a network thread has not finished within [`COMMAND_SLICE`], which
 //!   start again, and large ones ([`LARGE_COMMAND_BYTES`]), which do not try.
 //!
@@ -235,6 +236,12 @@ impl Inner {
                     self.write(id, &target, leadership, modifies, safe_point);
                 }
                 Effect::Reply { callback, result } => callback(result),
+                Effect::ReplyIfLeader { leadership, callback, result } => {
+                    let reply = Reply::new(move |confirmed: Result<(), RegionError>| {
+                        callback(confirmed.map_or_else(CommandResult::StoreError, |()| result));
+                    });
+                    self.backend.confirm_leadership(leadership, reply);
+                }
                 Effect::WaitStarted(wait) => {
                     self.detection.report(WaitEvent::Started(wait));
                     // The worker must end the wait at its deadline.
@@ -258,12 +265,12 @@ impl Inner {
         let mut read = |reader: &RegionReader<'_>| {
             snapshot = Some(reader.command_snapshot());
         };
-        match (self.backend.read_now(&target.header, &mut read), snapshot) {
+        match (self.backend.read_unconfirmed(&target.header, &mut read), snapshot) {
             (Ok(()), Some(snapshot)) => {
                 self.process(Running { id, target, command, snapshot }, slice);
             }
             (Err(ReadMiss::Refused(error)), _) => self.failed(id, error),
-            // `read_now` succeeded without running the closure.
+            // The backend has succeeded without running the closure.
             (Ok(()), None) => self.failed(id, RegionError::StaleCommand),
             (Err(ReadMiss::NoLease), _) => {
                 let inner = self.clone();

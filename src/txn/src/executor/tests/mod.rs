@@ -151,7 +151,10 @@ impl Lab {
             Effect::FetchTimestamp(leadership) => {
                 self.executor.on_timestamp(leadership, Some(ts(1_000)))
             }
-            Effect::Reply { .. } | Effect::WaitStarted(_) | Effect::WaitEnded(_) => unreachable!(),
+            Effect::Reply { .. }
+            | Effect::ReplyIfLeader { .. }
+            | Effect::WaitStarted(_)
+            | Effect::WaitEnded(_) => unreachable!(),
         };
         self.take(effects);
     }
@@ -219,7 +222,8 @@ impl Lab {
     fn take(&mut self, effects: Vec<TestEffect>) {
         for effect in effects {
             match effect {
-                Effect::Reply { callback, result } => {
+                Effect::Reply { callback, result }
+                | Effect::ReplyIfLeader { callback, result, .. } => {
                     let before = self.answers.insert(callback, result);
                     assert!(before.is_none(), "callback {callback} is answered twice");
                 }

@@ -332,3 +332,45 @@ fn a_range_is_deleted_between_the_commands_in_it() {
     executor.on_failed(last, "refused");
     assert!(executor.is_empty());
 }
+
+/// Processes the command that `effects` start as one that writes nothing.
+fn write_nothing(
+    executor: &mut Executor<u64, StoreError, ()>,
+    effects: &[TestEffect],
+    term: u64,
+    next: Next,
+) -> Vec<TestEffect> {
+    let [Effect::Run { id, .. }] = effects[..] else { panic!("{effects:?}") };
+    let leadership = Leadership { region: RegionId::new(1), term, version: 1 };
+    let done = Done {
+        modifies: Modifies::new(),
+        next,
+        released: Vec::new(),
+        safe_point: TimeStamp::ZERO,
+        memory_locks: Vec::new(),
+    };
+    executor.on_processed(id, leadership, Outcome::Done(done), Duration::ZERO)
+}
+
+#[test]
+fn a_command_that_writes_nothing_frees_its_latches_and_replies_only_as_the_leader() {
+    let mut executor = Executor::<u64, StoreError, ()>::new(Arc::default(), Limits::default());
+    let first = executor.submit((), release(1, "a"), 1, 1);
+    assert_eq!(executor.submit((), release(2, "a"), 1, 2), []);
+    let effects = write_nothing(&mut executor, &first, 5, Next::Reply(released()));
+    let [Effect::ReplyIfLeader { leadership, callback: 1, .. }, Effect::Run { .. }] = effects[..]
+    else {
+        panic!("{effects:?}")
+    };
+    assert_eq!(leadership.term, 5);
+}
+
+#[test]
+fn a_later_term_does_not_confirm_a_batch_that_wrote_nothing() {
+    let mut executor = Executor::<u64, StoreError, ()>::new(Arc::default(), Limits::default());
+    let first = executor.submit((), release(1, "a"), 1, 1);
+    let second = write_nothing(&mut executor, &first, 5, Next::Continue(release_batch(1, "b")));
+    let effects = write_nothing(&mut executor, &second, 7, Next::Reply(released()));
+    let result = CommandResult::Unavailable(Unavailable::LeadershipLost);
+    assert_eq!(effects, [Effect::Reply { callback: 1, result }]);
+}
