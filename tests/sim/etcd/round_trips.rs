@@ -1,10 +1,12 @@
 //! Counts what each call costs on three machines, and what an idle cluster costs.
 //!
 //! The gateway 0 is beside the leader of the log, and the gateway 1 beside the leading scheduler.
-//! Only messages between machines take time, and a commit takes one round trip for its replication.
-//! So the time of a call is the number of its serial round trips, without the client's own.
+//! Only messages between machines take time. A commit takes one round trip for its replication, and
+//! a read or a timestamp one for its confirmation. So the time of a call is the number of its
+//! serial round trips, without the client's own.
 
 use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,6 +37,7 @@ pub(super) fn prepare(world: &mut World) {
     let mut state = lock(&world.cluster.state);
     state.is_steady = true;
     state.commit_time = ROUND_TRIP;
+    state.confirmation_time = ROUND_TRIP;
     state.version_life = Duration::from_secs(600);
 }
 
@@ -48,9 +51,10 @@ pub(super) async fn phases(world: Rc<World>) {
     expect(&world, "a put", [1, 2, 2], async |gateway| execute(&gateway, put("key")).await).await;
     expect_event(&world).await;
     expect(&world, "a lock and its release", [2, 4, 4], lock_and_unlock).await;
-    expect(&world, "a get", [0, 1, 1], async |gateway| read(&gateway, "key", "").await).await;
-    expect(&world, "a list", [0, 1, 1], async |gateway| read(&gateway, "p/", "p0").await).await;
-    expect(&world, "a renewal", [0, 1, 1], renew).await;
+    expect(&world, "a get", [1, 2, 2], async |gateway| read(&gateway, "key", "").await).await;
+    expect(&world, "a get of an uncached key", [1, 2, 2], read_new_key).await;
+    expect(&world, "a list", [1, 2, 2], async |gateway| read(&gateway, "p/", "p0").await).await;
+    expect(&world, "a renewal", [1, 2, 2], renew).await;
     expect_idleness(&world).await;
     world.outcome.borrow_mut().get_or_insert(Ok(()));
 }
@@ -106,9 +110,15 @@ async fn execute(gateway: &Gateway, op: Op) -> Result {
     gateway.execute(op, &anonymous()).await.map(drop)
 }
 
-async fn read(gateway: &Gateway, key: &'static str, end: &'static str) -> Result {
+async fn read(gateway: &Gateway, key: impl Into<Bytes>, end: &'static str) -> Result {
     let range = RangeRequest { key: key.into(), range_end: end.into(), ..Default::default() };
     execute(gateway, Op::Range(range)).await
+}
+
+/// No gateway has read or written this key before.
+async fn read_new_key(gateway: Gateway) -> Result {
+    static NUMBER: AtomicU64 = AtomicU64::new(0);
+    read(&gateway, format!("new/{}", NUMBER.fetch_add(1, Ordering::Relaxed)), "").await
 }
 
 async fn fill(gateway: Gateway) -> Result {

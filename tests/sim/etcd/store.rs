@@ -65,6 +65,8 @@ pub(super) struct State {
     pub(super) unwritable_until: Duration,
     /// Every commit takes this long besides its way.
     pub(super) commit_time: Duration,
+    /// Every read and every call of the scheduler waits this long for a ping to a follower.
+    pub(super) confirmation_time: Duration,
     /// Each byte of a scan or a blob takes this long on its connection, where later reads wait.
     pub(super) byte_time: Duration,
     pub(super) versions: Versions,
@@ -109,6 +111,7 @@ impl Cluster {
             unreadable_until,
             unwritable_until: Duration::ZERO,
             commit_time: Duration::ZERO,
+            confirmation_time: Duration::ZERO,
             byte_time: Duration::ZERO,
             versions,
             breaks: Arc::default(),
@@ -327,7 +330,8 @@ impl Connection {
             return Err(client::Error::Unreachable("a simulated failure".to_owned()).into());
         }
         let answer = answer(&mut lock(&self.cluster.state));
-        self.cluster.clock.sleep(self.delay(distance)).await;
+        let confirmation_time = lock(&self.cluster.state).confirmation_time;
+        self.cluster.clock.sleep(confirmation_time + self.delay(distance)).await;
         answer
     }
 

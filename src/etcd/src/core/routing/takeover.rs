@@ -1,9 +1,10 @@
 //! Moves the writer's role to the gateway beside the store that leads the end of the log.
 //!
-//! A forwarding gateway takes over if it reaches the log in less than half of the writer's time,
-//! and of its own time to the writer. The second condition keeps a writer that is only busy. Load
-//! only lengthens a call, so the fastest calls are compared. That needs no knowledge of machines or
-//! zones.
+//! A read of the log takes one round trip beside the leading store, which has to confirm it, and
+//! two elsewhere. So a forwarding gateway takes over if the writer's reads take longer than its own
+//! by a margin, and if its ping to the writer takes that margin too. The second condition keeps a
+//! writer that is only busy. Load only lengthens a call, so the fastest calls are compared. That
+//! needs no knowledge of machines or zones.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -52,9 +53,10 @@ fn is_nearer(gateway: &Gateway) -> bool {
         return false;
     }
     let Some(own_to_log) = links.log_calls.lock().fastest() else { return false };
-    let threshold = (2 * own_to_log).max(own_to_log + DISTANCE_MIN);
+    // The own read includes processor time, so a round trip is somewhat shorter.
+    let margin = (own_to_log * 2 / 3).max(DISTANCE_MIN);
     let writer = link.distances.lock();
-    let is_far_from_log = writer.to_log > threshold;
-    let is_far_from_here = writer.pings.fastest().is_some_and(|ping| ping > threshold);
+    let is_far_from_log = writer.to_log > own_to_log + margin;
+    let is_far_from_here = writer.pings.fastest().is_some_and(|ping| ping > margin);
     is_far_from_log && is_far_from_here && !links.is_leaving.load(Relaxed)
 }
