@@ -31,9 +31,10 @@ pub(super) async fn phases(world: Rc<World>) {
     while !has_ended(&world, ABANDONED).await {
         world.require(world.now() < deadline, || "an abandoned lease does not end".to_owned());
         let writer = world.writer().unwrap_or_else(|| world.any_gateway());
-        match world.between(0, 3) {
+        match world.between(0, 4) {
             0 => world.kill(writer),
             1 => world.executor.pause(writer, FAULT_TIME),
+            2 => world.freeze(writer, FAULT_TIME),
             _ => world.inject_network_fault(writer, FAULT_TIME),
         }
         world.sleep_ms(2_500, 3_500).await;

@@ -2,9 +2,10 @@
 //!
 //! The rest of the simulator shows that transactions have snapshot isolation, so `store` only has
 //! to behave like that: with delays, errors, outages, commits that get no answer, timestamps that
-//! jump, and garbage collection. Gateways are killed and paused, lose their power, and are cut off
-//! in their `network`. Their limits are tiny, so that records have many parts, history leaves the
-//! memory, leases are revoked in several revisions, and half of the values are `blobs`.
+//! jump, and garbage collection. Gateways are killed, lose their power, and are cut off in their
+//! `network`. They are paused, or *frozen*: paused while their `machine_clock` stands still. Their
+//! limits are tiny, so that records have many parts, history leaves the memory, leases are revoked
+//! in several revisions, and half of the values are `blobs`.
 //!
 //! `history` has the events that were committed. The `clients` compare every answer with it, and
 //! with what their request should have done; so do `watchers`, and the clients of `locks`.
@@ -26,6 +27,7 @@ mod jumping_timestamps;
 mod large_deletions;
 mod locks;
 mod lost_answers;
+mod machine_clock;
 mod memory;
 mod network;
 mod predecessors;

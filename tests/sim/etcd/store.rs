@@ -18,6 +18,7 @@ use proto::flotillapb::HistoryBreaks;
 
 use super::blobs::{self, kind_of_part};
 use super::history::History;
+use super::machine_clock::MachineClock;
 use crate::executor::{Clock, lock};
 use crate::rng::Rng;
 
@@ -275,6 +276,7 @@ impl Distances {
 pub(super) struct Connection {
     cluster: Arc<Cluster>,
     distances: Distances,
+    pub(super) clock: MachineClock,
     last_heartbeat: Arc<Mutex<Duration>>,
     /// Until this time, nothing passes.
     pub(super) cut_until: Arc<Mutex<Duration>>,
@@ -289,6 +291,7 @@ impl Connection {
         Arc::new(Connection {
             cluster: Arc::clone(cluster),
             distances,
+            clock: MachineClock::new(&cluster.clock),
             last_heartbeat: Arc::default(),
             cut_until: Arc::default(),
             breaks: Arc::default(),
@@ -439,11 +442,11 @@ impl Store for Connection {
     }
 
     fn now(&self) -> Duration {
-        self.cluster.clock.now()
+        self.clock.now()
     }
 
     fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
-        self.cluster.clock.sleep(time)
+        self.clock.sleep(time)
     }
 }
 

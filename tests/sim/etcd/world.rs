@@ -217,6 +217,18 @@ impl World {
         self.start(number);
     }
 
+    /// Pauses a gateway's machine, whose clock stands still meanwhile.
+    pub(super) fn freeze(&self, number: usize, time: Duration) {
+        let clock = &self.connections.borrow()[&number].clock;
+        clock.freeze(time);
+        self.executor.pause(number, clock.frozen_for());
+    }
+
+    pub(super) async fn await_running_clocks(&self) {
+        let longest = self.connections.borrow().values().map(|own| own.clock.frozen_for()).max();
+        self.sleep(longest.unwrap_or_default()).await;
+    }
+
     /// A running gateway that takes itself for the writer.
     pub(super) fn writer(&self) -> Option<usize> {
         self.gateways.iter().position(|own| own.borrow().as_ref().is_some_and(Gateway::is_writer))
@@ -246,7 +258,8 @@ impl World {
         lock(&self.cluster.state).needed_space = needed_space;
         match self.between(0, 14) {
             0..=2 => self.kill(number),
-            3..=4 => self.executor.pause(number, time),
+            3 => self.executor.pause(number, time),
+            4 => self.freeze(number, time),
             5..=7 => lock(&self.cluster.state).failure_rate = rate,
             8 => lock(&self.cluster.state).outage_until = self.now() + time / 2,
             9 => self.cluster.change_scheduler(),

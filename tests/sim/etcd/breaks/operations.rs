@@ -17,7 +17,8 @@ use crate::etcd::clients::key;
 use crate::etcd::store::{Connection, Distances, PREFIX, Versions};
 use crate::executor::lock;
 
-/// A gateway trusts its record of breaks for a second. Data change this long after a break opens.
+/// A gateway trusts its record of breaks for a second by its own clock. Data change this long after
+/// a break opens.
 const NOTICE: Duration = Duration::from_millis(1_100);
 /// Regions often end at one of these keys, which separate head, rows, log and leases.
 const BOUNDARIES: [&str; 8] = ["", "b", "k/", "l/", "m", "t/", "tr", "z"];
@@ -143,6 +144,7 @@ impl Drill {
     /// Makes a change within a break. Gateways see the break, wait for answers, or do not run.
     async fn recover(&self, cause: Cause, keys: Option<Range<Bytes>>, change: impl FnOnce()) {
         let world = &self.world;
+        world.await_running_clocks().await;
         let are_stopped = world.chance(200);
         if are_stopped {
             self.stop_gateways();
