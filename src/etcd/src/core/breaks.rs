@@ -4,6 +4,15 @@
 //! commit. The record comes with the timestamps, and with the gateway's heartbeats, so a check
 //! usually needs no request.
 //!
+//! A gateway's clock tells whether the record is recent, and may have stood still. That must not
+//! let it acknowledge a write to a log that a repair has replaced, so two rules exclude this by
+//! timestamps alone:
+//!
+//! 1. A repair reads the log more than [`UNCHECKED_SPAN`] after its break has begun. So a commit
+//!    that it misses has a later timestamp than that.
+//! 2. After a commit that is more than that span above its start timestamp, the gateway fetches the
+//!    record. A break that began before the start timestamp is known already.
+//!
 //! The position of a running gateway is the timestamp of its base. A gateway that starts takes it
 //! from the row `checked`. If that row is lost or goes back, more breaks count, which is safe.
 
@@ -30,6 +39,8 @@ pub(crate) const IMPORT_BREAK: &str = "import/etcd";
 const REQUEST_TIME_MAX: Duration = Duration::from_millis(250);
 /// A check also fetches a new timestamp if the record is older than this.
 const RECORD_AGE_MAX: Duration = Duration::from_secs(1);
+/// A distance between timestamps. It covers the usual age of those that the writer fetches ahead.
+const UNCHECKED_SPAN: Duration = Duration::from_millis(500);
 
 /// A moment at which the data under the prefix were of one history.
 #[derive(Clone, Copy)]
@@ -55,6 +66,8 @@ pub(crate) struct Inspection {
     pub(crate) position: HistoryPosition,
     /// Whether a break may have changed the data since their last repair.
     pub(crate) needs_repair: bool,
+    /// Whether the repair has to wait, because such a break has only just begun.
+    pub(crate) is_too_early: bool,
 }
 
 /// A [`Store`] whose transactions fail with [`Error::Break`] during a break, and with
@@ -126,7 +139,9 @@ impl CheckedStore {
     }
 
     pub(crate) async fn append(&self, position: HistoryPosition, append: Append) -> Result<u64> {
-        self.commit(position, self.store.append(append)).await
+        let unchecked_until = advance(append.start_ts, UNCHECKED_SPAN);
+        self.commit(position, self.store.append(append), |commit_ts| *commit_ts > unchecked_until)
+            .await
     }
 
     pub(crate) async fn get_newest(
@@ -163,14 +178,16 @@ impl CheckedStore {
             .filter(|own| own.cluster_id == self.store.cluster_id() && own.timestamp < now)
             .map_or(0, |own| own.timestamp);
         let mut needs_repair = false;
+        let mut is_too_early = false;
         for found in self.after(&record, HistoryPosition { timestamp, has_log: false }) {
             if found.is_open() || now < found.end {
                 return Err(refusal(found));
             }
             needs_repair |= !self.is_whole_restore(found);
+            is_too_early |= needs_repair && now <= advance(found.begin, UNCHECKED_SPAN);
         }
         let position = HistoryPosition { timestamp: now, has_log: false };
-        Ok(Inspection { position, needs_repair })
+        Ok(Inspection { position, needs_repair, is_too_early })
     }
 
     /// The row that stores a position.
@@ -206,20 +223,23 @@ impl CheckedStore {
     ) -> Result<T> {
         let sent_at = self.now();
         let found = read.await?;
-        self.check_answer(position, sent_at).await?;
+        self.check_answer(position, self.may_lack_breaks(sent_at)).await?;
         Ok(found)
     }
 
+    /// `is_late` tells whether the outcome shows that the record of breaks may be old.
     async fn commit<T>(
         &self,
         position: HistoryPosition,
         commit: impl Future<Output = Result<T>>,
+        is_late: impl FnOnce(&T) -> bool,
     ) -> Result<T> {
         self.check(position).await?;
         let sent_at = self.now();
         let committed = commit.await?;
+        let needs_record = is_late(&committed) || self.may_lack_breaks(sent_at);
         // A repair may or may not find what was committed across a break.
-        let checked = self.check_answer(position, sent_at).await;
+        let checked = self.check_answer(position, needs_record).await;
         checked.map_err(|error| client::Error::Undetermined(error.to_string()))?;
         Ok(committed)
     }
@@ -230,11 +250,16 @@ impl CheckedStore {
         found.map_or(Ok(()), |found| Err(refusal(found)))
     }
 
-    /// Checks a position after the answer to a request that was sent at `sent_at`.
-    async fn check_answer(&self, position: HistoryPosition, sent_at: Duration) -> Result {
+    /// Whether the record is too old for the answer to a request that was sent at `sent_at`.
+    fn may_lack_breaks(&self, sent_at: Duration) -> bool {
         let current_at = self.store.last_heartbeat().max(*self.current_at.lock());
         let now = self.now();
-        if now - sent_at > REQUEST_TIME_MAX || now - current_at > RECORD_AGE_MAX {
+        now - sent_at > REQUEST_TIME_MAX || now - current_at > RECORD_AGE_MAX
+    }
+
+    /// Checks a position after an answer. With `needs_record` it fetches the record first.
+    async fn check_answer(&self, position: HistoryPosition, needs_record: bool) -> Result {
+        if needs_record {
             self.begin_unchecked().await?;
         }
         self.check(position).await
@@ -305,6 +330,7 @@ impl Transaction for CheckedTransaction {
     }
 
     fn commit(&self, rows: Vec<Row>, space: Space) -> BoxFuture<'_, Result> {
-        Box::pin(self.store.commit(self.position, self.txn.commit(rows, space)))
+        // This commit fetches a timestamp, which brings the record.
+        Box::pin(self.store.commit(self.position, self.txn.commit(rows, space), |()| false))
     }
 }

@@ -167,14 +167,25 @@ impl Drill {
             let value = world.unique_value();
             Op::Put(PutRequest { key: key(number), value, lease, ..Default::default() })
         };
+        self.write(world.any_gateway(), key(number), op).await;
+    }
+
+    pub(super) async fn put_lasting_key(&self, gateway: usize) {
+        let value = self.world.unique_value();
+        let put = Op::Put(PutRequest { key: key(0), value, ..Default::default() });
+        self.write(gateway, key(0), put).await;
+    }
+
+    /// Sends an operation that changes one key, and records its answer.
+    async fn write(&self, gateway: usize, key: Bytes, op: Op) {
         let before = self.ledger.borrow().known.clone();
-        let header = match self.execute(world.any_gateway(), op).await {
+        let header = match self.execute(gateway, op).await {
             Ok(Answer::Put(put)) => put.header,
             Ok(Answer::Delete(delete)) if delete.deleted > 0 => delete.header,
             _ => return,
         };
         let revision = header.unwrap_or_default().revision;
-        self.record(|ledger| ledger.on_write(&before, key(number), revision));
+        self.record(|ledger| ledger.on_write(&before, key, revision));
     }
 
     /// Watches all keys through some gateway. The stream ends at once if that is down.

@@ -6,6 +6,7 @@
 
 mod clients;
 mod damage;
+pub(super) mod frozen_writer;
 mod operations;
 
 use std::cell::RefCell;
@@ -87,10 +88,14 @@ impl Drill {
 
     /// Waits until each gateway has answered. Returns the last answer.
     async fn await_service(&self) -> Listing {
+        self.await_service_of(0..self.world.gateways.len()).await
+    }
+
+    async fn await_service_of(&self, gateways: impl IntoIterator<Item = usize>) -> Listing {
         let world = &self.world;
         let end = world.now() + REPAIR_TIME_MAX;
         let mut last = Listing::default();
-        for number in 0..world.gateways.len() {
+        for number in gateways {
             while let Err(error) = self.list(number).await.map(|listing| last = listing) {
                 world.require(world.now() < end, || format!("the gateway {number} says: {error}"));
                 world.sleep_ms(50, 200).await;

@@ -122,6 +122,14 @@ impl Drill {
         self.recover(cause, destroyed.clone(), change).await;
     }
 
+    /// Destroys all data within a break that is too short for any gateway to see it open.
+    pub(super) fn destroy_all_at_once(&self) {
+        self.open(Cause::DestroyedRange, "operation", None);
+        self.ledger.borrow_mut().note_loss();
+        self.put_back(&range("", "z"), &Versions::new());
+        self.close();
+    }
+
     fn any_range(&self) -> Range<Bytes> {
         if self.world.chance(200) {
             return range("", "z");

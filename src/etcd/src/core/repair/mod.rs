@@ -175,8 +175,9 @@ impl Repairer {
         let position = self.store.inspect().await?.position;
         let txn = self.store.begin(position).await?;
         let mut claim = Claim::read(&*txn).await?;
-        let follows_break = self.store.inspect().await?.needs_repair;
-        if self.is_held_by_other(claim) {
+        let inspection = self.store.inspect().await?;
+        let follows_break = inspection.needs_repair;
+        if self.is_held_by_other(claim) || inspection.is_too_early {
             return Ok(None);
         }
         match occasion {
