@@ -52,7 +52,7 @@ impl Client {
         if self.driver.transport.tso.known_revision().last().is_none() {
             self.timestamp().await?;
         }
-        let revision = self.driver.transport.tso.known_revision().last().unwrap_or_default();
+        let revision = self.known_revision();
         if let Ok(cached) = self.driver.transport.breaks.try_lock()
             && cached.revision >= revision
         {
@@ -100,6 +100,11 @@ impl Client {
         if !self.driver.transport.tso.known_revision().is_current(self.driver.now()) {
             self.timestamp().await?;
         }
-        Ok(self.driver.transport.tso.known_revision().last().unwrap_or_default())
+        Ok(self.known_revision())
+    }
+
+    /// The revision of the breaks that has come with the last timestamp; 0 before the first.
+    pub(crate) fn known_revision(&self) -> u64 {
+        self.driver.transport.tso.known_revision().last().unwrap_or_default()
     }
 }

@@ -4,6 +4,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 
 use super::{Driver, Transport};
@@ -19,6 +20,11 @@ type RunningTask = Pin<Box<dyn Future<Output = (TaskId, Result<TaskOutput>)> + S
 /// Tasks whose results are outstanding.
 pub(crate) type RunningTasks = FuturesUnordered<RunningTask>;
 
+/// Runs after a timestamp has arrived. If it fails, the machine gets its error instead.
+pub(crate) trait TimestampCheck: Send + Sync {
+    fn after_timestamp(&self) -> BoxFuture<'_, Result<()>>;
+}
+
 /// A state machine and its running tasks.
 pub(crate) struct MachineRun<M, T> {
     driver: Arc<Driver<T>>,
@@ -27,6 +33,7 @@ pub(crate) struct MachineRun<M, T> {
     deadline: Option<Instant>,
     machine: M,
     running: RunningTasks,
+    timestamp_check: Option<Arc<dyn TimestampCheck>>,
 }
 
 impl<T: Transport> Driver<T> {
@@ -54,7 +61,18 @@ impl<M: Machine, T: Transport> MachineRun<M, T> {
         let driver = Arc::clone(driver);
         let running = FuturesUnordered::new();
         let deadline = deadline.into();
-        MachineRun { driver, settings: *settings, deadline, machine, running }
+        MachineRun {
+            driver,
+            settings: *settings,
+            deadline,
+            machine,
+            running,
+            timestamp_check: None,
+        }
+    }
+
+    pub(crate) fn with_timestamp_check(self, check: Option<Arc<dyn TimestampCheck>>) -> Self {
+        MachineRun { timestamp_check: check, ..self }
     }
 
     /// Runs the machine until it is done. Dropping the future loses nothing: the tasks stay in
@@ -94,8 +112,14 @@ impl<M: Machine, T: Transport> MachineRun<M, T> {
         let deadline = deadline.unwrap_or_else(|| driver.deadline(settings));
         let driver = Arc::clone(driver);
         let settings = *settings;
-        self.running
-            .push(Box::pin(async move { (id, driver.task(task, &settings, deadline).await) }));
+        let check = self.timestamp_check.as_ref().filter(|_| task == Task::Timestamp).cloned();
+        self.running.push(Box::pin(async move {
+            let mut output = driver.task(task, &settings, deadline).await;
+            if let (Ok(_), Some(check)) = (&output, check) {
+                output = check.after_timestamp().await.and(output);
+            }
+            (id, output)
+        }));
     }
 
     /// The machine, and the tasks that are still running.

@@ -13,6 +13,7 @@
 
 mod attempts;
 mod full_disk;
+mod history;
 mod locks;
 mod options;
 mod reserved;
@@ -25,17 +26,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use proto::keys::successor;
 use proto::kvrpcpb::{DiskFullOpt, Mutation, Op};
 
+use self::history::HistoryCheck;
 use self::locks::{LockAttempt, LockHeartbeat};
 use crate::client::{Client, check_key, check_value};
-use crate::core::breaks::check_snapshot;
+use crate::connections::Connections;
 use crate::core::txn::acquire::{LOCK_TTL, LockRequest};
 use crate::core::txn::buffer::Buffer;
 use crate::core::txn::commit::{Commit, Plan};
-use crate::core::txn::{Command, Execution, ReadSet};
+use crate::core::txn::{Command, Execution, Machine, ReadSet};
 use crate::core::{Instant, Pair};
+use crate::driver::machine_run::MachineRun;
 use crate::error::{Error, Result};
 use crate::key_value::{KeyValue, all_owned, named, owned};
 use crate::readers::ReaderKind;
@@ -408,7 +410,11 @@ impl Transaction {
 
     async fn finish(&mut self) -> Result<u64> {
         let reads = std::mem::take(self.reads.get_mut());
-        let history = self.check_history(&reads).await;
+        let history_check = self.history_check(&reads);
+        let history = match &history_check {
+            Some(check) => check.before_commit().await,
+            None => Ok(()),
+        };
         self.ended = true;
         let pessimistic = self.options.mode == Mode::Pessimistic;
         let mut unvalidated = if self.is_serializable() { reads } else { ReadSet::default() };
@@ -446,23 +452,23 @@ impl Transaction {
         if let Some(bound) = self.commit_bound {
             machine.set_bound(bound);
         }
-        let commit = commit(client.clone(), machine, deadline, lock, self.heartbeat.take());
+        let run = MachineRun::new(&client.driver, machine, &client.settings, deadline)
+            .with_timestamp_check(history_check.map(|check| Arc::new(check) as _));
+        let commit = commit(client.clone(), run, lock, self.heartbeat.take());
         client.driver.transport.background.run_to_end(commit).await
     }
 
-    /// Reads do not look for breaks, so that they need no scheduler. The commit does that for them.
-    async fn check_history(&self, reads: &ReadSet) -> Result<()> {
+    /// Returns `None` if no break can concern the transaction.
+    fn history_check(&self, reads: &ReadSet) -> Option<HistoryCheck> {
         if !self.checks_breaks || (reads.is_empty() && self.locked.is_empty()) {
-            return Ok(());
+            return None;
         }
-        let client = self.snapshot.client_until_deadline();
-        let Some(breaks) = client.breaks_since(self.start_ts()).await? else { return Ok(()) };
-        reads.check_history(&breaks, self.start_ts())?;
-
-        // A lock reads the newest value, so only a later break concerns it. That removes the lock.
-        let Some(locked_at) = self.first_locked_at else { return Ok(()) };
-        let check = |key: &Bytes| check_snapshot(&breaks, locked_at, key, &successor(key));
-        self.locked.iter().try_for_each(check)
+        Some(HistoryCheck {
+            client: self.snapshot.client_until_deadline(),
+            start_ts: self.start_ts(),
+            reads: reads.clone(),
+            locks: self.first_locked_at.map(|locked_at| (self.locked.clone(), locked_at)),
+        })
     }
 
     /// The buffered writes, and a lock mutation for each locked key that is not in the buffer
@@ -517,18 +523,18 @@ struct PrimaryLock {
 /// transaction has its `heartbeat` already.
 async fn commit(
     client: Client,
-    machine: Commit,
-    deadline: Instant,
+    mut run: MachineRun<Commit, Connections>,
     lock: PrimaryLock,
     heartbeat: Option<LockHeartbeat>,
 ) -> Result<u64> {
-    let committing = client.driver.drive(machine, &client.settings, deadline);
-    let ended = match heartbeat {
+    let committing = run.until_done();
+    match heartbeat {
         Some(_heartbeat) => committing.await,
         None => {
             LockHeartbeat::during(committing, &client, &lock.key, lock.start_ts, lock.ttl).await
         }
-    };
+    }
+    let ended = run.into_parts().0.finish();
     client.execute_in_background(ended.background);
     ended.result
 }

@@ -16,6 +16,8 @@ use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
 use proto::codec::encode;
 use proto::errorpb;
+use proto::flotillapb::history_break::Cause;
+use proto::flotillapb::{HistoryBreak, HistoryBreaks, HistoryRequest, HistoryResponse};
 use proto::kvrpcpb::PrewriteRequest;
 use proto::metapb::Store;
 use proto::pdpb::{
@@ -69,6 +71,7 @@ struct Shared {
     holds_commits: AtomicBool,
     /// The release that the stores are registered with.
     store_version: Mutex<&'static str>,
+    breaks: Mutex<HistoryBreaks>,
 }
 
 impl GrpcCluster {
@@ -85,6 +88,7 @@ impl GrpcCluster {
             fault: Mutex::new(None),
             holds_commits: AtomicBool::new(false),
             store_version: Mutex::new(env!("CARGO_PKG_VERSION")),
+            breaks: Mutex::default(),
         });
         let server = Arc::clone(&shared);
         serve(listener, move |call| Arc::clone(&server).route(call));
@@ -112,6 +116,20 @@ impl GrpcCluster {
 
     pub(crate) fn set_store_version(&self, version: &'static str) {
         *self.0.store_version.lock() = version;
+    }
+
+    /// Records a range as destroyed. Its keys stay.
+    pub(crate) fn record_break(&self, start: &'static str, end: &'static str) {
+        let mut cluster = self.0.cluster.lock();
+        let closed = HistoryBreak {
+            cause: Cause::DestroyedRange.into(),
+            start_key: start.into(),
+            end_key: end.into(),
+            begin: cluster.timestamp(),
+            end: cluster.timestamp(),
+            ..Default::default()
+        };
+        *self.0.breaks.lock() = HistoryBreaks { revision: closed.end, breaks: vec![closed] };
     }
 
     /// Moves the clock of the cluster forward.
@@ -149,6 +167,7 @@ impl Shared {
             "/pdpb.PD/GetAllStores" => unary(call, move |r| Ok(self.stores(r))),
             "/pdpb.PD/GetRegion" => unary(call, move |r| Ok(self.region(r))),
             "/pdpb.PD/ScanRegions" => unary(call, move |r| Ok(self.regions(r))),
+            "/flotilla.Operations/History" => unary(call, move |r| Ok(self.history(r))),
             "/pdpb.PD/Tso" => streaming(call, move |requests: Streaming<TsoRequest>| {
                 let shared = Arc::clone(&self);
                 requests.map(move |r| Ok(shared.timestamps(r?.count)))
@@ -219,6 +238,11 @@ impl Shared {
         ScanRegionsResponse { header: header(), regions, ..Default::default() }
     }
 
+    fn history(&self, _: HistoryRequest) -> HistoryResponse {
+        let breaks = Some(self.breaks.lock().clone());
+        HistoryResponse { header: header(), breaks, ..Default::default() }
+    }
+
     fn timestamps(&self, count: u32) -> TsoResponse {
         self.timestamp_requests.fetch_add(1, Ordering::SeqCst);
         let mut cluster = self.cluster.lock();
@@ -227,7 +251,8 @@ impl Shared {
         let physical = (last >> 18) as i64;
         let logical = (last & ((1 << 18) - 1)) as i64;
         let timestamp = Some(Timestamp { physical, logical, ..Default::default() });
-        TsoResponse { header: header(), count, timestamp, breaks_revision: 0 }
+        let breaks_revision = self.breaks.lock().revision;
+        TsoResponse { header: header(), count, timestamp, breaks_revision }
     }
 
     /// The response of a store; `None` if it gets lost with its connection.

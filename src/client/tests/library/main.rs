@@ -1,5 +1,6 @@
 //! Integration tests of the client library: whole clients against a simulated cluster.
 
+mod breaks;
 mod cancelled_futures;
 mod changed_ranges;
 mod cluster;
