@@ -137,6 +137,21 @@ fn a_lost_lease_allows_no_write_even_after_its_successor_has_gone() {
     assert_eq!(open(&bucket).err().map(|error| error.kind()), Some(ErrorKind::NotFound));
 }
 
+/// The first holder's renewal never becomes old, as if its clocks stood still.
+#[test]
+fn a_holder_whose_clocks_stood_still_writes_nothing_after_a_takeover() {
+    for has_successor_gone in [false, true] {
+        let bucket = bucket();
+        let first = acquire(&bucket, Duration::MAX);
+        let second = acquire(&bucket, Duration::ZERO);
+        if has_successor_gone {
+            drop(second.keep());
+        }
+        assert_lost(upload(&bucket, Fence::of(&first), b"late").sync());
+        assert_eq!(open(&bucket).err().map(|error| error.kind()), Some(ErrorKind::NotFound));
+    }
+}
+
 #[test]
 fn a_lease_outlasts_a_lost_answer() {
     let bucket = bucket();

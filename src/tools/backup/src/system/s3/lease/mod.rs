@@ -7,7 +7,8 @@
 //!
 //! # Invariants
 //! 1. A write or removal is sent only within a third of [`TAKEOVER_TIME`] after a successful
-//!    renewal was sent. So it has the other two thirds to arrive before a successor begins.
+//!    renewal was sent. So it has the other two thirds to arrive before a successor begins. The
+//!    holder's clocks may have stood still, so it also reads first that there is no successor.
 //! 2. Old objects are removed in ascending order, and a renewal counts only if the holder's
 //!    previous object still exists after it. So no number that a successor has used is taken for a
 //!    free one.
@@ -204,14 +205,25 @@ impl Lease {
             && is_own(self.objects.read(previous).await?))
     }
 
-    async fn renew_unless_recent(&self) -> io::Result<()> {
+    /// Succeeds if the lease is recent, and was held at some moment after the call.
+    async fn confirm(&self) -> io::Result<()> {
+        let number = self.renew_unless_recent().await?;
+        // In this order, a next object that was removed does not pass for one that never existed.
+        let is_last = self.objects.read(number + 1).await?.is_none()
+            && self.objects.read(number).await?.is_some();
+        // The next object may be this holder's own, which a renewal finds out.
+        if is_last { Ok(()) } else { self.renew().await }
+    }
+
+    /// Returns the number of this holder's last object.
+    async fn renew_unless_recent(&self) -> io::Result<u64> {
         let validity = self.takeover_time / 3;
         let mut state = self.state.lock().await;
         // The answer to a renewal can itself be late. The caller's time limit ends this loop.
         while !state.renewed.is_some_and(|sent| sent.is_younger_than(validity)) {
             self.write(&mut state, Action::Renew).await?;
         }
-        Ok(())
+        Ok(state.number)
     }
 
     async fn remove_old_objects(&self) -> io::Result<()> {
@@ -320,7 +332,7 @@ impl Fence {
     /// Succeeds if a write or removal may be sent now.
     pub(super) async fn check(&self) -> io::Result<()> {
         let Some(lease) = &self.0 else { return Ok(()) };
-        lease.renew_unless_recent().await
+        lease.confirm().await
     }
 
     /// Lists an upload in the lease, before its first part is sent.
