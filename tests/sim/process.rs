@@ -15,6 +15,7 @@ use engine::Engine;
 use engine::mem::{MemEngine, SyncToken};
 use proto::version::Version;
 use raftstore::apply::{Applier, ApplyTask};
+use raftstore::cluster_clock::ClusterClock;
 use raftstore::command::WriteResult;
 use raftstore::error::RegionError;
 use raftstore::msg::LogWrite;
@@ -63,6 +64,7 @@ pub struct RunningProcess {
     pub store: Store,
     pub applier: Applier,
     pub change_notes: ChangeNotes,
+    pub cluster_clock: ClusterClock,
     pub reader: LocalReader,
     pub txn: Node,
     /// Log writes that are not written yet.

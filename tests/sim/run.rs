@@ -254,6 +254,7 @@ impl Run {
         let served = "every client's transactions are served";
         self.wait_until(served, timeout, Cluster::serves_transactions)?;
         self.run_for(election.times(FAULT_FREE_ELECTIONS))?;
+        self.wait_until("every store knows the time", timeout, Cluster::stores_know_the_time)?;
         if self.cluster.config().profile == Profile::Overload {
             self.check_progress(election)?;
             self.wait_for_service(election)?;

@@ -1,5 +1,6 @@
 //! A leader with a wrong or stepping wall clock, in virtual time.
 
+use proto::flotillapb::InitialPlan;
 use proto::limits::LOGICAL_BITS;
 use proto::{metapb, pdpb};
 use raft::Term;
@@ -20,21 +21,30 @@ struct Leader {
     elapsed_ms: u64,
     /// How far its wall clock is ahead of `NOON` plus the elapsed time.
     ahead_ms: i64,
-    /// The same for each of three stores that sends heartbeats.
+    /// The same for each store that sends heartbeats.
     stores_ahead_ms: Vec<i64>,
     events: Vec<Event>,
 }
 
 impl Leader {
     fn start(ahead_ms: i64, stores_ahead_ms: &[i64]) -> Leader {
-        Leader::succeed(None, ahead_ms, stores_ahead_ms)
+        Leader::succeed(None, 3, ahead_ms, stores_ahead_ms)
     }
 
-    /// Starts after a leader that may have told its time.
-    fn succeed(told_ms: Option<u64>, ahead_ms: i64, stores_ahead_ms: &[i64]) -> Leader {
-        let mut records =
-            vec![Record::Format(FORMAT), Record::ClusterId(7), Record::TimestampWindow(NOON)];
-        for id in 1..=3 {
+    /// Starts after a leader that may have told its time, in a cluster with so many stores.
+    fn succeed(
+        told_ms: Option<u64>,
+        stores: u64,
+        ahead_ms: i64,
+        stores_ahead_ms: &[i64],
+    ) -> Leader {
+        let mut records = vec![
+            Record::Format(FORMAT),
+            Record::ClusterId(7),
+            Record::TimestampWindow(NOON),
+            Record::Plan(InitialPlan::default()),
+        ];
+        for id in 1..=stores {
             let address = format!("127.0.0.1:{id}");
             records.push(Record::Store(metapb::Store { id, address, ..Default::default() }));
         }
@@ -45,6 +55,7 @@ impl Leader {
             stores_ahead_ms: stores_ahead_ms.to_vec(),
             events: Vec::new(),
         };
+        leader.now_ms();
         leader.leadership.observe_cluster_time(told_ms.unwrap_or(0));
         leader.leadership.observe(Some(TERM));
         let now_ms = leader.now_ms();
@@ -86,9 +97,8 @@ impl Leader {
         for _ in 0..seconds {
             self.elapsed_ms += 1000;
             for (store_id, ahead_ms) in (1..).zip(self.stores_ahead_ms.clone()) {
-                let end_timestamp = self.wall_ms(ahead_ms) / 1000;
-                let interval = Some(pdpb::TimeInterval { start_timestamp: 0, end_timestamp });
-                let stats = pdpb::StoreStats { store_id, interval, ..Default::default() };
+                let wall_ms = self.wall_ms(ahead_ms);
+                let stats = pdpb::StoreStats { store_id, wall_ms, ..Default::default() };
                 self.with_core(|core, now_ms| core.store_heartbeat(stats, now_ms)).expect("known");
             }
             self.change(|core, now_ms| core.maintain(now_ms).expect("a valid time"));
@@ -96,6 +106,21 @@ impl Leader {
         self.change(|core, now_ms| core.extend_timestamps(now_ms).expect("a valid time"));
         let timestamp = self.with_core(|core, now_ms| core.timestamp(1, now_ms)).ok()?;
         Some(timestamp.physical_ms.cast_signed() - self.wall_ms(0).cast_signed())
+    }
+
+    /// Lets time pass. Returns how far the two times that stores are told are ahead then.
+    fn told_after(&mut self, seconds: u64) -> Option<[i64; 2]> {
+        self.run(seconds);
+        let told = self.leadership.time_for_stores();
+        let ahead_ms = |time_ms: u64| time_ms.cast_signed() - self.wall_ms(0).cast_signed();
+        (told.earliest_ms > 0).then(|| [told.earliest_ms, told.latest_ms].map(ahead_ms))
+    }
+
+    /// Runs until the stores have confirmed that all clocks are right.
+    fn confirmed(stores: usize) -> Leader {
+        let mut leader = Leader::succeed(None, stores as u64, 0, &vec![0; stores]);
+        assert_eq!(leader.told_after(1), Some([0, 0]));
+        leader
     }
 
     fn set_all_clocks(&mut self, ahead_ms: i64) {
@@ -111,7 +136,7 @@ impl Leader {
 #[test]
 fn clocks_that_are_wrong_for_half_a_minute_leave_no_trace() {
     for step_ms in [MONTH, -MONTH] {
-        let mut leader = Leader::start(0, &[0; 3]);
+        let mut leader = Leader::confirmed(3);
         leader.change(|core, now_ms| core.set_barrier(b"held", 1, 100, now_ms).unwrap().0);
         for ahead_ms in [step_ms, 0, step_ms] {
             leader.set_all_clocks(ahead_ms);
@@ -124,21 +149,96 @@ fn clocks_that_are_wrong_for_half_a_minute_leave_no_trace() {
 }
 
 #[test]
-fn a_step_that_lasts_is_followed_and_sooner_if_most_stores_confirm_it() {
-    for (stores, seconds) in [([MONTH, MONTH, 0], 45), ([MONTH, 0, 0], 600)] {
-        let mut leader = Leader::start(0, &stores);
-        leader.ahead_ms = MONTH;
-        assert_eq!(leader.run(seconds), Some(0));
-        assert_eq!(leader.run(1), Some(MONTH));
+fn a_step_that_most_stores_contradict_is_never_followed() {
+    for step_ms in [MONTH, -MONTH, 3000, -3000] {
+        // The first store is on the leader's machine. The last cluster has a store that is down.
+        for (stores, reporting) in [(3, 3), (2, 2), (3, 2)] {
+            let mut leader = Leader::confirmed(stores);
+            leader.stores_ahead_ms.truncate(reporting);
+            leader.ahead_ms = step_ms;
+            leader.stores_ahead_ms[0] = step_ms;
+            assert_eq!(leader.told_after(700), Some([0, 0]), "{step_ms} {stores} {reporting}");
+            assert_eq!(leader.run(0), Some(0));
+        }
     }
 }
 
 #[test]
+fn small_steps_of_one_clock_do_not_add_up() {
+    let mut leader = Leader::confirmed(3);
+    for _ in 0..100 {
+        leader.ahead_ms += 400;
+        leader.run(1);
+    }
+    assert_eq!(leader.told_after(0), Some([400, 400]));
+}
+
+#[test]
+fn a_lone_store_does_not_outvote_its_scheduler() {
+    let mut leader = Leader::confirmed(1);
+    leader.stores_ahead_ms[0] = MONTH;
+    assert_eq!(leader.told_after(700), Some([0, 0]));
+}
+
+#[test]
+fn a_step_of_most_stores_is_announced_and_followed_when_it_has_lasted() {
+    for own_ms in [MONTH, 0] {
+        let mut leader = Leader::confirmed(3);
+        leader.ahead_ms = own_ms;
+        leader.stores_ahead_ms = vec![own_ms, MONTH, MONTH];
+        assert_eq!(leader.told_after(46), Some([0, MONTH]));
+        assert_eq!(leader.told_after(1), Some([MONTH, MONTH]));
+        assert_eq!(leader.run(0), Some(MONTH));
+    }
+}
+
+#[test]
+fn a_lone_node_follows_its_corrected_clock() {
+    for step_ms in [MONTH, -MONTH] {
+        let mut leader = Leader::confirmed(1);
+        leader.set_all_clocks(step_ms);
+        assert_eq!(leader.told_after(2), Some([0, step_ms.max(0)]));
+        assert_eq!(leader.told_after(45), Some([step_ms; 2]));
+        assert!(leader.run(1).is_some());
+    }
+}
+
+#[test]
+fn after_a_start_no_value_expires_by_one_clock() {
+    const HOUR: i64 = 3_600_000;
+    for wrong_ms in [MONTH, -MONTH] {
+        // The cluster was off for an hour. Its stores start one by one.
+        let mut leader = Leader::start(wrong_ms, &[wrong_ms]);
+        assert_eq!(leader.told_after(10), None);
+        leader.stores_ahead_ms.push(HOUR);
+        assert_eq!(leader.told_after(1), Some([wrong_ms.min(HOUR), wrong_ms.max(HOUR)]));
+        assert_eq!(leader.leadership.cluster_time_ms(), None);
+        leader.stores_ahead_ms.push(HOUR);
+        assert_eq!(leader.told_after(1), Some([HOUR, HOUR]));
+    }
+}
+
+#[test]
+fn a_successor_whose_time_is_behind_the_timestamps_asks_the_stores() {
+    let mut leader = Leader::succeed(Some(NOON - 60_000), 3, 0, &[0; 3]);
+    assert_eq!(leader.told_after(0), None);
+    assert_eq!(leader.told_after(1), Some([0, 0]));
+}
+
+#[test]
+fn the_time_of_a_suspension_counts_but_snapshots_outlive_it() {
+    let mut leader = Leader::confirmed(1);
+    leader.elapsed_ms += MONTH.cast_unsigned();
+    assert_eq!(leader.told_after(1), Some([0, 0]));
+    assert!(leader.safe_point_limit_ms() <= NOON + 1000);
+}
+
+#[test]
 fn snapshots_keep_their_life_time_over_a_followed_step() {
-    let mut leader = Leader::start(0, &[0; 3]);
+    let mut leader = Leader::confirmed(3);
     leader.set_all_clocks(MONTH);
     assert_eq!(leader.run(600), Some(MONTH));
-    assert!(leader.safe_point_limit_ms() <= NOON);
+    assert!(leader.safe_point_limit_ms() <= NOON + 1000);
     leader.run(60);
     assert_eq!(leader.safe_point_limit_ms(), leader.wall_ms(MONTH) - 600_000);
 }
@@ -156,10 +256,11 @@ fn a_cluster_that_was_off_has_the_right_time_from_its_first_timestamp() {
 fn the_successor_of_an_idle_leader_goes_on_at_once_and_not_behind_it() {
     let mut idle = Leader::start(0, &[0; 3]);
     idle.run(100);
-    for ahead_ms in [100_000, 60_000] {
-        let mut successor = Leader::succeed(idle.leadership.cluster_time_ms(), ahead_ms, &[]);
+    for ahead_ms in [100_000, 60_000, MONTH, -MONTH] {
+        let mut successor = Leader::succeed(idle.leadership.cluster_time_ms(), 3, ahead_ms, &[]);
         let first_ms = successor.run(0).expect("it does not wait for the stores");
         assert!((100_000..101_000).contains(&first_ms), "{first_ms}");
+        assert_eq!(successor.told_after(700), Some([100_000; 2]));
     }
 }
 
@@ -178,5 +279,5 @@ fn a_barrier_that_is_set_during_a_gap_gets_its_whole_time() {
 fn a_new_leader_with_a_wrong_clock_takes_the_time_of_the_stores() {
     let mut leader = Leader::start(MONTH, &[MONTH, 60_000, 60_000]);
     assert_eq!(leader.run(1), Some(60_000));
-    assert_eq!(leader.run(500), Some(60_000));
+    assert_eq!(leader.run(700), Some(60_000));
 }

@@ -1,9 +1,9 @@
 //! What the core tells the filter of the wall clock, and what it does when the time jumps.
 
-use super::{Scheduler, StoreInfo};
+use super::{Scheduler, StoreInfo, TIME_MS_MAX};
 
 /// Smaller jumps do not pause garbage collection: clocks are corrected and rounded all the time.
-const PAUSING_JUMP_MS_MIN: i64 = 5000;
+const PAUSING_JUMP_MS_MIN: u64 = 5000;
 
 /// The state of the caller's time.
 #[derive(Debug, Default)]
@@ -17,12 +17,23 @@ pub(super) struct TimeJumps {
 }
 
 impl Scheduler {
-    /// The wall time of each store that has not left, if it has sent a heartbeat to this leader.
-    pub(crate) fn store_times_ms(&self) -> Vec<Option<u64>> {
+    /// The wall time of each store that has not left, if its heartbeats reach this leader. There
+    /// are none before the first regions are planned: the first stores are no majority yet.
+    pub(crate) fn store_times_ms(&self, unix_ms: u64) -> Vec<Option<u64>> {
+        if !self.is_bootstrapped() {
+            return Vec::new();
+        }
+        let now_ms = self.time.at(unix_ms);
         let time_ms = |store: &StoreInfo| {
-            let sent_seconds = store.stats.as_ref()?.interval?.end_timestamp;
-            let age_ms = store.heartbeat_age_ms(self.time.now_ms());
-            Some(sent_seconds.saturating_mul(1000).saturating_add(age_ms))
+            let stats = store.stats.as_ref()?;
+            let sent_ms = match stats.wall_ms {
+                // The previous release cuts its time to seconds.
+                0 => stats.interval?.end_timestamp.saturating_mul(1000).saturating_add(500),
+                wall_ms => wall_ms,
+            };
+            let is_usable =
+                sent_ms <= TIME_MS_MAX && !store.is_disconnected(&self.settings, now_ms);
+            is_usable.then(|| sent_ms + store.heartbeat_age_ms(now_ms))
         };
         let members = self.stores.iter().filter(|store| !store.is_tombstone() && !store.is_lost());
         members.map(time_ms).collect()
@@ -39,17 +50,22 @@ impl Scheduler {
         now_ms + self.time_jumps.gap_ms
     }
 
-    /// Notes by how much the time has jumped. A jump ahead makes running transactions old and their
-    /// barriers expire, so garbage collection waits for them to end or to renew these.
+    /// Notes by how much the time has jumped.
     pub(crate) fn note_time_jump(&mut self, jump_ms: i64) {
         self.time.skip(jump_ms);
         if self.time_jumps.gap_ms > 0 {
             self.history.shift_start(jump_ms);
         }
+        self.pause_gc_after_jump(jump_ms.max(0).cast_unsigned());
+    }
+
+    /// A jump ahead makes running transactions old and their barriers expire, so garbage collection
+    /// waits for them to end or to renew these.
+    pub(crate) fn pause_gc_after_jump(&mut self, jump_ms: u64) {
         if jump_ms < PAUSING_JUMP_MS_MIN {
             return;
         }
-        let pause_ms = jump_ms.cast_unsigned().min(self.settings.gc_life_ms);
+        let pause_ms = jump_ms.min(self.settings.gc_life_ms);
         let resumes_ms = self.time.now_ms() + pause_ms;
         self.time_jumps.gc_resumes_ms = self.time_jumps.gc_resumes_ms.max(resumes_ms);
         self.time_jumps.jumped_ms = self.time.now_ms();

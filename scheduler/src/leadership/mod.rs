@@ -36,6 +36,7 @@
 
 use proto::flotillapb::HistoryBreaks;
 use proto::ids::RegionId;
+use proto::pdpb::ClusterTime;
 use raft::Term;
 use raftstore::RegionError;
 use raftstore::command::{Request, WriteResult};
@@ -98,8 +99,6 @@ pub struct Leadership {
     /// The first region that the scheduler of this phase lacks.
     next_region: Option<RegionId>,
     clock: FilteredClock,
-    /// The last known time of a leader, which may have been this member.
-    leader_time_ms: u64,
 }
 
 #[derive(Debug)]
@@ -122,7 +121,6 @@ impl Leadership {
             phase: Phase::Following,
             next_region: None,
             clock,
-            leader_time_ms: 0,
         }
     }
 
@@ -144,31 +142,34 @@ impl Leadership {
             self.clock.restart_wait(reading);
         }
         let expected_ms = self.clock.time_ms(reading);
-        let event = self.clock.observe(reading, || core.store_times_ms());
+        let elapsed_ms = self.clock.elapsed_ms(reading);
+        let event = self.clock.observe(reading, || core.store_times_ms(expected_ms));
         let now_ms = self.clock.time_ms(reading);
         core.note_time_jump(now_ms.wrapping_sub(expected_ms).cast_signed());
+        // A machine that was suspended finds the time as far ahead as after a jump.
+        core.pause_gc_after_jump(elapsed_ms);
         core.set_time_gap(self.clock.gap_ms());
-        if self.knows_cluster_time() {
-            self.leader_time_ms = now_ms;
-        }
         (now_ms, event)
     }
 
-    /// The time at the last reading, if this member leads and trusts it. The others must be told.
+    /// The time at the last reading, if this member leads and most stores have agreed on it. The
+    /// other members must be told.
     pub fn cluster_time_ms(&self) -> Option<u64> {
-        self.knows_cluster_time().then_some(self.leader_time_ms)
+        let Phase::Serving { core, .. } = &self.phase else { return None };
+        self.clock.confirmed_ms().filter(|_| core.has_confirmed_records())
     }
 
-    /// Takes the [`Self::cluster_time_ms`] of another member.
+    /// Takes the [`Self::cluster_time_ms`] of another member as the time of the last reading.
     pub fn observe_cluster_time(&mut self, time_ms: u64) {
-        if self.serving().is_none() && (1..=core::TIME_MS_MAX).contains(&time_ms) {
-            self.leader_time_ms = time_ms;
+        let has_core = matches!(self.phase, Phase::Opening { .. } | Phase::Serving { .. });
+        if !has_core && (1..=core::TIME_MS_MAX).contains(&time_ms) {
+            self.clock.inherit(time_ms);
         }
     }
 
-    fn knows_cluster_time(&self) -> bool {
-        matches!(&self.phase, Phase::Serving { core, .. } if core.has_confirmed_records())
-            && self.clock.gap_ms() == 0
+    /// The time at the last reading, for the answer to a store's heartbeat.
+    pub fn time_for_stores(&self) -> ClusterTime {
+        self.clock.for_stores()
     }
 
     /// The time at a reading, without taking it.
@@ -202,21 +203,17 @@ impl Leadership {
     pub fn loaded(
         &mut self,
         term: Term,
-        Page { mut records, next_region }: Page,
-        mut now_ms: u64,
+        Page { records, next_region }: Page,
+        now_ms: u64,
     ) -> Result<Option<Task>, OpenError> {
         if !matches!(self.phase, Phase::Loading { term: ours } if ours == term) {
             return Ok(None);
         }
-        for record in &mut records {
-            if let Record::TimestampWindow(end_ms) = record {
-                // The window of an idle leader stays behind its time.
-                *end_ms = self.leader_time_ms.max(*end_ms);
-                if self.clock.begin_term(*end_ms) {
-                    now_ms = *end_ms;
-                }
-            }
-        }
+        let window_end_ms = records.iter().find_map(|record| match record {
+            Record::TimestampWindow(end_ms) => Some(*end_ms),
+            _ => None,
+        });
+        let now_ms = self.clock.begin_term(window_end_ms).unwrap_or(now_ms);
         let opened = Scheduler::open(self.config.clone(), records, self.fresh_cluster_id, now_ms);
         let (mut core, mut change) = opened?;
         core.begin_term(term.0, self.first_term.get_or_insert(term).0, &mut change);

@@ -256,6 +256,7 @@ fn a_long_load_does_not_make_the_leader_trust_its_clock() {
     journal.serve(&mut leadership(), 6, 1_000);
     let mut change = Change::default();
     change.put(Record::Store(proto::metapb::Store { id: 1, ..Default::default() }));
+    change.put(Record::Plan(Default::default()));
     journal.commit(journal::request(&change));
 
     let reading = |monotonic_ms| Reading { wall_ms: DAY_MS + monotonic_ms, monotonic_ms };

@@ -42,7 +42,7 @@ pub struct Environment {
     pub port: Port,
     /// The source of timestamps, and of the age of heartbeats.
     pub clock: WallClock,
-    /// How long a step of the clock must last before the cluster's time follows it.
+    /// How long a step of most clocks must last before the cluster's time follows it.
     pub clock_delays: Delays,
     pub logger: Logger,
     /// Without a doctor, the status page has no findings.
@@ -60,12 +60,12 @@ fn system_clock() -> WallClock {
 pub(super) fn log_clock_event(log: &Logger, event: Event) {
     match event {
         Event::StepIgnored { step_ms } => {
-            warn!(log, "the clock differs from the cluster's time, which follows only if that lasts";
+            warn!(log, "the clock differs from the cluster's time, which follows only the clocks of most stores";
                 "ahead_ms" => step_ms);
         }
         Event::StepUndone => info!(log, "the clock agrees with the cluster's time again"),
         Event::StepFollowed { step_ms } => {
-            warn!(log, "the cluster's time has followed the clock"; "step_ms" => step_ms);
+            warn!(log, "the cluster's time has followed a step of most clocks"; "step_ms" => step_ms);
         }
         Event::GapClosed { gap_ms } => {
             info!(log, "the cluster's time has moved from the last timestamps to the present"; "gap_ms" => gap_ms);

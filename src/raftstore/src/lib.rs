@@ -34,6 +34,7 @@
 
 pub mod apply;
 mod apply_state;
+pub mod cluster_clock;
 mod cluster_rules;
 pub mod command;
 pub mod config;

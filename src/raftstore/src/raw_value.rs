@@ -11,10 +11,9 @@
 //! for a mark. All other values need no extra bytes and no copy.
 //!
 //! # Which clock decides
-//! A read compares the expiry with the leader's clock, once for each request. Applied entries use
-//! no clock: where the expiry matters (compare-and-swap, append, removal), the command contains the
-//! proposer's time. After a leader change, a value may expire earlier or later by the difference of
-//! the two clocks.
+//! A read compares the expiry with the cluster's time ([`crate::cluster_clock`]), once for each
+//! request. Applied entries use no clock: where the expiry matters (compare-and-swap, append,
+//! removal), the command contains the proposer's reading of that time.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

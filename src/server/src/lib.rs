@@ -24,6 +24,7 @@ pub mod config;
 mod counters;
 mod diagnostics;
 mod disk_space;
+mod expiry_clock;
 mod gc_failures;
 mod kv;
 mod limits;

@@ -1,5 +1,5 @@
-//! The machine's wall clock. It is used for the TTLs of raw values, for statistics, and for the
-//! timestamps of standalone mode; not for consensus, leases or transactions of a cluster.
+//! The machine's wall clock. Standalone mode takes its timestamps and expiries from it. A store of
+//! a cluster reports it to the scheduler, and expires values by [`crate::expiry_clock`].
 
 use raftstore::raw_value::UnixMs;
 

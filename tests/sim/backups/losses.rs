@@ -86,7 +86,7 @@ pub(super) async fn lose_schedulers(world: &World) -> Result<(), Failure> {
         world.sleep_ms(50, 50).await;
     }
     world.log.add(format_args!("the schedulers have {} records", records.len()));
-    cluster.borrow_mut().move_scheduler_clocks(world.pick(&[-60, 0, 60]));
+    cluster.borrow_mut().move_all_clocks(world.pick(&[-60, 0, 60]));
     let stopped = cluster.borrow_mut().stop_after_loss();
     world.sleep_ms(500, 2000).await;
     cluster.borrow_mut().start_after_loss(stopped)?;

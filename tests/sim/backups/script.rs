@@ -141,14 +141,14 @@ async fn write_raw_keys(source: &Source, begins_early: bool) {
     }
 }
 
-/// Sometimes moves the clocks of all schedulers. After a step back, timestamps advance slowly.
+/// Sometimes moves the clocks of all servers. After a step back, timestamps advance slowly.
 async fn step_clocks(source: &Source) {
     let world = &source.world;
     if world.chance(400) {
         world.sleep_ms(0, 25_000).await;
         let minutes = world.pick(&[-60, -1, 1, 60]);
-        world.log.add(format_args!("the schedulers' clocks step by {minutes} min"));
-        world.cluster.borrow_mut().move_scheduler_clocks(minutes);
+        world.log.add(format_args!("the cluster's clocks step by {minutes} min"));
+        world.cluster.borrow_mut().move_all_clocks(minutes);
     }
 }
 

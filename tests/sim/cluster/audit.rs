@@ -55,6 +55,7 @@ impl Cluster {
     pub fn check_scheduler(&mut self) -> Result<(), Failure> {
         self.check_scheduler_nodes();
         self.invariants.scheduling.check()?;
+        self.invariants.expiry.check()?;
         self.invariants.unique.check_ids()
     }
 

@@ -204,6 +204,7 @@ impl Cluster {
                 .with_change_notes(change_notes.clone())
                 .with_change_index(reader.change_index().clone()),
             change_notes,
+            cluster_clock: Default::default(),
             reader,
             txn: Node::default(),
             log_waiting: Vec::new(),

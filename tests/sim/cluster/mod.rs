@@ -192,6 +192,8 @@ pub struct Cluster {
     /// Whether a new leader of the schedulers serves only timestamps until its next tick, as it
     /// does while it loads many regions.
     loads_regions_late: bool,
+    /// Whether the first store has the wall clock of the first scheduler node.
+    shares_wall_clock: bool,
     /// When a region last changed.
     pub(super) changed_at: BTreeMap<u64, Nanos>,
     /// Last timeline line of each region.
@@ -250,6 +252,7 @@ impl Cluster {
             lagging_since: BTreeMap::new(),
             apply_time_max: None,
             loads_regions_late: seed % 8 == 5,
+            shares_wall_clock: false,
             changed_at: BTreeMap::new(),
             notices: VecDeque::new(),
             disk_rng: Rng::new(seed, Stream::Disk),
@@ -264,6 +267,7 @@ impl Cluster {
             counts: Counts::default(),
         };
         cluster.write_scheduler_records();
+        cluster.misadjust_scheduler_clocks();
         let present = (0..cluster.config.stores).chain(store_count..process_count);
         for store in present {
             cluster.processes[store].joined = true;

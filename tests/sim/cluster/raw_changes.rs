@@ -7,7 +7,7 @@ use client::{Entry, RawChanges};
 use engine::Engine;
 use proto::metapb;
 use raftstore::raw_changes::{PageRequest, read_page};
-use raftstore::raw_value::{RawValue, UnixMs};
+use raftstore::raw_value::RawValue;
 
 use super::Cluster;
 use crate::request::ClientReply;
@@ -35,7 +35,7 @@ impl Cluster {
                 expires_at_ms: found.expires_at.map_or(0, |at| at.0),
             });
         };
-        let now = UnixMs(self.wall_ms(store));
+        let now = self.expiry_time(store).unwrap_or_default().earliest;
         match read_page(notes, &*process.engine.snapshot(), region, request, now, &mut add_entry) {
             Ok(page) => {
                 let answer = RawChanges::new(entries, page, request.end.clone());

@@ -77,6 +77,7 @@ impl Cluster {
             SchedulerReply::FollowedPrefixes(prefixes) => {
                 self.on_followed_prefixes(store, &prefixes)
             }
+            SchedulerReply::Time(told, sent) => self.on_cluster_time(store, told, sent),
             SchedulerReply::Registered => self.processes[store].registered = true,
             SchedulerReply::SplitIds(request, ids) => {
                 self.handle_msg(store, StoreMsg::SplitIds { request, ids })
@@ -147,6 +148,7 @@ impl Cluster {
         let end_timestamp = self.wall_ms(store) / 1000;
         let stats = pdpb::StoreStats {
             interval: Some(pdpb::TimeInterval { start_timestamp: end_timestamp, end_timestamp }),
+            wall_ms: self.wall_ms(store),
             store_id: store_id(store).get(),
             capacity,
             available: capacity - used,
@@ -157,7 +159,9 @@ impl Cluster {
             damaged_peers: statuses.iter().filter_map(|status| status.damaged_peer()).collect(),
             ..Default::default()
         };
-        self.send_scheduler_call(store, SchedulerCall::StoreHeartbeat(stats));
+        self.check_expiry(store);
+        let sent = self.monotonic_time(store);
+        self.send_scheduler_call(store, SchedulerCall::StoreHeartbeat(Box::new(stats), sent));
         if self.config.change_notes_bytes.is_some() {
             self.send_scheduler_call(store, SchedulerCall::Gc(Box::default()));
         }

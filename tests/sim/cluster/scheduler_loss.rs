@@ -67,13 +67,6 @@ impl Cluster {
         }
     }
 
-    pub fn move_scheduler_clocks(&mut self, minutes: i64) {
-        for node in self.scheduler_nodes() {
-            self.processes[node].jump_ms += minutes * 60_000;
-            self.processes[node].jumps += 1;
-        }
-    }
-
     /// The records of the leader, or else of the first node.
     pub fn copy_scheduler_records(&self) -> SchedulerRecords {
         let node = self.leader_of(SCHEDULER_REGION).unwrap_or(self.store_count);

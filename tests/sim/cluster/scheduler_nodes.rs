@@ -54,7 +54,7 @@ impl Cluster {
         let cluster_id = self.store_config.cluster_id + 100;
         let delays = self.clock_delays();
         self.processes[node].scheduler_node.start(config, cluster_id, delays);
-        // A node that starts with a wrong clock and hears no store has to trust it.
+        // A node that starts with a wrong clock and hears no store takes timestamps from it.
         self.processes[node].clock_error_until = Nanos::ZERO;
         self.read_scheduler_clock(node);
         self.schedule(node, self.config.tick, StoreEvent::SchedulerTick);
@@ -89,6 +89,7 @@ impl Cluster {
         let pause = self.process_rng.span(Nanos(election.0 / 8), Nanos(election.0 / 2));
         self.schedule(node, pause, StoreEvent::SchedulerTick);
         self.read_scheduler_clock(node);
+        self.tell_time_to_nodes(node);
         self.exchange_versions(node);
         let status = self.status(node, SCHEDULER_REGION);
         if let Some(led) = status.as_ref().filter(|status| status.raft.leader.is_some()) {

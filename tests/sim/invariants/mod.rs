@@ -18,6 +18,7 @@
 //! | [`point_cost`] | I17: a request for given keys costs what these keys hold | |
 //! | [`walks`] | a walk over many keys finds what seeks find | |
 //! | [`scheduling`] | I13 and others: promises of the running scheduler | |
+//! | [`expiry`] | values expire by true time, whatever single clocks show | |
 //! | [`agreement`] | at the end, the scheduler's view matches the stores | |
 //! | [`disks`] | I8, I9: no overlaps, no revived peers, no leftovers | |
 //!
@@ -32,6 +33,7 @@ pub mod commit_rule;
 pub mod disks;
 pub mod durable;
 pub mod exactly_once;
+pub mod expiry;
 pub mod fresh_reads;
 pub mod hard_state;
 pub mod leader_complete;
@@ -84,6 +86,7 @@ pub struct Invariants {
     pub fresh_reads: fresh_reads::FreshReads,
     pub disks: disks::Disks,
     pub unique: unique::Unique,
+    pub expiry: expiry::Expiry,
     pub scheduling: scheduling::Scheduling,
 }
 

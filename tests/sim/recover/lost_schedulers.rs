@@ -1,7 +1,7 @@
 //! The scheduler's records are lost while clients work and regions split and move: first they are
 //! put back from an older copy, then emptied and recovered from the stores.
 //!
-//! Each time all nodes start anew with their clocks an hour behind, and in half of the cases the
+//! Each time all nodes start anew with all clocks an hour behind, and in half of the cases the
 //! stores crash, too. Ids and timestamps must stay above all earlier ones. Watchers and snapshots
 //! from before the loss must fail, because the schedulers may have forgotten a break in history.
 
@@ -28,15 +28,15 @@ impl Run {
         let copy = self.cluster.copy_scheduler_records();
         self.cluster.resume_operations();
         for records in [copy, SchedulerRecords::default()] {
-            self.cluster.move_scheduler_clocks(2 * 60);
-            self.run_for(Nanos::millis(self.cluster.clock_delays().step_ms) + election)?;
+            self.cluster.move_all_clocks(2 * 60);
+            self.run_for(Nanos::millis(self.cluster.clock_delays().step_ms) + election.times(3))?;
             self.allocate(election)?;
             self.run_for(election.times(WORK_ELECTIONS))?;
             let before_loss = self.cluster.latest_timestamp();
             self.repeat("the records are replaced", election, |cluster| {
                 cluster.replace_scheduler_records(&records)
             })?;
-            self.cluster.move_scheduler_clocks(-60);
+            self.cluster.move_all_clocks(-60);
             let stopped = self.cluster.stop_after_loss();
             // No message outlives a restore: a real one ends with the connection of its sender.
             self.run_for(election)?;

@@ -8,6 +8,7 @@
 //! Files: `script` and `scripted_txn` have the steps; the others have the scenarios of a topic.
 
 mod boundaries;
+mod clocks;
 mod elections;
 mod idle;
 mod leases;
@@ -34,6 +35,7 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
         boundaries::ALL,
         transactions::ALL,
         transfers::ALL,
+        clocks::ALL,
     ]
     .into_iter()
     .flatten()

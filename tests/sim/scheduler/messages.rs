@@ -6,6 +6,7 @@ use proto::boundary::View;
 use proto::ids::RegionId;
 use proto::internalpb::RegionReport;
 use proto::{flotillapb, metapb, pdpb};
+use raftstore::Instant;
 use raftstore::msg::{NewRegion, SplitRequest};
 
 /// The sender of a request.
@@ -30,7 +31,8 @@ pub struct SchedulerRequest {
 #[derive(Clone, Debug)]
 pub enum SchedulerCall {
     RegionHeartbeat(Box<RegionReport>),
-    StoreHeartbeat(pdpb::StoreStats),
+    /// The statistics, and the time of sending by the store's monotonic clock.
+    StoreHeartbeat(Box<pdpb::StoreStats>, Instant),
     PutStore(metapb::Store),
     Checkpoint(Box<flotillapb::CheckpointReport>),
     Admin(AdminCall),
@@ -68,7 +70,7 @@ impl SchedulerCall {
             self,
             Self::Checkpoint(_)
                 | Self::RegionHeartbeat(_)
-                | Self::StoreHeartbeat(_)
+                | Self::StoreHeartbeat(..)
                 | Self::RegionOwner(..)
                 | Self::FindRegion(..)
                 | Self::FindPreviousRegion(..)
@@ -89,6 +91,8 @@ pub enum SchedulerReply {
     RegionOwner(RegionId, metapb::Region),
     /// The prefixes of the raw keys whose changes the store has to note.
     FollowedPrefixes(Vec<Bytes>),
+    /// The answer to the heartbeat that was sent at this instant.
+    Time(pdpb::ClusterTime, Instant),
     /// The store is registered.
     Registered,
     Checkpoint(Box<flotillapb::SchedulerCheckpoint>),

@@ -67,6 +67,17 @@ impl SchedulerNode {
         self.leadership.as_ref().map_or(reading.wall_ms, |own| own.time_ms(reading))
     }
 
+    /// The time that a leader tells the other nodes.
+    pub fn cluster_time_ms(&self) -> Option<u64> {
+        self.leadership.as_ref()?.cluster_time_ms()
+    }
+
+    pub fn observe_cluster_time(&mut self, time_ms: u64) {
+        if let Some(leadership) = &mut self.leadership {
+            leadership.observe_cluster_time(time_ms);
+        }
+    }
+
     /// Drops all requests and replies, when the node loses the leadership.
     fn clear(&mut self) {
         self.queue.clear();
@@ -170,9 +181,10 @@ impl SchedulerNode {
         let Some(request) = self.queue.front().cloned() else { return Step::Idle };
         let is_repeated =
             matches!(request.call, SchedulerCall::Timestamps(_) | SchedulerCall::Checkpoint(_));
+        let time = leadership.time_for_stores();
         let decision = match request.call.is_early() {
-            true => leadership.decide_early(|core| Ok(decide(core, request, now_ms))),
-            false => leadership.decide(|core| Ok(decide(core, request, now_ms))),
+            true => leadership.decide_early(|core| Ok(decide(core, request, now_ms, time))),
+            false => leadership.decide(|core| Ok(decide(core, request, now_ms, time))),
         };
         match decision {
             // The request times out.
@@ -230,6 +242,7 @@ fn decide(
     core: &mut Scheduler,
     request: SchedulerRequest,
     now_ms: u64,
+    time: pdpb::ClusterTime,
 ) -> (Change, Vec<OutgoingReply>) {
     let nothing = || (Change::default(), Vec::new());
     let SchedulerRequest { from, call } = request;
@@ -241,9 +254,14 @@ fn decide(
                 Err(_) => nothing(),
             }
         }
-        SchedulerCall::StoreHeartbeat(stats) => {
-            let _ = core.store_heartbeat(stats, now_ms);
-            nothing()
+        SchedulerCall::StoreHeartbeat(stats, sent) => {
+            match (core.store_heartbeat(*stats, now_ms), from) {
+                (Ok(_), Requester::Store(place)) => {
+                    let reply = SchedulerReply::Time(time, sent);
+                    (Change::default(), vec![OutgoingReply::ToStore(place, reply)])
+                }
+                _ => nothing(),
+            }
         }
         SchedulerCall::PutStore(store) => match (core.put_store(store, now_ms), from) {
             (Ok(change), Requester::Store(place)) => {

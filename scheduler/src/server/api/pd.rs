@@ -270,7 +270,13 @@ impl Pd for Service {
                 .await?;
             let state = state?;
             let cluster_version = version.active.to_string();
-            Ok(pdpb::StoreHeartbeatResponse { cluster_version, state: state as i32, header: None })
+            let time = self.driver.with_time(|leadership, _| leadership.time_for_stores());
+            Ok(pdpb::StoreHeartbeatResponse {
+                cluster_version,
+                state: state as i32,
+                cluster_time: Some(time),
+                header: None,
+            })
         };
         self.respond(request.header.as_ref(), work).await
     }

@@ -21,6 +21,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use proto::ids::{RegionId, StoreId};
 use raft::Term;
+use raftstore::worker::Clock;
 use slog::{Logger, info, warn};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -55,8 +56,7 @@ pub(super) struct Driver {
     pub(super) instructions: InstructionStreams,
     pub(super) metrics: Metrics,
     clock: WallClock,
-    /// The origin of the monotonic clock.
-    started: Instant,
+    monotonic: Clock,
     leadership: Mutex<Leadership>,
     change_order: tokio::sync::Mutex<()>,
     /// Held for one report of a region, or one step of a walk.
@@ -90,7 +90,7 @@ impl Driver {
             instructions: InstructionStreams::default(),
             metrics: Metrics::default(),
             clock,
-            started: Instant::now(),
+            monotonic: Clock::start(),
             leadership: Mutex::new(leadership),
             change_order: tokio::sync::Mutex::new(()),
             region_work: tokio::sync::Mutex::new(()),
@@ -328,7 +328,7 @@ impl Driver {
     /// Locks the leadership, reads the clock, and runs a step with that time.
     pub(super) fn with_time<R>(&self, step: impl FnOnce(&mut Leadership, u64) -> R) -> R {
         let mut leadership = self.leadership.lock();
-        let monotonic_ms = self.started.elapsed().as_millis() as u64;
+        let monotonic_ms = self.monotonic.now().ns() / 1_000_000;
         let (now_ms, event) =
             leadership.read_clock(Reading { wall_ms: (self.clock)(), monotonic_ms });
         let result = step(&mut leadership, now_ms);

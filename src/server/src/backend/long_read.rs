@@ -49,7 +49,7 @@ pub(crate) struct LongRead {
     term: u64,
     /// `None` in standalone mode.
     grant: Option<KeptGrant>,
-    now: UnixMs,
+    now: Option<UnixMs>,
     reply_bytes_max: usize,
 }
 

@@ -33,6 +33,7 @@ use engine::{Cf, Engine, Snapshot};
 use proto::ids::RegionId;
 use proto::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use proto::metapb;
+use raftstore::cluster_clock::TimeBounds;
 use raftstore::command::{Request, WriteResult};
 use raftstore::keys::{self, RawCf};
 use raftstore::raw_changes::ChangeNotes;
@@ -85,6 +86,9 @@ pub(crate) trait Backend: Send + Sync + 'static {
     /// The region, if this store leads it.
     fn led_region(&self, region: RegionId) -> Option<Arc<metapb::Region>>;
 
+    /// The time by which raw values expire; `None` until the scheduler has told it.
+    fn expiry_time(&self) -> Option<TimeBounds>;
+
     /// The notes of changed raw keys.
     fn change_notes(&self) -> ChangeNotes;
 
@@ -112,7 +116,7 @@ pub(crate) struct RegionReader<'a> {
     region: &'a metapb::Region,
     term: u64,
     grant: Option<Grant<'a>>,
-    now: UnixMs,
+    now: Option<UnixMs>,
     reply_bytes_max: usize,
 }
 
@@ -135,7 +139,7 @@ enum Source<'a> {
 
 impl<'a> RegionReader<'a> {
     pub(crate) fn new(engine: &'a dyn Engine, region: &'a metapb::Region) -> RegionReader<'a> {
-        let now = UnixMs(0);
+        let now = None;
         let reply_bytes_max = usize::MAX;
         let source = Source::Engine { engine, slice: Duration::MAX };
         RegionReader { source, region, term: 0, grant: None, now, reply_bytes_max }
@@ -149,8 +153,8 @@ impl<'a> RegionReader<'a> {
         reader
     }
 
-    /// Sets the time by which values expire.
-    pub(crate) fn at_time(self, now: UnixMs) -> RegionReader<'a> {
+    /// Sets the time by which values expire. Without one, a read fails if it meets such a value.
+    pub(crate) fn at_time(self, now: Option<UnixMs>) -> RegionReader<'a> {
         RegionReader { now, ..self }
     }
 
@@ -184,8 +188,9 @@ impl<'a> RegionReader<'a> {
         self.reserve(bytes)
     }
 
+    /// The time by which values expire. While it is unknown, this is 0, at which none has expired.
     pub(crate) fn now(&self) -> UnixMs {
-        self.now
+        self.now.unwrap_or_default()
     }
 
     /// Limits the keys and values that the read returns.
@@ -265,7 +270,7 @@ impl<'a> RegionReader<'a> {
         RegionError::key_not_in_region(key, self.region)
     }
 
-    pub(crate) fn get(&self, cf: RawCf, key: &[u8]) -> engine::Result<Option<RawValue<Bytes>>> {
+    pub(crate) fn get(&self, cf: RawCf, key: &[u8]) -> Result<Option<RawValue<Bytes>>, ReadError> {
         debug_assert!(
             self.region.contains(key),
             "key outside of the region: call `check_key` first"
@@ -275,7 +280,7 @@ impl<'a> RegionReader<'a> {
             Source::Snapshot { snapshot, .. } => snapshot.get(Cf::Raw, &keys::raw(cf, key))?,
         };
         count(self.meter(), key, stored.as_ref().map_or(0, Bytes::len));
-        alive(stored, self.now)
+        decode_alive(stored, self.now)
     }
 
     /// A snapshot, for consistent reads of several raw keys.
@@ -302,7 +307,7 @@ pub(crate) struct RawSnapshot<'a> {
     snapshot: InterruptibleSnapshot,
     region: &'a metapb::Region,
     meter: Option<&'a ReadMeter>,
-    now: UnixMs,
+    now: Option<UnixMs>,
 }
 
 impl RawSnapshot<'_> {
@@ -311,19 +316,22 @@ impl RawSnapshot<'_> {
         (&self.snapshot, self.region)
     }
 
-    pub(crate) fn get(&self, cf: RawCf, key: &[u8]) -> engine::Result<Option<Bytes>> {
+    pub(crate) fn get(&self, cf: RawCf, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         debug_assert!(
             self.region.contains(key),
             "key outside of the region: call `check_key` first"
         );
         let stored = self.snapshot.get(Cf::Raw, &keys::raw(cf, key))?;
         count(self.meter, key, stored.as_ref().map_or(0, Bytes::len));
-        Ok(alive(stored, self.now)?.map(|found| found.value))
+        Ok(decode_alive(stored, self.now)?.map(|found| found.value))
     }
 
     /// Decodes a stored value; `None` if it has expired.
-    pub(crate) fn alive<'v>(&self, stored: &'v [u8]) -> engine::Result<Option<RawValue<&'v [u8]>>> {
-        Ok(raw_value::decode_slice(stored)?.alive(self.now))
+    pub(crate) fn alive<'v>(
+        &self,
+        stored: &'v [u8],
+    ) -> Result<Option<RawValue<&'v [u8]>>, ReadError> {
+        alive(raw_value::decode_slice(stored).map_err(engine::Error::from)?, self.now)
     }
 
     /// Counts a row that a scan returns.
@@ -344,9 +352,20 @@ impl RawSnapshot<'_> {
     }
 }
 
-fn alive(stored: Option<Bytes>, now: UnixMs) -> engine::Result<Option<RawValue<Bytes>>> {
-    let found = stored.map(raw_value::decode).transpose()?;
-    Ok(found.and_then(|found| found.alive(now)))
+fn decode_alive(
+    stored: Option<Bytes>,
+    now: Option<UnixMs>,
+) -> Result<Option<RawValue<Bytes>>, ReadError> {
+    let Some(stored) = stored else { return Ok(None) };
+    alive(raw_value::decode(stored).map_err(engine::Error::from)?, now)
+}
+
+fn alive<V>(found: RawValue<V>, now: Option<UnixMs>) -> Result<Option<RawValue<V>>, ReadError> {
+    match now {
+        Some(now) => Ok(found.alive(now)),
+        None if found.expires_at.is_none() => Ok(Some(found)),
+        None => Err(ReadError::NoClusterTime),
+    }
 }
 
 fn count(meter: Option<&ReadMeter>, key: &[u8], value_bytes: usize) {
@@ -368,6 +387,8 @@ pub(crate) enum ReadError {
     Interrupted,
     /// The calls under way leave no memory for the result.
     Overloaded,
+    /// The read has met a value with an expiry, and the store does not know the time yet.
+    NoClusterTime,
 }
 
 impl ReadError {

@@ -10,6 +10,7 @@ use engine::Engine;
 use proto::ids::RegionId;
 use proto::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use proto::metapb;
+use raftstore::cluster_clock::TimeBounds;
 use raftstore::command::{Request, WriteResult};
 use raftstore::raw_changes::ChangeNotes;
 use raftstore::summary::ChangeIndex;
@@ -23,6 +24,7 @@ use tokio::sync::oneshot;
 use txn::concurrency::Leadership;
 
 use super::{Backend, ReadFn, RegionReader};
+use crate::expiry_clock::ExpiryClock;
 
 pub(crate) struct RaftBackend {
     engine: Arc<dyn Engine>,
@@ -30,17 +32,24 @@ pub(crate) struct RaftBackend {
     router: Router,
     change_notes: ChangeNotes,
     clock: Clock,
+    expiry_clock: ExpiryClock,
 }
 
 impl RaftBackend {
     /// `clock` must be the one that the store loop uses, as leases depend on it.
-    pub(crate) fn new(engine: Arc<dyn Engine>, worker: &Worker, clock: Clock) -> RaftBackend {
+    pub(crate) fn new(
+        engine: Arc<dyn Engine>,
+        worker: &Worker,
+        clock: Clock,
+        expiry_clock: ExpiryClock,
+    ) -> RaftBackend {
         RaftBackend {
             engine,
             reader: worker.reader(),
             router: worker.router(),
             change_notes: worker.change_notes(),
             clock,
+            expiry_clock,
         }
     }
 
@@ -106,6 +115,10 @@ impl Backend for RaftBackend {
 
     fn led_region(&self, region: RegionId) -> Option<Arc<metapb::Region>> {
         self.reader.led_region(region)
+    }
+
+    fn expiry_time(&self) -> Option<TimeBounds> {
+        self.expiry_clock.now()
     }
 
     fn change_notes(&self) -> ChangeNotes {

@@ -22,6 +22,7 @@ use proto::ids::RegionId;
 use proto::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use proto::metapb;
 use raftstore::apply::mutate_unreplicated;
+use raftstore::cluster_clock::TimeBounds;
 use raftstore::command::{Mutation, Request, WriteResult};
 use raftstore::raw_changes::ChangeNotes;
 use raftstore::summary::ChangeIndex;
@@ -30,6 +31,7 @@ use raftstore::{PingNumber, ReadMiss, ReadPermit, RegionError, Reply, RequestHea
 use txn::concurrency::Leadership;
 
 use super::{Backend, ReadFn, RegionReader};
+use crate::wall_clock::unix_now;
 
 /// The size of the results that may wait for one sync. The memory budget counts them only later.
 const RETURNED_BYTES_MAX: usize = 4 << 20;
@@ -43,6 +45,8 @@ pub(crate) struct StandaloneBackend {
     /// The writer thread and its queue. `None` once the backend is being dropped.
     writer: Option<(WorkSender<Write>, JoinHandle<()>)>,
     failure: Arc<Failure>,
+    /// Without a cluster, values expire by the wall clock. Tests replace it.
+    pub(crate) expiry_time: fn() -> Option<TimeBounds>,
 }
 
 struct Write {
@@ -69,11 +73,16 @@ impl StandaloneBackend {
             writer,
             failure,
             change_index: ChangeIndex::default(),
+            expiry_time: || Some(TimeBounds::exactly(unix_now())),
         })
     }
 }
 
 impl Backend for StandaloneBackend {
+    fn expiry_time(&self) -> Option<TimeBounds> {
+        (self.expiry_time)()
+    }
+
     /// Without a log there are no cursors, so every query gets all keys.
     fn change_notes(&self) -> ChangeNotes {
         ChangeNotes::new(0)

@@ -16,11 +16,11 @@ use proto::boundary::View;
 use proto::errorpb;
 use proto::flotillapb::HistoryRequest;
 use proto::kvrpcpb::{Context, DiskFullOpt, GetHealthFeedbackResponse, HealthFeedback};
+use raftstore::cluster_clock::TimeBounds;
 use raftstore::command::{ClientId, Mutation, Request, WriteResult};
 use raftstore::keys::{Family, RawCf};
-use raftstore::raw_value::UnixMs;
 use raftstore::scan::expiry_work;
-use raftstore::{RegionError, Reply, RequestHeader};
+use raftstore::{ReadPermit, RegionError, Reply, RequestHeader};
 use tonic::Status;
 use transport::Identity;
 
@@ -93,11 +93,11 @@ pub(crate) trait WriteHandler: 'static {
     /// Whether a retry gets the right answer if the first attempt has taken effect.
     const IS_REPEATABLE: bool = true;
 
-    /// Checks a request and converts it into a command of the region's log. `now` is this store's
-    /// wall clock, for values with a TTL.
+    /// Checks a request and converts it into a command of the region's log. `now` is the time by
+    /// which values expire.
     fn parse(
         request: Self::Request,
-        now: UnixMs,
+        now: TimeBounds,
     ) -> Result<(RequestHeader, Request), InvalidRequest>;
 
     /// Converts the result of the applied command.
@@ -138,7 +138,6 @@ pub(crate) struct KvHandlers {
     /// `None` in standalone mode.
     identity: Option<Identity>,
     pub(super) disk_space: Arc<DiskSpace>,
-    pub(super) clock: UnixClock,
     pub(super) shutdown: Shutdown,
     /// Is held during a check of locks, and during its pause.
     pub(super) lock_check_turn: Arc<tokio::sync::Mutex<()>>,
@@ -170,8 +169,18 @@ impl RangeDeletion {
     }
 }
 
-/// The time by which values expire; tests replace it.
-pub(super) type UnixClock = fn() -> UnixMs;
+/// Whether the command contains the time, or an expiry that was computed from it.
+fn depends_on_time(request: &Request) -> bool {
+    let Request::Mutate { mutations, .. } = request else { return false };
+    mutations.iter().any(|mutation| {
+        matches!(
+            mutation,
+            Mutation::PutExpiring { .. }
+                | Mutation::Append { .. }
+                | Mutation::CompareAndSwap { .. }
+        )
+    })
+}
 
 impl KvHandlers {
     /// Creates the handlers and starts the transaction worker.
@@ -216,7 +225,6 @@ impl KvHandlers {
             cluster: None,
             identity: None,
             disk_space: Arc::default(),
-            clock: unix_now,
             shutdown: Shutdown::default(),
             lock_check_turn: Arc::default(),
         })
@@ -267,18 +275,14 @@ impl KvHandlers {
         self.txn_runner.clone()
     }
 
-    #[cfg(test)]
-    pub(crate) fn with_clock(self, clock: UnixClock) -> KvHandlers {
-        KvHandlers { clock, ..self }
-    }
-
     /// Serves a write; the apply thread sends the response.
     pub(crate) fn write<H: WriteHandler>(
         &self,
         request: H::Request,
         sink: ResponseSink<H::Response>,
     ) {
-        let now = (self.clock)();
+        let time = self.backend.expiry_time();
+        let now = time.unwrap_or_default();
         let option = request.disk_full_opt();
         let parsed = self.check_cluster(request.context()).and_then(|()| H::parse(request, now));
         let (header, mut request) = match parsed {
@@ -289,6 +293,9 @@ impl KvHandlers {
             Ok(named_id) => named_id,
             Err(invalid) => return sink.send(self.reject(invalid)),
         };
+        if time.is_none() && depends_on_time(&request) {
+            return self.refuse_without_time(header, sink);
+        }
         if let Some(space) = self.space_check(&header, option)
             && !space.admits_raw(&request)
         {
@@ -311,6 +318,20 @@ impl KvHandlers {
             handlers.answer_write::<H>(pending, outcome, sink);
         });
         self.backend.write(header, request, reply.awaiting_outcome(awaits_outcome));
+    }
+
+    /// Asks the client to repeat a write later, or at the leader if that is another store.
+    fn refuse_without_time<R: KvResponse>(&self, header: RequestHeader, sink: ResponseSink<R>) {
+        let handlers = self.clone();
+        let view = header.view;
+        let reply = Reply::new(move |permit: Result<ReadPermit, RegionError>| {
+            let response = match permit {
+                Ok(_) => handlers.unavailable(Unavailable::NoClusterTime, sink.client()),
+                Err(error) => handlers.region_error(error.in_view(view)),
+            };
+            sink.send(response);
+        });
+        self.backend.request_permit(header, reply);
     }
 
     fn answer_write<H: WriteHandler>(
@@ -385,7 +406,7 @@ impl KvHandlers {
     pub(crate) fn health_feedback(&self) -> GetHealthFeedbackResponse {
         let feedback = HealthFeedback {
             store_id: self.identity.map_or(0, |identity| identity.store_id.get()),
-            feedback_seq_no: (self.clock)().0,
+            feedback_seq_no: unix_now().0,
             slow_score: 1,
         };
         GetHealthFeedbackResponse { region_error: None, health_feedback: Some(feedback) }

@@ -157,7 +157,7 @@ impl KvHandlers {
         origin: &Origin,
     ) -> Started {
         let reader = reader
-            .at_time((self.clock)())
+            .at_time(self.backend.expiry_time().map(|time| time.earliest))
             .with_reply_bytes_max(origin.client.reply_bytes_max())
             .with_slice(self.long_reads.limits().slice);
         let go_on = |pool| Started::Unfinished(pool, Box::new(reader.start_long_read()));
@@ -275,6 +275,9 @@ impl KvHandlers {
         let error = match error {
             ReadError::Invalid(invalid) => return self.reject(invalid),
             ReadError::Overloaded => return self.unavailable(Unavailable::Overloaded, client),
+            ReadError::NoClusterTime => {
+                return self.unavailable(Unavailable::NoClusterTime, client);
+            }
             ReadError::Region(error) => error,
             ReadError::Engine(error) => {
                 self.backend.engine_failed(&error);

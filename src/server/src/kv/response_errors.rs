@@ -96,7 +96,7 @@ pub(super) fn retry_later(why: Unavailable, client: ClientKind) -> errorpb::Erro
                 ..errorpb::ServerIsBusy::default()
             });
         }
-        (Unavailable::NoTimestamp, _) => {
+        (Unavailable::NoTimestamp | Unavailable::NoClusterTime, _) => {
             error.max_timestamp_not_synced = Some(errorpb::MaxTimestampNotSynced {});
         }
     }

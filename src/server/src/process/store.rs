@@ -290,10 +290,10 @@ impl Node {
         let disk_space = connections.disk_space.clone();
         let checkpoints = Checkpoints::open(&engine, &advertised, disk_space.clone(), &log)?;
         let (recovery, plans) = recovery::service(identity, &engine, worker.router());
-        let backend = RaftBackend::new(engine, &worker, clock);
         let slots = Slots::new(config.snapshot_receives_max);
         let rules = RulesSource::start(&checkpoints, &config.raftstore, worker.router());
         let stats = StatsSource::new(config, identity, &diagnostics, &connections, &slots, rules);
+        let backend = RaftBackend::new(engine, &worker, clock, stats.expiry_clock.clone());
         DiskReserve::new(config).measure_now(&disk_space, &log);
 
         // Create the services: first that for Raft messages, then those for clients.
@@ -357,6 +357,7 @@ impl Node {
             diagnostics: self.diagnostics.clone(),
             engine: self.diagnostics.info.engine.clone(),
             router: router.clone(),
+            clock: self.stats.expiry_clock.clone(),
             round: Duration::from_millis(config.expiry_round_ms),
         };
         let period = Duration::from_millis(config.store_heartbeat_ms);

@@ -3,15 +3,19 @@
 //! Capacity and available space are those of the file system that holds the data directory; used
 //! space is the sum of the store's files. These and the number of regions are refreshed less often
 //! than heartbeats are sent, because reading them is more expensive.
+//!
+//! A heartbeat also reports this machine's wall clock, and its answer brings the cluster's time.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use metrics::Distribution;
 use proto::metapb::{Impairment, NodeState};
-use proto::pdpb::{DiskConditions, ErrorType, StoreActivity, StoreStats, TimeInterval, Timings};
+use proto::pdpb::{
+    ClusterTime, DiskConditions, ErrorType, StoreActivity, StoreStats, TimeInterval, Timings,
+};
 use raftstore::worker::Router;
 use raftstore::{RegionFilter, RegionStatus};
 use tokio::time::Instant;
@@ -27,14 +31,17 @@ use super::region_heartbeats::RegionHeartbeats;
 use crate::config::Config;
 use crate::counters::Class;
 use crate::diagnostics::DiagnosticsService;
+use crate::expiry_clock::ExpiryClock;
 use crate::kv::service::METHODS;
 use crate::scheduler_client::{SchedulerClient, SchedulerError};
-use crate::wall_clock::unix_seconds;
+use crate::wall_clock::{unix_now, unix_seconds};
 
 /// Interval between reads of the disk space.
 const SPACE_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between queries of the store's status, which interrupt the store loop.
 const STATUS_INTERVAL: Duration = Duration::from_secs(30);
+/// While the scheduler does not know the time, the pause between heartbeats grows in these steps.
+const TIME_RETRY_STEP: Duration = Duration::from_millis(10);
 
 /// The sources of a store heartbeat's numbers.
 pub(super) struct StatsSource {
@@ -50,6 +57,8 @@ pub(super) struct StatsSource {
     pub(super) region_heartbeats: Arc<RegionHeartbeats>,
     /// Snapshots being received.
     pub(super) receiving: Slots,
+    /// It is set from the answers.
+    pub(super) expiry_clock: ExpiryClock,
 }
 
 /// Sends heartbeats until the scheduler rejects this store; returns the rejection.
@@ -69,6 +78,8 @@ pub(super) async fn heartbeats(
     let is_old = |read: Option<Instant>, age| read.is_none_or(|at| at.elapsed() >= age);
     let mut last_sent = unix_seconds();
     let mut outage = OutageLog::default();
+    let mut time_retry_pause = Duration::ZERO;
+    let old_scheduler_warning = Once::new();
     let mut disk = DiskHistory::default();
     let started = Instant::now();
     let mut reading = Reading::take(&source.diagnostics);
@@ -91,13 +102,22 @@ pub(super) async fn heartbeats(
         stats.activity = Some(Box::new(reading.since(&earlier, period)));
         stats.disk_conditions = Some(disk.observe(&stats, started.elapsed().as_millis() as u64));
 
+        stats.wall_ms = unix_now().0;
+        let sent = source.expiry_clock.monotonic.now();
         match scheduler.heartbeat(stats.clone()).await {
             Ok(response) if response.state() == NodeState::Removed => {
                 let reason = "this store was removed from the cluster permanently; to join again, \
                     it needs an empty data directory";
                 return SchedulerError::refused(ErrorType::StoreTombstone, reason);
             }
-            Ok(_) => {
+            Ok(response) => {
+                let told = response.cluster_time;
+                let time = told.unwrap_or_else(|| own_time(&old_scheduler_warning, log));
+                source.expiry_clock.set(time, sent);
+                if source.expiry_clock.now().is_none() {
+                    time_retry_pause = period.min(time_retry_pause + TIME_RETRY_STEP);
+                    interval.reset_after(time_retry_pause);
+                }
                 last_sent = now;
                 outage.on_success(log);
             }
@@ -108,6 +128,19 @@ pub(super) async fn heartbeats(
         // interval. Over a longer one, a burst that fills the machine would seem to leave room.
         processor_times = source.report_processors(processor_times);
     }
+}
+
+/// The time under a scheduler of release 0.1.5, which tells none. Its stores use their wall clocks.
+fn own_time(warning: &Once, log: &slog::Logger) -> ClusterTime {
+    warning.call_once(|| {
+        slog::warn!(
+            log,
+            "values expire by this machine's clock while a scheduler of the previous \
+            release leads"
+        );
+    });
+    let now_ms = unix_now().0;
+    ClusterTime { earliest_ms: now_ms, latest_ms: now_ms }
 }
 
 /// Logs an outage of the scheduler: each distinct reason once, and then its end.
@@ -155,6 +188,7 @@ impl StatsSource {
             diagnostics: diagnostics.clone(),
             region_heartbeats: connections.region_heartbeats.clone(),
             receiving: receiving.clone(),
+            expiry_clock: ExpiryClock::start(),
         }
     }
 

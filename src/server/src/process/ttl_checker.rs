@@ -28,7 +28,7 @@ use tokio::time::Instant;
 use super::pace::{Deletion, Pace, Search, run_search, stopping};
 use super::upkeep::{RANKING_TIME, Upkeep};
 use crate::diagnostics::{DiagnosticsService, request_header};
-use crate::wall_clock::unix_now;
+use crate::expiry_clock::ExpiryClock;
 
 /// The longest pause between two rounds is this many times the shortest.
 const PAUSE_RANGE: u32 = 16;
@@ -37,6 +37,7 @@ pub(super) struct TtlChecker {
     pub(super) diagnostics: DiagnosticsService,
     pub(super) engine: Arc<dyn Engine>,
     pub(super) router: Router,
+    pub(super) clock: ExpiryClock,
     pub(super) round: Duration,
 }
 
@@ -48,7 +49,8 @@ impl TtlChecker {
         let mut pause = shortest;
         loop {
             tokio::time::sleep(pause).await;
-            let Some(ranking) = upkeep.rank(unix_now().0, 0).await else { return };
+            let Some(time) = self.clock.now() else { continue };
+            let Some(ranking) = upkeep.rank(time.earliest.0, 0).await else { return };
             let ranked_at = Instant::now();
             let mut pace = Pace::new(&self.diagnostics.info.kv.future_expiries);
             let mut due = ranking.iter();
@@ -78,7 +80,7 @@ impl TtlChecker {
         let mut scan = upkeep.begin_scan(status).await?;
         let mut from = None;
         loop {
-            let now = unix_now();
+            let now = self.clock.now().ok_or("the cluster's time is unknown")?.earliest;
             let (batch, took) = self.find_expired_batch(status.region.clone(), from, now).await?;
             for (expiry, rows) in batch.later {
                 scan.leftovers.add(expiry.0, rows);

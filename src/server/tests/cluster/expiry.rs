@@ -1,9 +1,10 @@
-//! Expired values are deleted on every store, and a compare-and-swap has one result for all
-//! replicas.
+//! Expired values are deleted on every store, a compare-and-swap has one result for all replicas,
+//! and a store never uses its own wall clock.
 
 use bytes::Bytes;
 use engine::{Cf, Engine, KeyRange};
-use proto::kvrpcpb::{RawCasRequest, RawPutRequest};
+use proto::kvrpcpb::{RawCasRequest, RawGetRequest, RawPutRequest};
+use proto::tikvpb::tikv_client::TikvClient;
 use server::Config;
 
 use super::harness::{Cluster, eventually};
@@ -58,4 +59,47 @@ async fn expired_values_are_deleted_on_every_store() {
     let second = swap().await;
     assert_eq!((first.succeed, &first.previous_value[..]), (true, &b"v"[..]));
     assert_eq!((second.succeed, &second.previous_value[..]), (false, &b"w"[..]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_a_scheduler_values_expire_until_a_restart_and_are_then_refused() {
+    let mut cluster = Cluster::start(1).await;
+    let store = cluster.ids()[0];
+    let put = |key: &'static str, ttl| RawPutRequest {
+        key: key.into(),
+        value: "v".into(),
+        ttl,
+        ..Default::default()
+    };
+    cluster.put(put("plain", 0)).await;
+    cluster.put(put("long", 3600)).await;
+    let context = cluster.context(b"plain").await;
+    cluster.stop_scheduler();
+    let get = async |cluster: &Cluster, key: &'static str| {
+        let mut client =
+            TikvClient::connect(format!("http://{}", cluster.address(store))).await.ok()?;
+        let get = RawGetRequest { context: context.clone(), key: key.into(), ..Default::default() };
+        Some(client.raw_get(get).await.ok()?.into_inner())
+    };
+    let refusal_of_put = async |cluster: &Cluster, put| {
+        let url = format!("http://{}", cluster.address(store));
+        let put = RawPutRequest { context: context.clone(), ..put };
+        let answer = TikvClient::connect(url).await.unwrap().raw_put(put).await.unwrap();
+        answer.into_inner().region_error
+    };
+    assert_eq!(refusal_of_put(&cluster, put("short", 1)).await, None);
+    eventually("the value expires", async || get(&cluster, "short").await?.not_found.then_some(()))
+        .await;
+
+    cluster.stop(store).await;
+    cluster.restart(store).await;
+    eventually("a value without an expiry is served", async || {
+        (get(&cluster, "plain").await?.value == "v").then_some(())
+    })
+    .await;
+    assert_eq!(refusal_of_put(&cluster, put("plain", 0)).await, None);
+    let of_get = get(&cluster, "long").await.unwrap().region_error;
+    for refusal in [of_get, refusal_of_put(&cluster, put("short", 1)).await] {
+        assert!(refusal.unwrap().stale_command.is_some(), "TiKV's clients repeat the request");
+    }
 }

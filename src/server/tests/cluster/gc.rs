@@ -255,6 +255,7 @@ async fn transactions_and_gc_go_on_after_a_clock_that_was_a_week_ahead() {
     let before_ms = client.timestamp().await.unwrap() >> 18;
     cluster.set_clock_ahead(WEEK_MS);
     eventually("timestamps of next week", async || {
+        cluster.report_clocks_ahead(WEEK_MS).await;
         (client.timestamp().await.ok()? >> 18 >= before_ms + WEEK_MS).then_some(())
     })
     .await;

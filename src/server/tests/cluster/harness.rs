@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use engine::mem::MemEngine;
@@ -16,7 +16,10 @@ use proto::flotillapb::{BalanceRequest, StoreStatusRequest, StoreStatusResponse}
 use proto::kvrpcpb::{Context, RawGetRequest, RawGetResponse, RawPutRequest};
 use proto::metapb::{Peer, Region};
 use proto::pdpb::pd_client::PdClient;
-use proto::pdpb::{GetMembersRequest, GetRegionRequest, RequestHeader};
+use proto::pdpb::{
+    GetMembersRequest, GetRegionRequest, GetStoreRequest, RequestHeader, StoreHeartbeatRequest,
+    StoreStats,
+};
 use proto::tikvpb::tikv_client::TikvClient;
 use raftstore::snapshot::MemFiles;
 use server::{Config, Hooks, Ready, RunError, run_store_on};
@@ -118,10 +121,23 @@ impl Cluster {
         assert_eq!(answer.header.unwrap().error, None);
     }
 
-    /// Sets the scheduler's wall clock ahead of that of the stores. The scheduler follows the step
-    /// at once, as it otherwise does when the clock has been wrong for ten minutes.
+    /// Sets the scheduler's wall clock ahead of that of the stores. If most stores agree with a
+    /// step, the scheduler follows it at once.
     pub(crate) fn set_clock_ahead(&self, ms: u64) {
         self.clock_ahead_ms.store(ms, Ordering::Relaxed);
+    }
+
+    /// Repeats the last heartbeat of each store, with a wall clock that is ahead.
+    pub(crate) async fn report_clocks_ahead(&self, ms: u64) {
+        let mut pd = PdClient::connect(format!("http://{}", self.scheduler)).await.unwrap();
+        let header = self.header();
+        for store_id in self.ids() {
+            let store = pd.get_store(GetStoreRequest { header, store_id }).await.unwrap();
+            let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+            let stats = store.into_inner().stats;
+            let stats = stats.map(|stats| StoreStats { wall_ms: now_ms + ms, ..stats });
+            pd.store_heartbeat(StoreHeartbeatRequest { header, stats }).await.unwrap();
+        }
     }
 
     /// Stops the scheduler.

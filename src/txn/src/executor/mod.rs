@@ -138,6 +138,8 @@ pub enum Unavailable {
     LeadershipLost,
     #[error("could not get a timestamp from the scheduler")]
     NoTimestamp,
+    #[error("the store has not got the cluster's time from a scheduler since its start")]
+    NoClusterTime,
 }
 
 #[derive(Debug)]

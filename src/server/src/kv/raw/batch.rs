@@ -9,9 +9,9 @@ use proto::kvrpcpb::{
     RawBatchPutRequest, RawBatchPutResponse, RawDeleteRangeRequest, RawDeleteRangeResponse,
 };
 use raftstore::RequestHeader;
+use raftstore::cluster_clock::TimeBounds;
 use raftstore::command::{Mutation, Request, WriteResult};
 use raftstore::keys::{self, RawCf};
-use raftstore::raw_value::UnixMs;
 
 use super::point::{error_text, put};
 use crate::backend::{ReadError, RegionReader};
@@ -76,7 +76,7 @@ impl WriteHandler for BatchPut {
     #[expect(deprecated, reason = "field 4, the ttl of all pairs, is deprecated but still sent")]
     fn parse(
         request: RawBatchPutRequest,
-        now: UnixMs,
+        now: TimeBounds,
     ) -> Result<(RequestHeader, Request), InvalidRequest> {
         let RawBatchPutRequest { context, pairs, cf, ttl, for_cas: _, ttls } = request;
         let (header, encoding) = parse_context(context)?;
@@ -94,7 +94,7 @@ impl WriteHandler for BatchPut {
         let mut mutations = Vec::with_capacity(pairs.len());
         for (at, KvPair { key, value, .. }) in pairs.into_iter().enumerate() {
             check_value("pairs[].value", &value)?;
-            let expires_at = now.after_seconds(*ttls.get(at).unwrap_or(&one_ttl));
+            let expires_at = now.expiry_after(*ttls.get(at).unwrap_or(&one_ttl));
             mutations.push(put(cf, encoding.encode_key("pairs[].key", key)?, value, expires_at));
         }
         Ok((header, Request::Mutate { mutations, session: None }))
@@ -113,7 +113,7 @@ impl WriteHandler for BatchDelete {
 
     fn parse(
         request: RawBatchDeleteRequest,
-        _: UnixMs,
+        _: TimeBounds,
     ) -> Result<(RequestHeader, Request), InvalidRequest> {
         let RawBatchDeleteRequest { context, keys, cf, for_cas: _ } = request;
         let (header, encoding) = parse_context(context)?;
@@ -141,7 +141,7 @@ impl WriteHandler for DeleteRange {
 
     fn parse(
         request: RawDeleteRangeRequest,
-        _: UnixMs,
+        _: TimeBounds,
     ) -> Result<(RequestHeader, Request), InvalidRequest> {
         let RawDeleteRangeRequest { context, start_key, end_key, cf } = request;
         let (header, encoding) = parse_context(context)?;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use proto::flotillapb::{CompareAndSwapRequest, CompareAndSwapResponse};
 use proto::kvrpcpb::{RawCasRequest, RawCasResponse};
 use raftstore::RequestHeader;
+use raftstore::cluster_clock::TimeBounds;
 use raftstore::command::{Mutation, Request, WriteResult};
 use raftstore::raw_value::UnixMs;
 
@@ -31,7 +32,7 @@ impl WriteHandler for RawSwap {
 
     fn parse(
         request: RawCasRequest,
-        now: UnixMs,
+        now: TimeBounds,
     ) -> Result<(RequestHeader, Request), InvalidRequest> {
         let RawCasRequest {
             context,
@@ -47,14 +48,14 @@ impl WriteHandler for RawSwap {
         check_value("value", &value)?;
         check_value("previous_value", &previous_value)?;
         let (value, expires_at) =
-            if delete { (Bytes::new(), EXPIRED) } else { (value, now.after_seconds(ttl)) };
+            if delete { (Bytes::new(), EXPIRED) } else { (value, now.expiry_after(ttl)) };
         let swap = Mutation::CompareAndSwap {
             cf: check_cf(&cf)?,
             key: encoding.encode_key("key", key)?,
             expected: (!previous_not_exist).then_some(previous_value),
             value,
             expires_at,
-            now,
+            now: now.earliest,
         };
         Ok((header, Request::Mutate { mutations: vec![swap], session: None }))
     }
@@ -80,7 +81,7 @@ impl WriteHandler for CompareAndSwap {
 
     fn parse(
         request: CompareAndSwapRequest,
-        now: UnixMs,
+        now: TimeBounds,
     ) -> Result<(RequestHeader, Request), InvalidRequest> {
         let CompareAndSwapRequest { context, session, cf, key, expected, value, ttl } = request;
         let (header, encoding) = parse_context(context)?;
@@ -94,8 +95,8 @@ impl WriteHandler for CompareAndSwap {
             key: encoding.encode_key("key", key)?,
             expected,
             value,
-            expires_at: now.after_seconds(ttl),
-            now,
+            expires_at: now.expiry_after(ttl),
+            now: now.earliest,
         };
         Ok((header, Request::Mutate { mutations: vec![swap], session: Some(session) }))
     }

@@ -10,6 +10,7 @@ use proto::kvrpcpb::{
     RawGetResponse, RawPutRequest, RawPutResponse,
 };
 use raftstore::RequestHeader;
+use raftstore::cluster_clock::TimeBounds;
 use raftstore::command::{Mutation, Request, WriteResult};
 use raftstore::keys::RawCf;
 use raftstore::raw_value::UnixMs;
@@ -80,13 +81,13 @@ impl WriteHandler for Put {
 
     fn parse(
         request: RawPutRequest,
-        now: UnixMs,
+        now: TimeBounds,
     ) -> Result<(RequestHeader, Request), InvalidRequest> {
         let RawPutRequest { context, key, value, cf, ttl, for_cas: _ } = request;
         let (header, encoding) = parse_context(context)?;
         check_value("value", &value)?;
         let put =
-            put(check_cf(&cf)?, encoding.encode_key("key", key)?, value, now.after_seconds(ttl));
+            put(check_cf(&cf)?, encoding.encode_key("key", key)?, value, now.expiry_after(ttl));
         Ok((header, Request::Mutate { mutations: vec![put], session: None }))
     }
 
@@ -103,7 +104,7 @@ impl WriteHandler for Delete {
 
     fn parse(
         request: RawDeleteRequest,
-        _: UnixMs,
+        _: TimeBounds,
     ) -> Result<(RequestHeader, Request), InvalidRequest> {
         let RawDeleteRequest { context, key, cf, for_cas: _ } = request;
         let (header, encoding) = parse_context(context)?;

@@ -23,6 +23,7 @@ use proto::flotillapb::{
 };
 use proto::{codec, metapb};
 use raftstore::RequestHeader;
+use raftstore::cluster_clock::TimeBounds;
 use raftstore::command::{ClientId, Mutation, Request, Session, WriteResult};
 use raftstore::keys::{Family, RawCf};
 use raftstore::raw_value::UnixMs;
@@ -44,7 +45,7 @@ impl WriteHandler for Write {
 
     fn parse(
         request: WriteRequest,
-        now: UnixMs,
+        now: TimeBounds,
     ) -> Result<(RequestHeader, Request), InvalidRequest> {
         let WriteRequest { context, session, mutations, ttls } = request;
         let (header, encoding) = parse_context(context)?;
@@ -68,8 +69,8 @@ impl WriteHandler for Write {
             if matches!(op, wire::mutation::Op::CompareAndSwap(_)) && !may_swap {
                 return Err(unsupported("compare_and_swap among mutations or without a session"));
             }
-            let expires_at = now.after_seconds(ttls.get(at).copied().unwrap_or(0));
-            let mut mutation = check_mutation(encoding, op, now)?;
+            let expires_at = now.expiry_after(ttls.get(at).copied().unwrap_or(0));
+            let mut mutation = check_mutation(encoding, op, now.earliest)?;
             if expires_at.is_some() {
                 let Mutation::Put { cf: Family::Raw(cf), key, value } = mutation else {
                     return Err(unsupported("a ttl of anything but a put"));
@@ -96,7 +97,7 @@ impl WriteHandler for OpenSession {
 
     fn parse(
         request: OpenSessionRequest,
-        _: UnixMs,
+        _: TimeBounds,
     ) -> Result<(RequestHeader, Request), InvalidRequest> {
         let OpenSessionRequest { context, client_id } = request;
         let (header, _) = parse_context(context)?;
@@ -119,13 +120,13 @@ impl WriteHandler for Append {
 
     fn parse(
         request: AppendRequest,
-        now: UnixMs,
+        now: TimeBounds,
     ) -> Result<(RequestHeader, Request), InvalidRequest> {
         let AppendRequest { context, session, cf, key, value } = request;
         let (header, encoding) = parse_context(context)?;
         let session = check_session(session.ok_or(InvalidRequest::Missing { field: "session" })?)?;
         let op = wire::mutation::Op::Append(wire::mutation::Append { cf, key, value, now_ms: 0 });
-        let mutations = vec![check_mutation(encoding, op, now)?];
+        let mutations = vec![check_mutation(encoding, op, now.earliest)?];
         Ok((header, Request::Mutate { mutations, session: Some(session) }))
     }
 

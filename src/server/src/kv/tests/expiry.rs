@@ -196,3 +196,16 @@ async fn a_compare_and_swap_can_delete() {
     assert_eq!((store.get("k").await, store.ttl("k").await), (None, None));
     assert_eq!(store.swap("k", None, "new", 0).await, (true, None), "the key is absent");
 }
+
+#[tokio::test]
+async fn a_value_that_is_written_before_an_announced_step_outlives_it() {
+    let store = Store::new();
+    store.put_for("old", "v", 10).await;
+    let earliest = NOW.get().unwrap().earliest;
+    NOW.set(Some(TimeBounds { earliest, latest: UnixMs(earliest.0 + 60_000) }));
+    store.put_for("new", "v", 10).await;
+    assert_eq!(store.swap("old", None, "w", 0).await, (false, Some("v".to_owned())));
+    assert_eq!(store.ttl("old").await, Some(10));
+    advance(60_000);
+    assert_eq!((store.ttl("old").await, store.ttl("new").await), (None, Some(10)));
+}

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use engine::mem::MemEngine;
 use proto::kvrpcpb::*;
 use proto::tikvpb::tikv_server::Tikv;
+use raftstore::cluster_clock::TimeBounds;
 use raftstore::raw_value::UnixMs;
 use tonic::Request;
 
@@ -30,12 +31,12 @@ use crate::backend::standalone::StandaloneBackend;
 use crate::counters::Counters;
 
 thread_local! {
-    /// The wall clock of a test. Requests are parsed, and lease reads run, on the test's thread.
-    static NOW: Cell<UnixMs> = const { Cell::new(UnixMs(1_000_000)) };
+    /// The time of a test. Requests are parsed, and lease reads run, on the test's thread.
+    static NOW: Cell<Option<TimeBounds>> = Cell::new(Some(TimeBounds::exactly(UnixMs(1_000_000))));
 }
 
 fn advance(ms: u64) {
-    NOW.set(UnixMs(NOW.get().0 + ms));
+    NOW.set(NOW.get().map(|now| TimeBounds::exactly(UnixMs(now.earliest.0 + ms))));
 }
 
 /// A service with its own engine.
@@ -62,7 +63,9 @@ impl Store {
 
     fn start(oracle: impl TimestampOracle, long_reads: Arc<LongReads>) -> Store {
         let engine = Arc::new(MemEngine::new());
-        let backend = Arc::new(StandaloneBackend::new(engine.clone()).unwrap());
+        let mut backend = StandaloneBackend::new(engine.clone()).unwrap();
+        backend.expiry_time = || NOW.get();
+        let backend = Arc::new(backend);
         let counters = Arc::new(Counters::default());
         let oracle = Arc::new(oracle);
         let detection = Arc::new(LocalDeadlockDetection::new());
@@ -72,7 +75,6 @@ impl Store {
         let handlers =
             KvHandlers::start_with(backend, oracle, detection, counters.clone(), clock, long_reads)
                 .unwrap();
-        let handlers = handlers.with_clock(|| NOW.get());
         let service = Service::new(handlers.clone());
         Store { service, handlers, engine, counters, wait_clock_ms }
     }

@@ -354,7 +354,7 @@ impl Inner {
                 self.backend.engine_failed(&error);
                 RegionError::StoreStopped { reason: error.to_string() }
             }
-            ReadError::Overloaded => RegionError::ServerIsBusy,
+            ReadError::Overloaded | ReadError::NoClusterTime => RegionError::ServerIsBusy,
             // A command that runs in turns ends early only when the store stops.
             ReadError::Interrupted => RegionError::StaleCommand,
         }

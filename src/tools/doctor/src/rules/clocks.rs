@@ -59,8 +59,8 @@ pub(super) fn wrong_clocks(facts: &Facts) -> impl Iterator<Item = Finding> {
             store: None,
             what: format!("the clock of {name} at {address} is {by} {direction} the others"),
             age_ms: server.metric_ms("clock_steady_seconds"),
-            why: "values with a TTL expire by the clocks of stores; locks and old versions expire \
-                by that of the leading scheduler, whose timestamps never go back",
+            why: "the cluster's time follows the clocks of most stores: if more of them go wrong, \
+                values, locks and old versions may expire early",
             remedy: "set that machine's clock, and keep it right with NTP".to_owned(),
             next: "tso".to_owned(),
         })
