@@ -11,6 +11,7 @@ mod bank;
 mod benchmark;
 mod caller_costs;
 mod caller_limits;
+mod clocks;
 mod command_line;
 mod compact;
 mod crash;

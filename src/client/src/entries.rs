@@ -2,10 +2,9 @@
 //! forms of compare-and-swap that delete a key or keep the time at which its value expires.
 
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use bytes::Bytes;
-use proto::flotillapb::RawCf;
+use proto::flotillapb::{HistoryRequest, RawCf};
 use proto::keys::successor;
 
 use crate::client::{Client, check_bound, check_key, check_value};
@@ -52,14 +51,17 @@ impl Client {
         EntryScanner { client: self.clone(), cf, scan: options.into_scan() }
     }
 
-    /// Writes the entries that have not expired by this machine's clock, and returns their number.
+    /// Writes the entries that have not expired by the cluster's time, and returns their number.
     /// The time that each has left is rounded up to seconds. Atomic per region and message. A key
     /// may be empty, because TiKV's clients can write an empty key.
     pub async fn put_entries(&self, cf: RawCf, entries: &[Entry]) -> Result<usize> {
         entries
             .iter()
             .try_for_each(|entry| check_bound(&entry.key).and(check_value(&entry.value)))?;
-        let now_ms = unix_ms();
+        let now_ms = match entries.iter().any(|entry| entry.expires_at_ms > 0) {
+            true => self.history(HistoryRequest::default()).await?.wall_ms,
+            false => 0,
+        };
         let puts: Vec<Mutation> = entries.iter().filter_map(|entry| entry.put(now_ms)).collect();
         let count = puts.len();
         if count > 0 {
@@ -203,10 +205,6 @@ pub(crate) fn with_expiries(pairs: &[Pair], expiries: Vec<u64>) -> Result<Vec<En
     }
     let entry = |((key, value), expires_at_ms)| Entry { key, value, expires_at_ms };
     Ok(pairs.iter().cloned().zip(expiries).map(entry).collect())
-}
-
-fn unix_ms() -> u64 {
-    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use admin::text;
 use bytes::Bytes;
 use client::{Entry, ScanOptions};
 use proto::escape::show;
-use proto::flotillapb::{GcResponse, HistoryBreak, HistoryResponse};
+use proto::flotillapb::{GcResponse, HistoryBreak, HistoryRequest, HistoryResponse};
 
 use super::mark::id_of;
 use crate::breaks;
@@ -150,7 +150,7 @@ pub(super) async fn first_difference(
     {
         block.entries.truncate((expected.unchanged - compared) as usize);
         let written = expected.written.saturating_sub(compared) as usize;
-        if let Some(key) = first_difference_in(cluster, host, &block, written).await? {
+        if let Some(key) = first_difference_in(cluster, &block, written).await? {
             return Ok(Some((block.section, key)));
         }
         compared = blocks.keys_read();
@@ -163,7 +163,6 @@ pub(super) async fn first_difference(
 /// among the first `written`. Entries that have expired are ignored.
 async fn first_difference_in(
     cluster: &dyn Cluster,
-    host: &Host,
     block: &Block,
     written: usize,
 ) -> Result<Option<Bytes>> {
@@ -177,6 +176,7 @@ async fn first_difference_in(
     let mut pages = scan_section(cluster, &*snapshot, block.section, range);
     let mut page = Vec::<Entry>::new();
     let mut has_more = true;
+    let mut now_ms = 0;
     for (index, entry) in block.entries.iter().enumerate() {
         while has_more && page.last().is_none_or(|last| last.key < entry.key) {
             page = pages.next().await?.unwrap_or_default();
@@ -186,11 +186,19 @@ async fn first_difference_in(
             Ok(place) => page[place].value == entry.value,
             Err(_absent) => index >= written,
         };
-        if !is_expected && !has_expired(entry, host.clock.wall_ms()) {
+        if !is_expected && entry.expires_at_ms > now_ms {
+            now_ms = cluster_time_ms(cluster).await?;
+        }
+        if !is_expected && !has_expired(entry, now_ms) {
             return Ok(Some(entry.key.clone()));
         }
     }
     Ok(None)
+}
+
+/// The time by which the values of the cluster expire.
+pub(super) async fn cluster_time_ms(cluster: &dyn Cluster) -> Result<u64> {
+    Ok(cluster.history(HistoryRequest::default()).await?.wall_ms)
 }
 
 pub(super) fn has_expired(entry: &Entry, now_ms: u64) -> bool {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use client::{Entry, ScanOptions};
 
 use super::Restore;
-use super::checks::has_expired;
+use super::checks::{cluster_time_ms, has_expired};
 use super::mark::OwnMark;
 use crate::cluster::scan_section;
 use crate::error::{Error, Result};
@@ -92,11 +92,15 @@ impl Restore<'_> {
                 }
                 Err(error) => return Err(error.into()),
             };
-            let now_ms = self.host.clock.wall_ms();
+            let mut now_ms = 0;
             let mut surplus = Vec::new();
             for Entry { key, .. } in page {
+                let entry = saved.find(section, &key)?;
+                if now_ms == 0 && entry.is_some_and(|entry| entry.expires_at_ms > 0) {
+                    now_ms = cluster_time_ms(self.cluster).await?;
+                }
                 // An expired entry was not written, so its key may have another value.
-                if saved.find(section, &key)?.is_none_or(|entry| has_expired(entry, now_ms)) {
+                if entry.is_none_or(|entry| has_expired(entry, now_ms)) {
                     surplus.push(key.clone());
                 }
                 rest.start = key;
