@@ -407,8 +407,10 @@ fn requests_at_a_destroyed_peer_are_answered() {
     cluster.send(1, StoreMsg::RegionFound { asked: ID.into(), holder });
     cluster.settle();
     assert_eq!(write.take(), Some(Err(RegionError::StaleCommand)));
-    assert_eq!(read.take().unwrap().err(), Some(RegionError::RegionNotFound { region: ID.into() }));
     assert!(cluster.lease_read(1, "k").is_none(), "destroying the peer ends its read delegate");
+    // A read that waits for pings notices that with the next response or tick.
+    cluster.tick(1);
+    assert_eq!(read.take().unwrap().err(), Some(RegionError::RegionNotFound { region: ID.into() }));
     assert!(cluster.region(1, ID).is_none());
 }
 
