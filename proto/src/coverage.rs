@@ -29,6 +29,11 @@ pub enum Question {
     },
     /// Which raw keys were written since the last round?
     RawWrites,
+    /// Like `RawWrites`. The stores also hold further raw writes, and keep a snapshot.
+    Hold {
+        /// The id of the reader, which is not 0.
+        reader: u64,
+    },
 }
 
 impl Question {
@@ -43,6 +48,8 @@ impl Question {
 struct LedRanges {
     version: u64,
     keys: KeySet,
+    /// The id of the snapshot that the store has kept with that answer, or 0.
+    snapshot: u64,
 }
 
 /// The keys that none of some stores leads.
@@ -74,7 +81,7 @@ impl Coverage {
 
     /// Begins a round. Returns the stores that have led a part of the range, which are asked first.
     pub fn begin_round(&mut self, question: Question) -> Vec<StoreId> {
-        let is_raw = question == Question::RawWrites;
+        let is_raw = !matches!(question, Question::Commits { .. });
         if is_raw != self.is_raw {
             *self = Coverage { is_raw, ..Coverage::new(self.start.clone(), self.end.clone()) };
         }
@@ -85,9 +92,10 @@ impl Coverage {
 
     /// The request for a store, without its context. A store must have only one at a time.
     pub fn request(&self, store: StoreId, question: Question) -> ChangedRangesRequest {
-        let (after, up_to) = match question {
-            Question::Commits { after, up_to } => (after, up_to),
-            Question::RawWrites => (0, 0),
+        let (after, up_to, hold_for) = match question {
+            Question::Commits { after, up_to } => (after, up_to, 0),
+            Question::RawWrites => (0, 0, 0),
+            Question::Hold { reader } => (0, 0, reader),
         };
         ChangedRangesRequest {
             context: None,
@@ -97,13 +105,26 @@ impl Coverage {
             after,
             up_to,
             version: self.lists.get(&store).map_or(0, |list| list.version),
+            hold_for,
+            release_for: 0,
         }
+    }
+
+    /// The request that ends a reader's hold at a store, without its context.
+    pub fn release(&self, store: StoreId, reader: u64) -> ChangedRangesRequest {
+        ChangedRangesRequest { release_for: reader, ..self.request(store, Question::RawWrites) }
+    }
+
+    /// The ids of the snapshots that the stores have kept with their last answers of this round.
+    pub fn snapshots(&self) -> Vec<u64> {
+        self.answered.iter().map(|store| self.lists[store].snapshot).collect()
     }
 
     /// Takes an answer without an error, to a request of this round.
     pub fn on_answer(&mut self, store: StoreId, answer: &ChangedRangesResponse) {
         let list = self.lists.entry(store).or_default();
         list.version = answer.version;
+        list.snapshot = answer.snapshot;
         if answer.is_whole_list {
             list.keys = KeySet::default();
         }

@@ -122,6 +122,21 @@ impl ChangedRanges {
         self.ask(Question::RawWrites).await
     }
 
+    /// Works like [`ChangedRanges::with_raw_writes`]. The stores then hold further raw writes for
+    /// less than 100 ms, and each keeps a snapshot for `reader`. Also returns the snapshots' ids.
+    pub async fn hold_raw_writes(&mut self, reader: u64) -> Result<(Vec<KeyRange>, Vec<u64>)> {
+        let written = self.ask(Question::Hold { reader }).await?;
+        Ok((written, self.coverage.snapshots()))
+    }
+
+    /// Ends the holds of `reader` in the background. A store that is not reached ends its own.
+    pub fn release_raw_writes(&self, reader: u64) {
+        for store in self.driver.transport.stores.known_ids() {
+            let request = self.coverage.release(store, reader);
+            tokio::spawn(call(Arc::clone(&self.driver), store, request));
+        }
+    }
+
     async fn ask(&mut self, question: Question) -> Result<Vec<KeyRange>> {
         self.failed.retain(|_, probe| (&mut probe.task).now_or_never().is_none());
         let has_refusal = self.failed.values().any(|probe| probe.failure == Failure::Refused);
@@ -226,7 +241,9 @@ impl ChangedRanges {
     }
 
     fn on_failure(&mut self, store: StoreId, question: Question, failure: Failure) {
-        let probe = probe(Arc::clone(&self.driver), store, self.coverage.request(store, question));
+        let request =
+            ChangedRangesRequest { hold_for: 0, ..self.coverage.request(store, question) };
+        let probe = probe(Arc::clone(&self.driver), store, request);
         let (remote, task) = probe.remote_handle();
         tokio::spawn(remote);
         self.failed.insert(store, Probe { failure, task });

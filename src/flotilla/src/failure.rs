@@ -189,6 +189,7 @@ impl From<backup::Error> for Failure {
             Error::Usage(reason) => Failure::Usage(reason),
             Error::NotFound(what) => Failure::NotFound(what),
             Error::Unreadable(_) | Error::DirectoryInUse(_) => Failure::Input(error.to_string()),
+            Error::NoMoment => Failure::Unhealthy(error.to_string()),
             Error::UnfinishedRestore(problem) | Error::BrokenHistory(problem) => {
                 Failure::Unhealthy(problem)
             }

@@ -18,6 +18,9 @@ async fn bad_files_and_wrong_clusters_are_refused_before_anything_is_written() {
     let on_target = |line| start(&target, dir, line);
     source.load("k", 800);
     on_source("put a saved").ok();
+    let spool = dir.join("b.spool.partial");
+    fs::write(&spool, "").unwrap();
+    fs::hard_link(&spool, dir.join("kept")).unwrap();
     let saved = on_source("backup save b").ok();
     assert_eq!(on_source("backup verify b").ok(), saved);
     assert_eq!(fs::metadata(dir.join("b")).unwrap().permissions().mode() & 0o777, 0o600);
@@ -39,7 +42,7 @@ async fn bad_files_and_wrong_clusters_are_refused_before_anything_is_written() {
     on_target("backup save /dev/null").ends(2, "neither a file");
     on_target("backup save bad").ends(2, "--overwrite");
     on_target("backup save b").ends(2, "another cluster");
-    assert!(!dir.join("b.partial").exists());
+    assert!(!dir.join("b.partial").exists() && !spool.exists());
     assert_eq!(on_target("backup save bad --overwrite").ok()["raw"]["keys"], 0);
     on_target("backup restore bad").ok();
 
@@ -52,13 +55,16 @@ async fn bad_files_and_wrong_clusters_are_refused_before_anything_is_written() {
 
     for bytes in [good.len() * 2 / 3, good.len()] {
         fs::write(dir.join("b.partial"), &good[..bytes]).unwrap();
+        fs::copy(dir.join("kept"), &spool).unwrap();
         on_target("backup save b --resume --overwrite").ends(2, "another cluster");
         assert_eq!(on_source("backup save b --resume").ends(0, "continuing")["raw"], saved["raw"]);
         assert_eq!(on_source("backup verify b").ok()["timestamp"], saved["timestamp"]);
     }
 
-    let later = on_source("backup save b").ok();
     fs::write(dir.join("b.partial"), &good[..good.len() * 2 / 3]).unwrap();
+    let later = on_source("backup save b --resume").ends(0, "starting anew");
+    fs::write(dir.join("b.partial"), &good[..good.len() * 2 / 3]).unwrap();
+    fs::copy(dir.join("kept"), &spool).unwrap();
     on_source("backup save b --resume").ends(2, "a later backup");
     assert_eq!(on_source("backup verify b").ok(), later);
 

@@ -199,13 +199,17 @@ async fn a_killed_save_keeps_the_old_backup_and_is_continued_as_of_its_time() {
     assert_eq!(run("backup verify b").ends(0, "unfinished save"), old);
     run("backup restore b.partial").ends(1, "incomplete");
     std::fs::copy(dir.join("b.partial"), dir.join("late.partial")).unwrap();
+    std::fs::copy(dir.join("b.spool.partial"), dir.join("late.spool.partial")).unwrap();
 
     commit(&client, slow).await;
     let expected = run("backup save whole").ok();
     fill(&client, 3000, 2).await;
     run("gc run --safe-point now").ends(0, "barrier \"backup/");
     run("backup save b --resume").ends(0, "continuing after");
-    assert_eq!(run("backup verify b").ok()["transactional"], expected["transactional"]);
+    let resumed = run("backup verify b").ok();
+    for section in ["transactional", "raw"] {
+        assert_eq!(resumed[section], expected[section]);
+    }
 
     run("gc run --safe-point now --no-wait").ok();
     run("backup save late --resume").ends(1, "cannot keep the data");

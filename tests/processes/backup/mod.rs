@@ -7,6 +7,7 @@ mod continuous;
 mod etcd_keys;
 mod files;
 mod interruptions;
+mod moments;
 
 use std::path::Path;
 use std::process::{Child, Stdio};

@@ -462,6 +462,13 @@ impl ChangedRanges for AskedStores {
     async fn with_raw_writes(&mut self) -> Result<Vec<KeyRange>> {
         Ok(self.ask(Question::RawWrites))
     }
+
+    async fn hold_raw_writes(&mut self, reader: u64) -> Result<(Vec<KeyRange>, Vec<u64>)> {
+        let written = self.ask(Question::Hold { reader });
+        Ok((written, self.coverage.snapshots()))
+    }
+
+    fn release_raw_writes(&mut self, _reader: u64) {}
 }
 
 struct PollingWatch {

@@ -16,8 +16,8 @@ use crate::model::Removal;
 use crate::rng::Rng;
 use crate::time::Nanos;
 
-/// In a continuous backup, each raw key has a value from at most this long before the moment.
-const RAW_AGE_MAX: Nanos = Nanos::secs(15);
+/// A backup may lack a raw write that a replica has applied, while that is not acknowledged.
+const UNACKNOWLEDGED_MAX: Nanos = Nanos::secs(15);
 const DRAWN_MOMENTS: usize = 3;
 
 /// All versions of a range were destroyed, or replaced by those of a surviving peer.
@@ -108,25 +108,16 @@ impl Ledger {
         difference(&part(&found.data, Section::Transactional, b""), &expected)
     }
 
-    /// Describes a raw key of a save that has had no such value since the save began.
-    pub(super) fn compare_raw_of_save(&self, save: &Contents) -> Option<String> {
-        self.compare_raw(save, self.time_of(save.header.created), u64::MAX)
-    }
-
-    /// Describes a raw key of a continuous backup whose value is too old, or from after its moment.
-    pub(super) fn compare_raw_of_moment(&self, found: &Contents) -> Option<String> {
-        let moment = found.header.timestamp;
-        self.compare_raw(found, self.time_of(moment).saturating_sub(RAW_AGE_MAX), moment)
-    }
-
-    fn compare_raw(&self, found: &Contents, since: Nanos, before: u64) -> Option<String> {
+    /// Describes a raw key whose value is from after this moment, or from long before it.
+    pub(super) fn compare_raw(&self, found: &Contents, moment: u64) -> Option<String> {
+        let since = self.time_of(moment).saturating_sub(UNACKNOWLEDGED_MAX);
         let mut rest = part(&found.data, Section::Raw, b"");
         for (key, states) in
             self.raw.iter().filter(|(key, _)| key.starts_with(&found.header.prefix))
         {
             let value = rest.remove(&(Section::Raw, key.clone()));
             let mut possible = states.iter().filter(|state| {
-                state.after < before && state.replaced_at.is_none_or(|time| time >= since)
+                state.after < moment && state.replaced_at.is_none_or(|time| time >= since)
             });
             if !possible.any(|state| state.value == value) {
                 return Some(format!("raw {key:?} was not {value:?} since {since}: {states:?}"));
@@ -143,7 +134,7 @@ impl Ledger {
     }
 
     /// When the last timestamp up to this moment was handed out.
-    fn time_of(&self, moment: u64) -> Nanos {
+    pub(super) fn time_of(&self, moment: u64) -> Nanos {
         let count = self.timestamps.partition_point(|(timestamp, _)| *timestamp <= moment);
         self.timestamps[..count].last().map_or(Nanos::ZERO, |(_, time)| *time)
     }

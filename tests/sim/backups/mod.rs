@@ -4,7 +4,8 @@
 //!    its history (`losses`, `destruction`, `restores`), while *readers* depend on that history
 //!    (`saves`, `follower`, `client_reads`, `restores`). `pairs` counts which of them have met.
 //! 2. `ledger`: all that a reader has got must be a state that the cluster once had. `retention`
-//!    checks which moments a backup process removes.
+//!    checks which moments a backup process removes, and `write_order` that raw data are one
+//!    moment.
 //! 3. `target`: one backup is restored into a second cluster, which has faults too.
 //!
 //! The commands themselves are killed and suspended, their wall clocks step, and their disks fail,
@@ -31,6 +32,7 @@ mod script;
 mod source;
 mod target;
 mod world;
+mod write_order;
 
 pub use self::world::Counts;
 use self::world::World;

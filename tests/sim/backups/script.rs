@@ -12,6 +12,7 @@ use super::pairs::{Operation, Reader};
 use super::restores::Restores;
 use super::source::{Backup, EXACT, Source};
 use super::world::World;
+use super::write_order::{RawWrite, find_missing};
 use super::{client_reads, destruction, follower, losses, saves};
 use crate::call::Call;
 use crate::config::Profile;
@@ -120,24 +121,28 @@ async fn run_operation(
     Ok(())
 }
 
-/// Writes, overwrites and deletes raw keys. No value is written twice.
+/// Writes, overwrites and deletes raw keys in all regions, each after the answer to the previous
+/// one. No value is written twice.
 async fn write_raw_keys(source: &Source, begins_early: bool) {
     let world = &source.world;
     let letters = world.cluster.borrow().layout().letters();
     if !begins_early {
         world.sleep_ms(2000, 30_000).await;
     }
+    let pause_per_mille = world.pick(&[1000, 300, 100]);
     while !source.is_settled() {
         let letter = world.pick(letters);
         let key = Bytes::from(format!("{letter}p{}", world.between(1, RAW_KEYS_PER_LETTER)));
         let call = match world.between(0, 11) {
             0 => Call::DeleteRange { start: key, end: format!("{letter}q").into() },
             1..=2 => Call::Delete { key },
-            _ => Call::Put { key, value: world.clock.now().as_millis().to_string().into() },
+            _ => Call::Put { key, value: source.raw_writes.borrow().len().to_string().into() },
         };
-        // The ledger sees whether the call has taken effect.
-        let _ = source.client.call_raw(call).await;
-        world.sleep_ms(1, 800).await;
+        let began = world.cluster.borrow().now();
+        let outcome = source.client.call_raw(call.clone()).await;
+        let acknowledged = outcome.is_ok().then(|| world.cluster.borrow().now());
+        source.raw_writes.borrow_mut().push(RawWrite { call, began, acknowledged });
+        world.sleep_ms(1, if world.chance(pause_per_mille) { 800 } else { 1 }).await;
     }
 }
 
@@ -180,11 +185,18 @@ async fn compare_results(source: &Source, restores: &Restores<'_>) -> Result<(),
     let versions = cluster.borrow().model.versions().for_checker();
     let ledger = source.world.ledger.borrow();
     for (reader, found) in source.results.borrow().iter() {
-        let of_backup = match reader {
-            Reader::Save => ledger.compare_raw_of_save(found).or(restores.find_part(found)),
-            Reader::Follower => ledger.compare_raw_of_moment(found).or(restores.find_part(found)),
+        let raw_moment = match reader {
+            Reader::Save => Some(found.header.created),
+            Reader::Follower => Some(found.header.timestamp),
             _ => None,
         };
+        let of_backup = raw_moment.and_then(|moment| {
+            // A loss takes acknowledged writes away.
+            let is_intact = !source.has_begun(Operation::loses_data);
+            let missing = find_missing(&source.raw_writes.borrow(), found, ledger.time_of(moment));
+            let missing = missing.filter(|_| is_intact && *reader == Reader::Save);
+            missing.or(ledger.compare_raw(found, moment)).or(restores.find_part(found))
+        });
         if let Some(difference) = ledger.compare_versions(found, &versions).or(of_backup) {
             let what = format!("{reader:?}: {difference} in {:?}", found.header);
             return Err(Failure::new(EXACT, what));

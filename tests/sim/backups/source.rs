@@ -16,6 +16,7 @@ use super::contents::Contents;
 use super::disk::Disk;
 use super::pairs::{Operation, Reader};
 use super::world::World;
+use super::write_order::RawWrite;
 use crate::failure::Failure;
 
 pub(super) const EXACT: &str = "a reader gets a state that the cluster once had";
@@ -40,6 +41,7 @@ pub(super) struct Source {
     pub(super) has_operations_left: Cell<bool>,
     /// What the readers have got. It is compared at the end, when all locks are resolved.
     pub(super) results: RefCell<Vec<(Reader, Contents)>>,
+    pub(super) raw_writes: RefCell<Vec<RawWrite>>,
 }
 
 impl Source {
@@ -50,6 +52,7 @@ impl Source {
             operations: RefCell::default(),
             has_operations_left: Cell::new(true),
             results: RefCell::default(),
+            raw_writes: RefCell::default(),
         }
     }
 

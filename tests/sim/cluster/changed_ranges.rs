@@ -100,7 +100,14 @@ impl Cluster {
                 memory_locks_for_attesting(&*running.txn.concurrency, &keys, request.up_to.into())
             }
         };
-        Some(index.answer(request, &memory_locks, last_ping, || process.clock.read(self.now())))
+        let now = process.clock.read(self.now());
+        let mut answer = index.answer(request, &memory_locks, last_ping, || now);
+        // These stores hold no writes. A hold may end at any time, so no backup may depend on one.
+        if request.hold_for != 0 {
+            let snapshots = running.change_notes.snapshots();
+            answer.snapshot = snapshots.keep(request.hold_for, index, &*process.engine);
+        }
+        Some(answer)
     }
 
     /// What an answer means, without relying on the reader's list.

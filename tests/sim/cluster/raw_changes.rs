@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::{Entry, RawChanges};
 use engine::Engine;
+use proto::kvrpcpb::RawChangesPage;
 use proto::metapb;
 use raftstore::raw_changes::{PageRequest, read_page};
 use raftstore::raw_value::RawValue;
@@ -26,7 +27,12 @@ impl Cluster {
         request: &PageRequest,
     ) -> ClientReply {
         let process = &self.processes[store];
-        let notes = &process.running.as_ref().expect("the store serves a read").change_notes;
+        let running = process.running.as_ref().expect("the store serves a read");
+        let notes = &running.change_notes;
+        let index = running.reader.change_index();
+        let kept = notes.snapshots().find(&request.query.snapshots, region.id.into(), index);
+        let is_from_snapshot = kept.is_some();
+        let source = kept.unwrap_or_else(|| process.engine.snapshot());
         let mut entries = Vec::new();
         let mut add_entry = |key: &[u8], found: RawValue<&[u8]>| {
             entries.push(Entry {
@@ -36,8 +42,9 @@ impl Cluster {
             });
         };
         let now = self.expiry_time(store).unwrap_or_default().earliest;
-        match read_page(notes, &*process.engine.snapshot(), region, request, now, &mut add_entry) {
+        match read_page(notes, &*source, region, request, now, &mut add_entry) {
             Ok(page) => {
+                let page = RawChangesPage { is_from_snapshot, ..page };
                 let answer = RawChanges::new(entries, page, request.end.clone());
                 ClientReply::RawChanges(Box::new(answer))
             }

@@ -84,9 +84,11 @@ impl Followed {
         }
     }
 
-    /// Replaces the scheduler's prefixes, and forgets old queries.
-    pub(super) fn set_prefixes(&mut self, prefixes: &[Bytes], now: Duration) {
-        if now >= self.period_began + QUERY_PERIOD {
+    /// Replaces the scheduler's prefixes, and forgets old queries. Returns whether a period has
+    /// ended.
+    pub(super) fn set_prefixes(&mut self, prefixes: &[Bytes], now: Duration) -> bool {
+        let has_period_ended = now >= self.period_began + QUERY_PERIOD;
+        if has_period_ended {
             self.period_began = now;
             self.queried_in_last_period = std::mem::take(&mut self.queried);
             self.queried_bytes = 0;
@@ -98,5 +100,6 @@ impl Followed {
             self.all = all;
             self.version += 1;
         }
+        has_period_ended
     }
 }

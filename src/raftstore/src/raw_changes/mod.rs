@@ -18,7 +18,8 @@
 //! # Life of a change
 //! The applier calls `notes` for each entry. If its key is `followed`, the change joins the open
 //! `run` of its `region_note`. [`read_page`] merges the runs after the cursor (`changes`), and
-//! reads their keys (`values`).
+//! reads their keys (`values`). A reader that wants one moment of all regions has them read from
+//! kept `snapshots`.
 //!
 //! Tests: `raw_changes/tests/mod.rs`.
 
@@ -28,6 +29,7 @@ mod notes;
 mod page;
 mod region_note;
 mod run;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -35,3 +37,4 @@ mod values;
 pub use notes::ChangeNotes;
 pub(crate) use notes::Cursor;
 pub use page::{PageRequest, read_page};
+pub use snapshots::KeptSnapshots;

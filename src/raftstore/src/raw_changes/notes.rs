@@ -18,8 +18,9 @@ use proto::metapb;
 use raft::LogIndex;
 
 use super::changes::{Changes, Interval};
-use super::followed::Followed;
+use super::followed::{Followed, user_range};
 use super::region_note::RegionNote;
+use super::snapshots::KeptSnapshots;
 use crate::records::INITIAL_INDEX;
 
 const GENERATIONS: usize = 16;
@@ -51,6 +52,7 @@ pub struct ChangeNotes {
     /// a gap in a note.
     is_on: Arc<AtomicBool>,
     state: Arc<Mutex<State>>,
+    snapshots: KeptSnapshots,
 }
 
 #[derive(Debug, Default)]
@@ -68,18 +70,37 @@ impl ChangeNotes {
     /// Creates notes that follow no keys yet. Their changes take at most `bytes_max`.
     pub fn new(bytes_max: usize) -> ChangeNotes {
         let state = State { bytes_max, ..State::default() };
-        ChangeNotes { is_on: Arc::default(), state: Arc::new(Mutex::new(state)) }
+        ChangeNotes {
+            is_on: Arc::default(),
+            state: Arc::new(Mutex::new(state)),
+            snapshots: KeptSnapshots::default(),
+        }
+    }
+
+    /// The snapshots of the readers. Like their queries, these expire in [`ChangeNotes::follow`].
+    pub fn snapshots(&self) -> &KeptSnapshots {
+        &self.snapshots
     }
 
     /// Sets the prefixes that the scheduler names, and ends the following of ranges that were not
     /// queried lately. Call it every few seconds; `now` is the time of a monotonic clock.
     pub fn follow(&self, prefixes: &[Bytes], now: Duration) {
         let mut state = self.state.lock();
-        state.followed.set_prefixes(prefixes, now);
+        if state.followed.set_prefixes(prefixes, now) {
+            self.snapshots.drop_unused();
+        }
         self.is_on.store(!state.followed.is_empty(), Ordering::Relaxed);
         if state.followed.is_empty() {
             state.notes.clear();
             state.parents.clear();
+        }
+    }
+
+    /// Follows the user keys of `[start, end)` as after a query; an empty `end` is unbounded.
+    pub fn follow_range(&self, start: &[u8], end: &[u8]) {
+        let range = user_range(start, end);
+        if !range.is_empty() {
+            self.follow_query(&range);
         }
     }
 

@@ -66,6 +66,8 @@ pub(super) struct Led {
     term: Term,
     changed_at: u64,
     raw_version: u64,
+    /// The version at which it was listed.
+    listed_at: u64,
     lease: LeaseKey,
 }
 
@@ -160,6 +162,18 @@ impl ChangeIndex {
         (is_same_leadership && newest_commit != UNKNOWN_COMMIT).then_some(writes)
     }
 
+    /// Returns a version that no other call returns.
+    pub(crate) fn new_version(&self) -> u64 {
+        let mut state = self.lock();
+        state.version += 1;
+        state.version
+    }
+
+    /// Whether this store has led the region since a version, in one term and epoch.
+    pub(crate) fn has_led_since(&self, region: RegionId, version: u64) -> bool {
+        self.lock().led.get(&region).is_some_and(|led| led.listed_at <= version)
+    }
+
     /// Takes the states of regions before they are written. Returns those with raw writes.
     pub(crate) fn before_write(
         &self,
@@ -219,7 +233,16 @@ impl ChangeIndex {
         state.record_list_change(region.clone());
         let raw_version = state.version;
         let lease = LeaseKey::default();
-        let led = Led { region: region.clone(), peer, term, changed_at: 0, raw_version, lease };
+        let listed_at = state.version;
+        let led = Led {
+            region: region.clone(),
+            peer,
+            term,
+            changed_at: 0,
+            raw_version,
+            listed_at,
+            lease,
+        };
         state.led.insert(id, led);
         state.by_start.insert(region.start_key.clone(), id);
         state.by_raw_version.insert((raw_version, id));

@@ -92,6 +92,11 @@ pub(crate) trait Backend: Send + Sync + 'static {
     /// The notes of changed raw keys.
     fn change_notes(&self) -> ChangeNotes;
 
+    /// Keeps a snapshot for a reader of raw changes, and returns its id; 0 if it keeps none.
+    fn keep_snapshot(&self, _reader: u64) -> u64 {
+        0
+    }
+
     /// The summaries of the regions.
     fn change_index(&self) -> &ChangeIndex;
 
@@ -233,13 +238,21 @@ impl<'a> RegionReader<'a> {
     }
 
     fn paced_snapshot(&self) -> InterruptibleSnapshot {
-        let time_limit = match self.source {
+        InterruptibleSnapshot::new(self.engine_snapshot(), self.time_limit())
+    }
+
+    /// Gives an earlier snapshot the time limit of this read.
+    pub(crate) fn paced(&self, snapshot: Arc<dyn Snapshot>) -> Box<dyn Snapshot> {
+        Box::new(InterruptibleSnapshot::new(snapshot, self.time_limit()))
+    }
+
+    fn time_limit(&self) -> TimeLimit {
+        match self.source {
             Source::Engine { slice, .. } => TimeLimit::slice(slice),
             Source::Snapshot { thread, .. } => {
                 thread.turn.clone().map_or_else(TimeLimit::little_work, TimeLimit::RoundRobin)
             }
-        };
-        InterruptibleSnapshot::new(self.engine_snapshot(), time_limit)
+        }
     }
 
     /// This must be called after the snapshot is taken (see `gc_safe_point`). A local engine keeps

@@ -125,6 +125,10 @@ impl Backend for RaftBackend {
         self.change_notes.clone()
     }
 
+    fn keep_snapshot(&self, reader: u64) -> u64 {
+        self.change_notes.snapshots().keep(reader, self.change_index(), &*self.engine)
+    }
+
     fn change_index(&self) -> &ChangeIndex {
         self.reader.change_index()
     }

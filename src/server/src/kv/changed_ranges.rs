@@ -30,7 +30,9 @@ impl KvHandlers {
         if let Err(invalid) = self.check_changed_ranges(&request) {
             return sink.send(self.reject(invalid));
         }
-        if !self.backend.awaits_pings() {
+        // The release of a hold attests to nothing, and writes wait for it.
+        let is_release = request.raw && request.release_for != 0;
+        if is_release || !self.backend.awaits_pings() {
             return self.name_ranges(request, None, sink);
         }
         let handlers = self.clone();
@@ -48,7 +50,7 @@ impl KvHandlers {
         sink: ResponseSink<ChangedRangesResponse>,
     ) {
         if request.raw {
-            return sink.send(self.backend.changed_ranges(&request, &[], last_ping));
+            return self.name_raw_writes(&request, last_ping, sink);
         }
         let up_to = ("up_to", TimeStamp::new(request.up_to));
         let refusal = |refusal: txn::wire::InvalidRequest| ChangedRangesResponse {
@@ -68,6 +70,31 @@ impl KvHandlers {
             return Err(InvalidRequest::Unsupported { what: "up_to that is no timestamp" });
         }
         Ok(())
+    }
+
+    /// Answers a backup, which may ask for a hold and a snapshot, or release its hold.
+    fn name_raw_writes(
+        &self,
+        request: &ChangedRangesRequest,
+        last_ping: Option<PingNumber>,
+        sink: ResponseSink<ChangedRangesResponse>,
+    ) {
+        let ChangedRangesRequest { start_key, end_key, hold_for, release_for, .. } = request;
+        if *release_for != 0 {
+            self.raw_holds.release(*release_for);
+            // Every store gets this request. So one that becomes a leader has the notes too.
+            self.change_notes().follow_range(start_key, end_key);
+            return sink.send(ChangedRangesResponse::default());
+        }
+        if *hold_for != 0 {
+            let keys = client::KeyRange { start: start_key.clone(), end: end_key.clone() };
+            self.raw_holds.hold(*hold_for, keys);
+        }
+        let mut answer = self.backend.changed_ranges(request, &[], last_ping);
+        if *hold_for != 0 {
+            answer.snapshot = self.backend.keep_snapshot(*hold_for);
+        }
+        sink.send(answer);
     }
 
     /// Answers a watch, which must not wait. So it gets the locks as they were last checked.

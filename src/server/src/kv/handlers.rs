@@ -28,6 +28,7 @@ use super::context::KvRequest;
 use super::long_reads::{Limits, LongReads};
 use super::origin::{ClientKind, Origin};
 use super::prefetch::WantedKey;
+use super::raw_holds::RawHolds;
 use super::response_errors::retry_later;
 use super::shutdown::Shutdown;
 use super::sink::{KvResponse, ResponseSink};
@@ -141,6 +142,7 @@ pub(crate) struct KvHandlers {
     pub(super) shutdown: Shutdown,
     /// Is held during a check of locks, and during its pause.
     pub(super) lock_check_turn: Arc<tokio::sync::Mutex<()>>,
+    pub(super) raw_holds: Arc<RawHolds>,
 }
 
 /// What is needed to answer a raw write once it has ended.
@@ -227,6 +229,7 @@ impl KvHandlers {
             disk_space: Arc::default(),
             shutdown: Shutdown::default(),
             lock_check_turn: Arc::default(),
+            raw_holds: Arc::default(),
         })
     }
 
@@ -317,7 +320,12 @@ impl KvHandlers {
             handlers.txn_runner.watched_ranges().wake(&written);
             handlers.answer_write::<H>(pending, outcome, sink);
         });
-        self.backend.write(header, request, reply.awaiting_outcome(awaits_outcome));
+        let reply = reply.awaiting_outcome(awaits_outcome);
+        if self.raw_holds.is_held(&request) {
+            let backend = Arc::clone(&self.backend);
+            return self.raw_holds.propose_later(move || backend.write(header, request, reply));
+        }
+        self.backend.write(header, request, reply);
     }
 
     /// Asks the client to repeat a write later, or at the leader if that is another store.

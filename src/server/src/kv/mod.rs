@@ -10,7 +10,8 @@
 //!   thread, or need the disk. [`prefetch`]: reads the keys of a batch side by side.
 //! - [`txn`]: runs transactional commands (latches, lock waits, deadlocks).
 //! - [`watched_ranges`], [`wait_for_write`]: tell watches when their keys were written.
-//!   [`changed_ranges`]: tells them which regions to read.
+//!   [`changed_ranges`]: tells them which regions to read. [`raw_holds`]: delays raw writes for a
+//!   backup.
 //! - [`origin`]: who has sent a request. [`sink`]: sends its response to a unary call or into a
 //!   stream's [`response_queue`]. [`response_errors`]: the errors in a response.
 //!
@@ -30,6 +31,7 @@ mod long_reads;
 mod origin;
 mod prefetch;
 mod raw;
+mod raw_holds;
 mod reads;
 mod region_rollback;
 mod response_errors;

@@ -130,6 +130,13 @@ pub trait ChangedRanges {
     /// The ranges whose raw keys may have been written since the previous call began. The first
     /// call returns all keys.
     async fn with_raw_writes(&mut self) -> client::Result<Vec<KeyRange>>;
+
+    /// Works like [`ChangedRanges::with_raw_writes`]. The stores then try to hold further raw
+    /// writes, and each keeps a snapshot for `reader`. Also returns the snapshots' ids.
+    async fn hold_raw_writes(&mut self, reader: u64) -> client::Result<(Vec<KeyRange>, Vec<u64>)>;
+
+    /// Ends the holds of `reader` in the background.
+    fn release_raw_writes(&mut self, reader: u64);
 }
 
 /// A running watch, which behaves like [`client::Watch`].

@@ -35,6 +35,13 @@ pub enum Error {
     /// A break in the cluster's history has made the command's position invalid.
     #[error("{0}")]
     BrokenHistory(String),
+    /// Raw data were written during every attempt to find a moment of them.
+    #[error(
+        "nothing was saved: the raw data have changed during every attempt to read one moment of \
+         them. Beside raw writers, a save needs stores of version 0.2.0 or later, a leader for \
+         every region, and round trips of less than 20 ms to the cluster"
+    )]
+    NoMoment,
     /// The mark of this restore was removed while it ran.
     #[error(
         "this restore has stopped, because its mark is gone: another command has taken it over, or \
@@ -66,6 +73,7 @@ impl Error {
         match self {
             Error::Cluster(admin::Error::Client(error)) => error.is_retryable(),
             Error::Io { error, .. } => error.kind() == ErrorKind::HostUnreachable,
+            Error::NoMoment => true,
             _ => false,
         }
     }

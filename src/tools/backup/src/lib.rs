@@ -15,6 +15,7 @@
 //!    was told to (`restore/checks.rs`).
 //! 5. A command reads the record of breaks behind its last read or write (`breaks.rs`).
 //! 6. The moment of a time has no write that began after that time (`later_writes.rs`).
+//! 7. Raw and transactional data are of one timestamp (`raw_feed/cut.rs`).
 //!
 //! Tests: `tests/sim/backups` under faults, and `tests/processes/backup` with real processes.
 
@@ -40,6 +41,7 @@ pub mod raw_feed;
 pub mod restore;
 pub mod save;
 mod small_file;
+mod spool;
 pub mod system;
 pub mod verify;
 

@@ -17,6 +17,10 @@ use crate::format::{Gap, Summary};
 pub enum Notice<'a> {
     /// A save continues after this part of the file.
     SaveResumed(&'a Summary),
+    /// A save continues to read raw data, of which it has this many bytes.
+    SpoolResumed(u64),
+    /// A save cannot continue this partial file, because the raw data of its moment are missing.
+    SaveBegunAnew(&'a Path),
     /// A save has failed with this error, and has left this partial file.
     SaveUnfinished(&'a Path, &'a Error),
 
@@ -89,6 +93,10 @@ impl fmt::Display for Notice<'_> {
             Notice::SaveResumed(saved) => {
                 let time = time(saved.header.timestamp);
                 write!(f, "continuing after {} keys, as of {time}", saved.keys())
+            }
+            Notice::SpoolResumed(bytes) => write!(f, "continuing after {bytes} bytes of raw data"),
+            Notice::SaveBegunAnew(path) => {
+                write!(f, "starting anew: the raw data for {} are missing", text::path(path))
             }
             Notice::SaveUnfinished(path, error) => {
                 let advice = match error.is_retryable() {

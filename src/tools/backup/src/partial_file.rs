@@ -57,6 +57,12 @@ impl PartialFile {
         PartialFile::open(files, destination)
     }
 
+    /// Opens the file for the spool of this save, if a later command can continue the save.
+    pub(crate) fn spool(&self) -> Result<Option<PartialFile>> {
+        let open = || PartialFile::open(&self.files, &self.path.with_extension("spool"));
+        self.has_name().then(open).transpose()
+    }
+
     fn lock(
         files: &Arc<dyn Files>,
         renames: &dyn Renames,
@@ -111,7 +117,7 @@ impl PartialFile {
         matches!(self.files.publishing(), Publishing::ByRename(_))
     }
 
-    pub(crate) fn remove(self) {
+    pub(crate) fn remove(&self) {
         if self.has_name() {
             // If the file cannot be removed, the next writer replaces it.
             let _ = self.files.remove(&self.path);

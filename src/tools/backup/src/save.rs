@@ -1,31 +1,46 @@
-//! A save: reads one section after the other into a partial file, and then publishes that.
+//! A save: reads all data of one moment into a partial file, and then publishes that.
+//!
+//! 1. Read the raw data into a `spool`, and then their changes, until a pass has a moment.
+//! 2. Write the transactional data of that moment, and then the raw data from the spool.
+//!
+//! So the moment is chosen last, and no store has to keep a snapshot of raw data for long.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use admin::{TimestampArg, text};
 use bytes::Bytes;
-use client::ScanOptions;
+use client::{Entry, ScanOptions};
 use proto::barriers::{READER_PREFIX, RENEWED_TTL_SECONDS};
 use proto::escape::show;
 use proto::flotillapb::{HistoryBreak, HistoryResponse};
 
 use crate::barriers::{self, check_no_restore};
-use crate::cluster::{Cluster, Snapshot, scan_section};
+use crate::cluster::{Cluster, Snapshot};
 use crate::error::{Error, Result};
-use crate::files::{Cursor, Kind};
-use crate::format::{Header, ReadError, Reader, Section, Summary, Writer};
+use crate::files::Kind;
+use crate::format::{
+    BLOCK_BYTES, BLOCK_ENTRIES, Header, ReadError, Reader, Section, Summary, Writer,
+};
 use crate::host::{Host, Progress};
 use crate::notice::Notice;
 use crate::partial_file::PartialFile;
+use crate::raw_feed::{RawFeed, RawPage};
+use crate::spool::{Contents, Spool};
 use crate::{breaks, etcd_keys, later_writes, location, loss};
+
+/// A pass that is repeated waits this long, because a store rests after it has held writes.
+const RETRY_PAUSE: Duration = Duration::from_millis(400);
+/// A save gives up after the time limit, but not before this many passes have had no moment.
+const FAILED_PASSES_MIN: u32 = 10;
 
 /// The data that a save reads.
 #[derive(Clone, Debug, Default)]
 pub struct Scope {
     /// The prefix of the keys; empty for all.
     pub prefix: Bytes,
-    /// The moment of the transactional data; `None` for the start of the save.
+    /// The moment of the transactional data; `None` for that of the raw data.
     pub at: Option<TimestampArg>,
     /// Whether the keys of etcd's API that have the prefix are left out on purpose.
     pub without_etcd: bool,
@@ -63,6 +78,23 @@ pub struct Save<'a> {
 /// Wraps an error in writing the backup.
 type WriteError<'a> = &'a dyn Fn(io::Error) -> Error;
 
+/// The files of a save that is not complete.
+struct Unfinished {
+    partial: PartialFile,
+    /// An upload has none, because it cannot be continued.
+    spool: Option<PartialFile>,
+}
+
+impl Unfinished {
+    fn all(&self) -> impl Iterator<Item = &PartialFile> {
+        std::iter::once(&self.partial).chain(&self.spool)
+    }
+
+    fn remove(&self) {
+        self.all().for_each(PartialFile::remove);
+    }
+}
+
 impl Save<'_> {
     /// Saves into a file, or into a new file of a directory. After a failure, the partial file
     /// stays if it may be worth continuing.
@@ -72,32 +104,41 @@ impl Save<'_> {
         scope: Scope,
         options: Options,
     ) -> Result<Saved> {
-        let header = self.begin(scope).await?;
-        let partial = PartialFile::for_save(&self.host.files, destination, header.created)?;
-        let outcome = self.write_and_publish(&partial, destination, header, options).await;
+        let start = self.begin(&scope).await?;
+        let partial = PartialFile::for_save(&self.host.files, destination, start.created)?;
+        let spool = match partial.spool() {
+            Ok(spool) => spool,
+            Err(error) => {
+                partial.remove();
+                return Err(error);
+            }
+        };
+        let files = Unfinished { partial, spool };
+        let outcome = self.write_and_publish(&files, destination, &scope, start, options).await;
         match &outcome {
             Ok(_) => {}
             // A full disk gets its space back, and data whose sync has failed are not continued.
-            Err(Error::Io { .. }) => partial.remove(),
-            Err(_) if !partial.is_resumable() => partial.remove(),
-            Err(error) => self.host.notice(Notice::SaveUnfinished(&partial.path, error)),
+            Err(Error::Io { .. }) => files.remove(),
+            Err(_) if !files.all().any(PartialFile::is_resumable) => files.remove(),
+            Err(error) => self.host.notice(Notice::SaveUnfinished(&files.partial.path, error)),
         }
         outcome
     }
 
-    /// Saves into a stream. After a failure, that has a backup without its end.
+    /// Saves into a stream. After a failure, that has no backup, or one without its end.
     pub async fn to_stream(self, stream: &mut dyn Write, scope: Scope) -> Result<Summary> {
-        let header = self.begin(scope).await?;
-        let estimated_bytes = self.cluster.approximate_bytes(&header.prefix).await?;
+        let mut spool = Spool::temporary(&self.host.files, self.begin(&scope).await?);
+        let estimated_bytes = self.cluster.approximate_bytes(&scope.prefix).await?;
+        let (header, barrier) = self.find_moment(&mut spool, &scope, None, estimated_bytes).await?;
         let mut writer = Writer::start(&mut *stream, header).map_err(Error::Stream)?;
-        self.copy(&mut writer, &Error::Stream, estimated_bytes).await?;
+        self.copy(&spool, barrier, &mut writer, &Error::Stream, estimated_bytes).await?;
         let summary = writer.summary;
         stream.flush().map_err(Error::Stream)?;
         Ok(summary)
     }
 
-    /// Chooses the timestamps of a save that begins now.
-    async fn begin(self, scope: Scope) -> Result<Header> {
+    /// The header of a save that begins now, as if its raw data took no time to read.
+    async fn begin(self, scope: &Scope) -> Result<Header> {
         check_no_restore(&self.cluster.gc(None).await?, "nothing was saved")?;
         let history = breaks::read(self.cluster).await?;
         let own_ms = self.host.clock.wall_ms();
@@ -120,7 +161,12 @@ impl Save<'_> {
         if at != TimestampArg::Now && !scope.current_raw_data {
             self.check_no_raw_data(&scope.prefix).await?;
         }
-        Ok(Header { cluster_id: self.cluster.id(), created, timestamp, prefix: scope.prefix })
+        Ok(Header {
+            cluster_id: self.cluster.id(),
+            created,
+            timestamp,
+            prefix: scope.prefix.clone(),
+        })
     }
 
     /// Raw data have no versions, so a save of an earlier moment would have their later writes.
@@ -157,27 +203,45 @@ impl Save<'_> {
 
     async fn write_and_publish(
         self,
-        partial: &PartialFile,
+        files: &Unfinished,
         destination: &Path,
-        header: Header,
+        scope: &Scope,
+        start: Header,
         options: Options,
     ) -> Result<Saved> {
-        let estimated_bytes = self.cluster.approximate_bytes(&header.prefix).await?;
+        let partial = &files.partial;
+        let estimated_bytes = self.cluster.approximate_bytes(&scope.prefix).await?;
         partial.output.file.expect_size(estimated_bytes);
-        let mut writer = self.start_or_resume(partial, header, options).await?;
-        let history = match self.copy(&mut writer, &partial.output.error(), estimated_bytes).await {
-            Ok(history) => history,
+        let (mut spool, saved) = self.start_or_resume(files, start, options).await?;
+        let mut has_keys = saved.as_ref().is_some_and(|saved| saved.keys() > 0);
+        let written = async {
+            let (header, barrier) =
+                self.find_moment(&mut spool, scope, saved.as_ref(), estimated_bytes).await?;
+            let write_error = partial.output.error();
+            let mut writer = match saved {
+                Some(saved) => Writer::resume(partial.truncate(saved.file_bytes())?, saved),
+                None => Writer::start(partial.truncate(0)?, header).map_err(&write_error)?,
+            };
+            let copied =
+                self.copy(&spool, barrier, &mut writer, &write_error, estimated_bytes).await;
+            has_keys = writer.summary.keys() > 0;
+            Ok((copied?, writer.summary))
+        };
+        let (history, summary) = match written.await {
+            Ok(written) => written,
             Err(error) => {
-                if matches!(error, Error::BrokenHistory(_)) || writer.summary.keys() == 0 {
-                    partial.truncate(0)?;
+                let is_empty = !has_keys && !spool.contents.has_data();
+                if matches!(error, Error::BrokenHistory(_)) || is_empty {
+                    files.all().try_for_each(|file| file.truncate(0).map(drop))?;
                 }
                 return Err(error);
             }
         };
-        let summary = writer.summary;
         let loss =
             loss::keep_previous_save(&self.host.files, destination, &summary.header, &history)?;
         let path = partial.final_path(summary.header.created);
+        // Publishing syncs the directory. So no loss of power brings back a spool that is done.
+        files.spool.iter().for_each(PartialFile::remove);
         partial.publish(&path)?;
         if let Some(loss) = &loss {
             self.host.notice(Notice::AfterLoss(loss));
@@ -185,23 +249,46 @@ impl Save<'_> {
         Ok(Saved { path, summary })
     }
 
+    /// Returns the spool, and the part of the partial file that is continued.
     async fn start_or_resume(
         self,
-        partial: &PartialFile,
-        header: Header,
+        files: &Unfinished,
+        start: Header,
         options: Options,
-    ) -> Result<Writer<Cursor>> {
-        let saved = if options.resume { intact_part(partial).await } else { None };
-        if !options.overwrite {
-            let new_header = saved.as_ref().map_or(&header, |saved| &saved.header);
-            self.check_replacement(&partial.destination, new_header)?;
-        }
-        let Some(saved) = saved else {
-            return Writer::start(partial.truncate(0)?, header).map_err(partial.output.error());
+    ) -> Result<(Spool, Option<Summary>)> {
+        let Unfinished { partial, spool } = files;
+        let (saved, spooled) = match spool {
+            Some(spool) if options.resume => {
+                (intact_part(partial).await, Contents::read(spool.output.cursor()).await)
+            }
+            _ => (None, None),
         };
-        check_continuation(&saved.header, &header)?;
-        self.host.notice(Notice::SaveResumed(&saved));
-        Ok(Writer::resume(partial.truncate(saved.file_bytes())?, saved))
+        let moment = spooled.as_ref().and_then(Contents::header);
+        if !options.overwrite {
+            self.check_replacement(&partial.destination, moment.as_ref().unwrap_or(&start))?;
+        }
+        let of_partial = saved.iter().map(|saved| &saved.header);
+        for earlier in of_partial.chain(spooled.iter().map(|it| &it.start)).chain(&moment) {
+            check_continuation(earlier, &start)?;
+        }
+
+        let has_saved = saved.is_some();
+        let saved = saved.filter(|saved| Some(&saved.header) == moment.as_ref());
+        match (&saved, &spooled) {
+            (Some(saved), _) => self.host.notice(Notice::SaveResumed(saved)),
+            (None, Some(spooled)) => self.host.notice(Notice::SpoolResumed(spooled.file_bytes)),
+            (None, None) if has_saved => self.host.notice(Notice::SaveBegunAnew(&partial.path)),
+            (None, None) => {}
+        }
+        if saved.is_none() {
+            partial.truncate(0)?;
+        }
+        let spool = match (spool, spooled) {
+            (Some(file), Some(contents)) => Spool::resume(&self.host.files, file, contents)?,
+            (Some(file), None) => Spool::start(&self.host.files, file, start)?,
+            (None, _) => Spool::temporary(&self.host.files, start),
+        };
+        Ok((spool, saved))
     }
 
     /// Only an earlier backup of the same data may be replaced: `save` in place of `restore` on a
@@ -228,33 +315,112 @@ impl Save<'_> {
         Err(Error::Usage(format!("{name} exists ({reason}); --overwrite replaces it")))
     }
 
+    /// Completes the spool. Returns the header of the backup, and a snapshot whose barrier keeps
+    /// the transactional data that `saved` lacks.
+    async fn find_moment(
+        self,
+        spool: &mut Spool,
+        scope: &Scope,
+        saved: Option<&Summary>,
+        estimated_bytes: u64,
+    ) -> Result<(Header, Box<dyn Snapshot>)> {
+        let start = spool.contents.start.clone();
+        self.check_history(&start).await?;
+        let found = spool.contents.header();
+        let timestamp = match &found {
+            Some(header) => header.timestamp,
+            None if spool.contents.is_of_past() => start.timestamp,
+            None => self.cluster.timestamp().await?,
+        };
+        let mut barrier = self.cluster.snapshot(timestamp);
+        if !saved.is_some_and(Summary::has_raw_data) {
+            self.hold(&mut *barrier, &Header { timestamp, ..start }).await?;
+        }
+        let header = match found {
+            Some(header) => Ok(header),
+            None => self.fill(spool, scope, estimated_bytes).await,
+        };
+        if header.is_err() {
+            barrier.release().await;
+        }
+        Ok((header?, barrier))
+    }
+
+    /// Adds passes to the spool until one has a moment. Returns the header of the backup.
+    async fn fill(self, spool: &mut Spool, scope: &Scope, estimated_bytes: u64) -> Result<Header> {
+        let clock = &self.host.clock;
+        let feed = RawFeed::new(self.cluster, scope.prefix.clone());
+        let mut feed = match &spool.contents.last_pass.spans[..] {
+            [] => feed.split_at(self.cluster.region_starts().await?),
+            spans => feed.resume(spans.to_vec()),
+        };
+        let progress = self.host.observer.progress("reading raw data", estimated_bytes);
+        let mut keys = 0;
+        let mut failed_passes = 0;
+        let mut deadline = None;
+        loop {
+            while let Some(page) = self.next_page(&mut feed).await? {
+                keys += page.entries.len() as u64;
+                spool.add(page)?;
+                progress.set(spool.contents.file_bytes, keys);
+            }
+            spool.end_pass(&feed.spans(), feed.moment())?;
+            if let Some(header) = spool.contents.header() {
+                if !scope.without_etcd {
+                    let at = Some(header.timestamp);
+                    etcd_keys::check_cluster(self.cluster, &scope.prefix, at).await?;
+                }
+                return Ok(header);
+            }
+            if feed.has_deferred() {
+                continue;
+            }
+            failed_passes += 1;
+            let deadline = *deadline.get_or_insert(clock.now() + self.cluster.time_limit());
+            if failed_passes >= FAILED_PASSES_MIN && clock.now() >= deadline {
+                return Err(Error::NoMoment);
+            }
+            if failed_passes > 1 {
+                clock.sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    /// The reads of a feed give up sooner than a save does.
+    async fn next_page(self, feed: &mut RawFeed<'_>) -> Result<Option<RawPage>> {
+        let clock = &self.host.clock;
+        let deadline = clock.now() + self.cluster.time_limit();
+        loop {
+            match feed.next().await {
+                Err(error) if error.is_retryable() && clock.now() < deadline => {
+                    clock.sleep(RETRY_PAUSE).await;
+                }
+                outcome => return Ok(outcome?),
+            }
+        }
+    }
+
     /// Copies what the backup still lacks, and ends it. Returns the breaks as of its end.
     async fn copy(
         self,
+        spool: &Spool,
+        mut barrier: Box<dyn Snapshot>,
         writer: &mut Writer<impl Write>,
         write_error: WriteError<'_>,
         estimated_bytes: u64,
     ) -> Result<HistoryResponse> {
-        let header = writer.summary.header.clone();
-        self.check_history(&header).await?;
-        let first_section = writer.summary.last_section().unwrap_or(Section::Transactional);
-        let mut snapshot = self.cluster.snapshot(header.timestamp);
-        if first_section == Section::Transactional {
-            self.hold(&mut *snapshot, &header).await?;
-        }
+        let start = &spool.contents.start;
         let progress = self.host.observer.progress("saving", estimated_bytes);
-        for section in Section::ALL.into_iter().filter(|section| *section >= first_section) {
-            let copied =
-                self.copy_section(section, &*snapshot, writer, write_error, &*progress).await;
-            if section == Section::Transactional {
-                snapshot.release().await;
-            }
+        if !writer.summary.has_raw_data() {
+            let copied = self.copy_transactional(writer, write_error, &*progress).await;
+            barrier.release().await;
             if copied.as_ref().is_err_and(Error::may_be_due_to_break) {
-                self.check_history(&header).await?;
+                self.check_history(start).await?;
             }
             copied?;
         }
-        let history = self.check_history(&header).await?;
+        copy_raw(spool, writer, write_error, &*progress).await?;
+        let history = self.check_history(start).await?;
         writer.finish().map_err(write_error)?;
         Ok(history)
     }
@@ -282,21 +448,21 @@ impl Save<'_> {
         }
     }
 
-    async fn copy_section(
+    async fn copy_transactional(
         self,
-        section: Section,
-        snapshot: &dyn Snapshot,
         writer: &mut Writer<impl Write>,
         write_error: WriteError<'_>,
         progress: &dyn Progress,
     ) -> Result {
+        let section = Section::Transactional;
+        let snapshot = self.cluster.snapshot(writer.summary.header.timestamp);
         let last_saved = writer.summary.last_key_in(section).cloned();
         let mut range = ScanOptions::prefix(writer.summary.header.prefix.clone());
         if let Some(key) = &last_saved {
             // The scan starts at the saved key itself, whose successor may be too long for a bound.
             range.start = key.clone();
         }
-        let mut pages = scan_section(self.cluster, snapshot, section, range);
+        let mut pages = snapshot.scan(range);
         while let Some(mut entries) = pages.next().await? {
             entries.retain(|entry| Some(&entry.key) != last_saved.as_ref());
             writer.append(section, &entries).map_err(write_error)?;
@@ -304,6 +470,40 @@ impl Save<'_> {
         }
         Ok(())
     }
+}
+
+/// Appends the raw data that the backup still lacks.
+async fn copy_raw(
+    spool: &Spool,
+    writer: &mut Writer<impl Write>,
+    write_error: WriteError<'_>,
+    progress: &dyn Progress,
+) -> Result {
+    let last_saved = writer.summary.last_key().cloned();
+    let mut versions = spool.versions()?.peekable();
+    let mut entries = Vec::new();
+    let mut bytes = 0;
+    while let Some(version) = versions.next().transpose()? {
+        let section = version.section;
+        if last_saved.as_ref().is_some_and(|last| (section, &version.key) <= (last.0, &last.1)) {
+            continue;
+        }
+        bytes += version.data_bytes() as usize;
+        // Copies do not keep a block of the spool in memory.
+        let key = Bytes::copy_from_slice(&version.key);
+        let value = Bytes::copy_from_slice(&version.value.unwrap_or_default());
+        entries.push(Entry { key, value, expires_at_ms: version.expires_at_ms });
+        let ends_section = !matches!(versions.peek(), Some(Ok(next)) if next.section == section);
+        if ends_section || entries.len() == BLOCK_ENTRIES || bytes >= BLOCK_BYTES {
+            writer.append(section, &entries).map_err(write_error)?;
+            progress.set(writer.summary.data_bytes(), writer.summary.keys());
+            entries.clear();
+            bytes = 0;
+            // Yielding lets the caller cancel the command.
+            tokio::task::yield_now().await;
+        }
+    }
+    Ok(())
 }
 
 /// Every break spoils a single save, except a restore or an import that began after the snapshot

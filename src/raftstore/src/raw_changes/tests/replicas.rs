@@ -216,9 +216,10 @@ impl Reader {
     pub(super) fn new(base: View, start: impl Into<Bytes>) -> Reader {
         let start = start.into();
         let end = base.region(&start).end_key.clone();
-        let query = RawChangesQuery { since: Bytes::new(), cursor_only: true };
+        let query = RawChangesQuery { cursor_only: true, ..RawChangesQuery::default() };
         let mut request = PageRequest { cf: RawCf::Default, start, end, limit: 1_000, query };
-        request.query = RawChangesQuery { since: base.page(&request).0.cursor, cursor_only: false };
+        request.query =
+            RawChangesQuery { since: base.page(&request).0.cursor, ..RawChangesQuery::default() };
         Reader { request, base }
     }
 

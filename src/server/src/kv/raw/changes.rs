@@ -8,6 +8,7 @@ use proto::kvrpcpb::{RawChangesQuery, RawScanRequest};
 use raftstore::RequestHeader;
 use raftstore::raw_changes::{ChangeNotes, PageRequest, read_page};
 use raftstore::raw_value::RawValue;
+use raftstore::summary::ChangeIndex;
 
 use super::scan::Scan;
 use super::wire_rows::WireRows;
@@ -21,6 +22,7 @@ use crate::limits::{InvalidRequest, check_cf};
 struct ChangesScan {
     request: PageRequest,
     notes: ChangeNotes,
+    index: ChangeIndex,
     counters: Arc<Counters>,
 }
 
@@ -31,8 +33,9 @@ impl KvHandlers {
         match self.check_cluster(request.context.as_ref()).and_then(|()| parse(request, *query)) {
             Ok((header, request)) => {
                 let notes = self.change_notes();
+                let index = self.backend.change_index().clone();
                 let counters = Arc::clone(&self.counters);
-                self.read_granted(header, ChangesScan { request, notes, counters }, sink);
+                self.read_granted(header, ChangesScan { request, notes, index, counters }, sink);
             }
             Err(invalid) => sink.send(self.reject(invalid)),
         }
@@ -65,15 +68,19 @@ impl RegionRead for ChangesScan {
     }
 
     fn run(&self, reader: &RegionReader<'_>) -> Result<WireRows, ReadError> {
-        let ChangesScan { request, notes, counters } = self;
+        let ChangesScan { request, notes, index, counters } = self;
         let mut rows = WireRows::new(request.limit);
         let mut add_row = |key: &[u8], found: RawValue<&[u8]>| {
             rows.push(key, found.value);
             rows.rest.expires_at_ms.push(found.expires_at.map_or(0, |at| at.0));
         };
         let snapshot = reader.snapshot();
-        let (engine, region) = snapshot.parts();
-        let page = read_page(notes, engine, region, request, reader.now(), &mut add_row)?;
+        let (current, region) = snapshot.parts();
+        let kept = notes.snapshots().find(&request.query.snapshots, region.id.into(), index);
+        let kept = kept.map(|kept| reader.paced(kept));
+        let source = kept.as_deref().unwrap_or(current);
+        let mut page = read_page(notes, source, region, request, reader.now(), &mut add_row)?;
+        page.is_from_snapshot = kept.is_some();
         reader.reserve(rows.encoded_len())?;
         if page.has_only_changes {
             counters.raw_changed_keys.add((rows.count() + page.deleted_keys.len()) as u64);

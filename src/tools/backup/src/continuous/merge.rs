@@ -5,7 +5,9 @@ use std::borrow::Borrow;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
+use std::io::Read;
 use std::iter::Peekable;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -20,17 +22,20 @@ use crate::format::{ChangesReader, ChangesWriter, Outline, Period, Version};
 const MEMORY_BYTES: u64 = if cfg!(test) { 4 * READER_BYTES } else { 48 << 20 };
 /// The memory for a block and for the buffers of a download. It also limits the open files.
 const READER_BYTES: u64 = 512 << 10;
+const WHOLE_FILE: Range<u64> = 0..u64::MAX;
 
 /// Versions in the order of their sections and keys, and of their timestamps within a key.
-pub(super) type Versions = Box<dyn Iterator<Item = Result<Version>>>;
+pub(crate) type Versions = Box<dyn Iterator<Item = Result<Version>>>;
 
 /// An open file of changes, which can be read several times.
 #[derive(Clone)]
-pub(super) struct ChangesFile {
+pub(crate) struct ChangesFile {
     file: Arc<dyn File>,
+    /// Where it lies in `file`.
+    extent: Range<u64>,
     path: PathBuf,
     pub(super) period: Period,
-    pub(super) outline: Outline,
+    pub(crate) outline: Outline,
     pieces: Option<Pieces>,
 }
 
@@ -41,16 +46,27 @@ impl ChangesFile {
         period: Period,
     ) -> Result<ChangesFile> {
         let file = files.open(&path).map_err(|error| Error::unreadable(&path)(error.into()))?;
-        let (_, outline) =
-            ChangesReader::start(Cursor::new(&file), period).map_err(Error::unreadable(&path))?;
-        let pieces = (!outline.pieces.is_empty())
-            .then(|| Pieces::new(files, &path, period, &outline.pieces));
-        Ok(ChangesFile { file, path, period, outline, pieces })
+        let whole = ChangesFile::within(file, WHOLE_FILE, path, period)?;
+        let listed = &whole.outline.pieces;
+        let pieces = (!listed.is_empty()).then(|| Pieces::new(files, &whole.path, period, listed));
+        Ok(ChangesFile { pieces, ..whole })
     }
 
-    pub(super) fn versions(&self) -> Result<Versions> {
+    /// Opens a file of changes without pieces, which is a part of another file.
+    pub(crate) fn within(
+        file: Arc<dyn File>,
+        extent: Range<u64>,
+        path: PathBuf,
+        period: Period,
+    ) -> Result<ChangesFile> {
+        let (_, outline) = ChangesReader::start(input(&file, &extent), period)
+            .map_err(Error::unreadable(&path))?;
+        Ok(ChangesFile { file, extent, path, period, outline, pieces: None })
+    }
+
+    pub(crate) fn versions(&self) -> Result<Versions> {
         let path = self.path.clone();
-        let (mut reader, _) = ChangesReader::start(Cursor::new(&self.file), self.period)
+        let (mut reader, _) = ChangesReader::start(input(&self.file, &self.extent), self.period)
             .map_err(Error::unreadable(&path))?;
         if let Some(pieces) = &self.pieces {
             if reader.next_version().map_err(Error::unreadable(&path))?.is_some() {
@@ -73,6 +89,10 @@ impl ChangesFile {
     fn memory_bytes(&self) -> u64 {
         READER_BYTES + self.outline.largest_entry.min(MEMORY_BYTES) + self.outline.size_bytes()
     }
+}
+
+fn input(file: &Arc<dyn File>, extent: &Range<u64>) -> impl Read + use<> {
+    Cursor::at(file, extent.start).take(extent.end - extent.start)
 }
 
 /// Writes a whole file of changes. `versions` are sorted.
@@ -107,7 +127,7 @@ pub(super) fn take_group(
 
 /// Returns files that one merge can read, with the same last versions in `period` as the inputs.
 /// Inputs beyond the first group are replaced by a temporary file, so the largest should be first.
-pub(super) fn limit_files(
+pub(crate) fn limit_files(
     files: &dyn Files,
     mut inputs: impl Iterator<Item = Result<ChangesFile>>,
     period: Period,
@@ -136,8 +156,12 @@ fn condense_groups(
         let output = Output::temporary(files)?;
         let outline = Outline::merged(group.iter().map(|input| &input.outline));
         write_all(&output, period, &outline, last_versions(&group, period)?)?;
-        let path = "a temporary file".into();
-        condensed.push(ChangesFile { file: output.file, path, period, outline, pieces: None });
+        condensed.push(ChangesFile::within(
+            output.file,
+            WHOLE_FILE,
+            "a temporary file".into(),
+            period,
+        )?);
     }
 }
 
@@ -149,12 +173,17 @@ pub(super) fn all_versions(inputs: &[ChangesFile]) -> Result<Versions> {
 }
 
 /// For each key that has changed in `period`, its last version in it.
-pub(super) fn last_versions(inputs: &[ChangesFile], period: Period) -> Result<Versions> {
+pub(crate) fn last_versions(inputs: &[ChangesFile], period: Period) -> Result<Versions> {
     let in_period = Merge::new(inputs)?.filter(move |version| match version {
         Ok(version) => period.contains(version.timestamp),
         Err(_) => true,
     });
     Ok(keep_last(in_period.peekable(), Version::has_same_key))
+}
+
+/// For each key of these sources, its last version.
+pub(crate) fn last_of(sources: [Versions; 2]) -> Result<Versions> {
+    Ok(keep_last(Merge::of(sources.map(Ok))?.peekable(), Version::has_same_key))
 }
 
 /// Keeps the last of each run of versions that belong together.
@@ -182,9 +211,13 @@ struct Merge {
 
 impl Merge {
     fn new(inputs: &[ChangesFile]) -> Result<Merge> {
+        Merge::of(inputs.iter().map(ChangesFile::versions))
+    }
+
+    fn of(sources: impl IntoIterator<Item = Result<Versions>>) -> Result<Merge> {
         let mut merge = Merge { sources: Vec::new(), heads: BinaryHeap::new() };
-        for (index, input) in inputs.iter().enumerate() {
-            let mut source = input.versions()?;
+        for (index, source) in sources.into_iter().enumerate() {
+            let mut source = source?;
             if let Some(first) = source.next() {
                 merge.heads.push(Reverse((first?, index)));
             }

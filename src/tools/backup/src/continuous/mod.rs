@@ -34,7 +34,7 @@ mod directory;
 mod end;
 pub mod follow;
 mod leftovers;
-mod merge;
+pub(crate) mod merge;
 mod moment;
 mod names;
 mod pieces;

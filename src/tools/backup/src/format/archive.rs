@@ -77,7 +77,7 @@ impl Section {
 pub struct Header {
     /// The cluster from which the data were read.
     pub cluster_id: u64,
-    /// The timestamp at which the save began. With the cluster id it identifies the backup.
+    /// The timestamp of the raw data of a save. With the cluster id it identifies the backup.
     pub created: u64,
     /// The timestamp of the transactional data.
     pub timestamp: u64,
@@ -171,6 +171,11 @@ impl Summary {
     /// The section of the last entry.
     pub(crate) fn last_section(&self) -> Option<Section> {
         self.last_key.as_ref().map(|(section, _)| *section)
+    }
+
+    /// The section and the key of the last entry.
+    pub(crate) fn last_key(&self) -> Option<&(Section, Bytes)> {
+        self.last_key.as_ref()
     }
 
     /// The key of the last entry, if that is in this section.

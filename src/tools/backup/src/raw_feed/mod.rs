@@ -7,12 +7,16 @@
 //! 2. Within a pass no key is in two pages, so a pass ends however much is written.
 //! 3. Between passes the feed has one cursor for each region. A pass reads only the regions that
 //!    the stores name as written.
+//! 4. A complete pass has a [*moment*](RawFeed::moment) if all its pages are from the snapshots of
+//!    its `cut`. The pages so far then add up to exactly the data at that timestamp. A region that
+//!    is found unchanged after the timestamp needs no snapshot, because it has no page.
 //!
 //! A value that expires is no change until a store removes it; its entry has the time. Cursors do
 //! not notice every break in history, so the caller starts a new feed after one.
 //!
 //! `pass` decides what to ask, and this file keeps the requests in flight.
 
+mod cut;
 mod pass;
 #[cfg(test)]
 mod tests;
@@ -26,10 +30,11 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use proto::limits::KEY_BYTES_MAX;
 
+use self::cut::{Cut, Cutter};
 pub use self::pass::RawPage;
 pub(crate) use self::pass::Span;
 use self::pass::{Pass, ReadId, Wanted};
-use crate::cluster::{ChangedRanges, Cluster, RawChangesRequest};
+use crate::cluster::{Cluster, RawChangesRequest};
 use crate::format::KeyRange;
 
 type Answer = client::Result<RawChanges>;
@@ -38,7 +43,10 @@ type Source<'a> = Rc<dyn Fn(RawChangesRequest) -> LocalBoxFuture<'a, Answer> + '
 /// The changes of the raw keys with one prefix, in all column families.
 pub struct RawFeed<'a> {
     source: Source<'a>,
-    changed_ranges: Box<dyn ChangedRanges>,
+    cutter: Cutter<'a>,
+    /// Whether the stores are asked for snapshots, for which they hold writes.
+    pub(crate) seeks_moments: bool,
+    moment: Option<u64>,
     /// The spans after the last pass. They are adjacent, and in order.
     spans: Rc<[Span]>,
     has_deferred: bool,
@@ -48,18 +56,22 @@ pub struct RawFeed<'a> {
 impl<'a> RawFeed<'a> {
     /// The first passes return everything, unless `skip_to_present` was called.
     pub fn new(cluster: &'a dyn Cluster, prefix: Bytes) -> RawFeed<'a> {
-        let changed_ranges = cluster.changed_ranges(&prefix);
-        RawFeed::of_prefix(Rc::new(|request| cluster.raw_changes(request)), changed_ranges, prefix)
+        let cutter = Cutter::new(cluster.changed_ranges(&prefix), Box::new(|| cluster.timestamp()));
+        RawFeed::of_prefix(Rc::new(|request| cluster.raw_changes(request)), cutter, prefix)
     }
 
-    fn of_prefix(
-        source: Source<'a>,
-        changed_ranges: Box<dyn ChangedRanges>,
-        prefix: Bytes,
-    ) -> RawFeed<'a> {
+    fn of_prefix(source: Source<'a>, cutter: Cutter<'a>, prefix: Bytes) -> RawFeed<'a> {
         let ScanOptions { start, end, .. } = ScanOptions::prefix(prefix);
         let spans = [Span { start, end, cursor: Bytes::new() }].into();
-        RawFeed { source, changed_ranges, spans, has_deferred: false, running: None }
+        RawFeed {
+            source,
+            cutter,
+            seeks_moments: true,
+            moment: None,
+            spans,
+            has_deferred: false,
+            running: None,
+        }
     }
 
     /// Lets the first pass read its regions concurrently; otherwise it finds them one after the
@@ -92,6 +104,12 @@ impl<'a> RawFeed<'a> {
         self.has_deferred
     }
 
+    /// The timestamp whose data the pages add up to, after a pass that has one. A running pass may
+    /// still lose it.
+    pub fn moment(&self) -> Option<u64> {
+        self.moment
+    }
+
     /// Takes cursors for all keys without reading them: the caller scans them afterwards itself.
     /// If the call fails or is dropped, the feed is unchanged.
     pub async fn skip_to_present(&mut self) -> client::Result<()> {
@@ -116,11 +134,20 @@ impl<'a> RawFeed<'a> {
         let running = match &mut self.running {
             Some(running) => running,
             none => {
-                let written = self.changed_ranges.with_raw_writes().await?;
-                none.insert(RunningPass::new(Pass::new(&self.spans, &written, Wanted::Changes)))
+                self.moment = None;
+                // After a pass that has deferred rescans, this one probably does so too.
+                let wants_snapshots = self.seeks_moments && !self.has_deferred;
+                let Cut { timestamp, written, snapshots } =
+                    self.cutter.cut(wants_snapshots).await?;
+                self.moment = Some(timestamp);
+                let pass = Pass::new(&self.spans, &written, Wanted::Changes);
+                none.insert(RunningPass::new(pass.with_snapshots(snapshots)))
             }
         };
         let page = running.next_page(&self.source).await?;
+        if running.pass.has_deferred || running.pass.has_current_data {
+            self.moment = None;
+        }
         if page.is_none() {
             self.spans = running.pass.next_spans().into();
             self.has_deferred = running.pass.has_deferred;

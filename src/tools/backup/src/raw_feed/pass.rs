@@ -14,7 +14,7 @@ use client::{Entry, RawCf, RawChanges};
 use proto::kvrpcpb::RawChangesQuery;
 
 use crate::cluster::RawChangesRequest;
-use crate::format::{KeyRange, Section};
+use crate::format::{ClearedRange, KeyRange, Section, Version};
 
 /// The most requests in flight. With those for large values, their answers have at most 31 MiB.
 const READS_MAX: usize = 16;
@@ -47,6 +47,29 @@ pub struct RawPage {
     pub deleted: Vec<Bytes>,
     /// Keys that exist, in order.
     pub entries: Vec<Entry>,
+}
+
+impl RawPage {
+    /// Whether it clears one range, and has nothing but the keys of that range.
+    pub(crate) fn is_whole_range(&self) -> bool {
+        let [(start, end)] = &self.cleared[..] else { return false };
+        let keys = KeyRange { start: start.clone(), end: end.clone() };
+        self.deleted.is_empty() && self.entries.iter().all(|entry| keys.contains(&entry.key))
+    }
+
+    /// Gives the page a timestamp. Its cleared ranges are added to `cleared_ranges`.
+    pub(crate) fn into_versions(
+        self,
+        timestamp: u64,
+        cleared_ranges: &mut Vec<ClearedRange>,
+    ) -> impl Iterator<Item = Version> + use<> {
+        let RawPage { section, cleared, deleted, entries } = self;
+        let ranges = cleared.into_iter().map(|(start, end)| KeyRange { start, end });
+        let ranges = ranges.filter(|keys| !keys.is_empty());
+        cleared_ranges.extend(ranges.map(|keys| ClearedRange { timestamp, section, keys }));
+        let deletes = deleted.into_iter().map(move |key| Version::delete(section, key, timestamp));
+        deletes.chain(entries.into_iter().map(move |entry| Version::put(section, entry, timestamp)))
+    }
 }
 
 /// A range `[start, end)` whose changes were delivered up to a cursor.
@@ -116,6 +139,10 @@ pub(super) struct Pass {
     next_spans: BTreeMap<Bytes, Span>,
     rescan_bytes_left: usize,
     pub(super) has_deferred: bool,
+    /// The ids of the snapshots from which the stores should read.
+    snapshots: Vec<u64>,
+    /// Whether a page was not read from one of them.
+    pub(super) has_current_data: bool,
 }
 
 impl Pass {
@@ -129,6 +156,8 @@ impl Pass {
             next_spans: BTreeMap::new(),
             rescan_bytes_left: RESCAN_BYTES,
             has_deferred: false,
+            snapshots: Vec::new(),
+            has_current_data: false,
         };
         for span in spans.iter().cloned() {
             let step = if span.cursor.is_empty() && wanted == Wanted::Changes {
@@ -143,6 +172,10 @@ impl Pass {
             pass.waiting.push_back(Read { span, cf: RawCf::Default, step });
         }
         pass
+    }
+
+    pub(super) fn with_snapshots(self, snapshots: Vec<u64>) -> Pass {
+        Pass { snapshots, ..self }
     }
 
     /// The next request, if there is one and room for its answer.
@@ -160,7 +193,8 @@ impl Pass {
         let read = self.waiting.pop_front()?;
         let Span { start, end, cursor } = read.span.clone();
         let since = if cursor.is_empty() { BEFORE_ALL_CHANGES } else { cursor };
-        let query = RawChangesQuery { since, cursor_only: self.wanted == Wanted::Cursors };
+        let cursor_only = self.wanted == Wanted::Cursors;
+        let query = RawChangesQuery { since, cursor_only, snapshots: self.snapshots.clone() };
         let limit = if step == Step::LargeValue { 1 } else { PAGE_KEYS_MAX };
         let request = RawChangesRequest { cf: read.cf, start, end, limit, query };
         self.last_id += 1;
@@ -178,9 +212,17 @@ impl Pass {
         self.waiting.extend(std::mem::take(&mut self.started).into_values());
     }
 
+    /// Returns the page of an answer, unless that is empty.
+    pub(super) fn on_answer(&mut self, id: ReadId, answer: RawChanges) -> Option<RawPage> {
+        let is_from_snapshot = answer.page.is_from_snapshot;
+        let page = self.plan_further_reads(id, answer)?;
+        self.has_current_data |= !is_from_snapshot;
+        Some(page)
+    }
+
     /// Plans the reads that the answer leaves, and returns its page unless that is empty. They go
     /// to the front, so that a region is finished soon after its cursor was taken.
-    pub(super) fn on_answer(&mut self, id: ReadId, answer: RawChanges) -> Option<RawPage> {
+    fn plan_further_reads(&mut self, id: ReadId, answer: RawChanges) -> Option<RawPage> {
         let Read { span, cf, step } = self.started.remove(&id).expect("the read was started");
         if answer.end != span.end {
             let later_regions = Span { start: detached(&answer.end), ..span.clone() };

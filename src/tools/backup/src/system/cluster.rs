@@ -192,6 +192,14 @@ impl ChangedRanges for client::ChangedRanges {
     async fn with_raw_writes(&mut self) -> client::Result<Vec<KeyRange>> {
         client::ChangedRanges::with_raw_writes(self).await
     }
+
+    async fn hold_raw_writes(&mut self, reader: u64) -> client::Result<(Vec<KeyRange>, Vec<u64>)> {
+        client::ChangedRanges::hold_raw_writes(self, reader).await
+    }
+
+    fn release_raw_writes(&mut self, reader: u64) {
+        client::ChangedRanges::release_raw_writes(self, reader);
+    }
 }
 
 #[async_trait(?Send)]

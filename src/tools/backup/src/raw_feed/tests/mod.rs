@@ -16,6 +16,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use self::stores::{Data, FAMILIES, Stores, is_within};
+use super::cut::Cutter;
 use super::pass::RESCAN_BYTES;
 use super::{RawFeed, RawPage};
 
@@ -28,7 +29,9 @@ fn feed_of<'a>(stores: &'a RefCell<Stores>, prefix: &'static str) -> RawFeed<'a>
         stores.borrow_mut().requests.push((request, sender));
         answer.map(Result::unwrap).boxed_local()
     };
-    RawFeed::of_prefix(Rc::new(source), Box::new(stores.borrow().written.clone()), prefix.into())
+    let timestamps = Box::new(|| async { Ok(1) }.boxed_local());
+    let cutter = Cutter::new(Box::new(stores.borrow().written.clone()), timestamps);
+    RawFeed::of_prefix(Rc::new(source), cutter, prefix.into())
 }
 
 #[derive(Debug, Default)]
@@ -106,6 +109,24 @@ fn the_changes_of_finished_regions_are_read_between_the_rescans_of_the_others() 
     }
     assert!(passes.iter().all(|entries| entries * value.len() < 3 * RESCAN_BYTES), "{passes:?}");
     assert_eq!(passes.iter().sum::<usize>(), 160 + passes.len() - 1, "no region is scanned twice");
+}
+
+#[test]
+fn a_pass_has_a_moment_only_without_deferred_rescans_and_current_data() {
+    let stores = RefCell::new(Stores::new());
+    for region in 0..20 {
+        stores.borrow_mut().split(vec![region].into());
+        stores.borrow_mut().put(RawCf::Default, vec![region].into(), vec![7; 1 << 19].into());
+    }
+    let mut feed = feed_of(&stores, "");
+    let mut has_moment = |is_from_snapshot| {
+        stores.borrow_mut().is_from_snapshot = is_from_snapshot;
+        serve(&stores, entries_of_pass(&mut feed));
+        feed.moment().is_some()
+    };
+    assert_eq!([true, true].map(&mut has_moment), [false, true], "the first has deferred rescans");
+    stores.borrow_mut().put(RawCf::Default, "a".into(), "1".into());
+    assert_eq!([false, false].map(&mut has_moment), [false, true], "the second has no page");
 }
 
 #[test]

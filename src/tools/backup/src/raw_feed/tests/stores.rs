@@ -55,6 +55,16 @@ impl ChangedRanges for Written {
             rangemap::RangeSet::from_iter(written.map(|keys| format::Section::Raw.places(&keys)));
         Ok(joined.into_iter().map(format::Section::keys_at).collect())
     }
+
+    /// These stores keep no snapshots.
+    async fn hold_raw_writes(
+        &mut self,
+        _: u64,
+    ) -> client::Result<(Vec<format::KeyRange>, Vec<u64>)> {
+        Ok((self.with_raw_writes().await?, Vec::new()))
+    }
+
+    fn release_raw_writes(&mut self, _: u64) {}
 }
 
 #[derive(Default)]
@@ -69,6 +79,8 @@ pub(super) struct Stores {
     /// Earlier cursors get a rescan.
     noted_since: usize,
     pub(super) page_keys_max: usize,
+    /// Whether the pages claim to be from snapshots.
+    pub(super) is_from_snapshot: bool,
     pub(super) requests: Vec<(RawChangesRequest, oneshot::Sender<Answer>)>,
 }
 
@@ -161,7 +173,8 @@ impl Stores {
         let end = lesser_end(&end, &self.region_end(&start));
         let (_, region) = self.regions.range(..=start.clone()).next_back().unwrap();
         let cursor = [*region, self.index() as u64].map(u64::to_be_bytes).concat().into();
-        let mut page = RawChangesPage { cursor, ..RawChangesPage::default() };
+        let is_from_snapshot = self.is_from_snapshot;
+        let mut page = RawChangesPage { cursor, is_from_snapshot, ..RawChangesPage::default() };
         let mut entries = Vec::new();
         if query.cursor_only {
             return RawChanges::new(entries, page, end);

@@ -1,0 +1,117 @@
+//! Raw and transactional data of a backup are one moment, while clients write.
+
+use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use client::{Client, TxnOptions};
+use tokio::task::JoinHandle;
+
+use super::start;
+use crate::harness::random::SeededRng;
+use crate::harness::write_load::WriteLoad;
+use crate::harness::{Cluster, Commands, patient, wait_for};
+
+/// Writes each number to the raw key `a`, then to the raw key `z`, and then to a transactional key.
+struct Counter {
+    finished: Arc<AtomicU64>,
+    task: JoinHandle<()>,
+}
+
+impl Counter {
+    fn start(client: &Client) -> Counter {
+        let finished = Arc::new(AtomicU64::new(0));
+        let progress = Arc::clone(&finished);
+        let client = client.clone();
+        let task = tokio::spawn(async move {
+            for number in 1.. {
+                for key in ["a", "z"] {
+                    client.put(key, format!("{number}")).await.expect("written");
+                }
+                let mut txn = client.begin(TxnOptions::optimistic()).await.expect("begun");
+                txn.put("t", format!("{number}")).await.expect("put");
+                txn.commit().await.expect("committed");
+                progress.store(number, Ordering::SeqCst);
+            }
+        });
+        Counter { finished, task }
+    }
+
+    /// Waits for some further numbers, and returns the last one that is in all keys.
+    fn advance(&self) -> u64 {
+        let goal = self.finished.load(Ordering::SeqCst) + 5;
+        let reached = || Some(self.finished.load(Ordering::SeqCst)).filter(|it| *it >= goal);
+        wait_for("the counter", reached)
+    }
+}
+
+impl Drop for Counter {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// Three stores with random raw data in eight regions, which lie between the keys of the counter.
+async fn filled_cluster(region_bytes: usize) -> (Cluster, Client) {
+    let cluster = Cluster::start(3).await;
+    let client = cluster.client(patient()).await;
+    let mut rng = SeededRng::new(1);
+    for region in 0..8 {
+        cluster.run(&format!("region split m{region}")).ends(0);
+        for number in 0..region_bytes / 100_000 {
+            let value = Vec::from_iter((0..12_500).flat_map(|_| rng.next_u64().to_be_bytes()));
+            client.put(format!("m{region}/{number}"), value).await.expect("written");
+        }
+    }
+    cluster.run("region split n").ends(0);
+    (cluster, client)
+}
+
+/// Restores a backup, checks that it is one moment of the counter, and returns its number.
+fn restored_number(source: &Cluster, target: &Cluster, backup: &str) -> u64 {
+    start(target, source.dir.path(), &format!("backup restore {backup} --replace")).ok();
+    let read = |line| target.run(line).ends(0).stdout.trim().parse::<u64>().expect("a number");
+    let [first, second, last] = ["get a", "get z", "get t --txn"].map(read);
+    assert!(first >= second && second >= last && last + 1 >= first, "{first}, {second}, {last}");
+    last
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_save_beside_raw_writers_is_one_moment() {
+    let ((source, client), target) = tokio::join!(filled_cluster(100_000), Cluster::start(1));
+    let counter = Counter::start(&client);
+    let writes = WriteLoad::start(&client, 8, 10);
+    for _ in 0..3 {
+        let acknowledged = counter.advance();
+        start(&source, source.dir.path(), "backup save b").ok();
+        assert!(restored_number(&source, &target, "b") >= acknowledged);
+    }
+    assert_eq!(writes.stop().await.errors(), [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_save_that_loses_a_store_and_is_killed_does_not_read_everything_again() {
+    const REGION_BYTES: usize = 4_000_000;
+    let ((mut source, client), target) =
+        tokio::join!(filled_cluster(REGION_BYTES), Cluster::start(1));
+    let dir = &source.dir.path().to_owned();
+    let counter = Counter::start(&client);
+    counter.advance();
+    // The second name keeps the spool after the save.
+    let spool = dir.join("kept");
+    fs::write(&spool, "").unwrap();
+    fs::hard_link(&spool, dir.join("b.spool.partial")).unwrap();
+    let spooled_regions = || fs::metadata(&spool).unwrap().len() as usize / REGION_BYTES;
+    let save = start(&source, dir, "backup save b");
+    wait_for("a part of the raw data", || (spooled_regions() >= 1).then_some(()));
+    source.stores[0].kill();
+    wait_for("all raw data", || (spooled_regions() >= 8).then_some(()));
+    drop(save);
+    start(&source, dir, "backup save b --resume").ends(0, "continuing after");
+    assert!(spooled_regions() < 10, "{}", spooled_regions());
+    restored_number(&source, &target, "b");
+    assert_eq!(
+        target.ok(&["scan", "--prefix", "m", "--keys-only"]),
+        source.ok(&["scan", "--prefix", "m", "--keys-only"])
+    );
+}
