@@ -23,7 +23,6 @@ from writers import Writer, etcdctl, read, read_etcd, timestamp, write_etcd, wri
 
 # A timestamp has milliseconds above 18 logical bits.
 SECOND = 1000 << 18
-RAW_WINDOW = 15 * SECOND
 LOAD_SECONDS = 30
 PORTS = [2379, 20160, 23790]
 NODE = "flotilla node --addr $HOST:2379 --join $S --data-dir $DATA"
@@ -172,7 +171,8 @@ def drill(case: Case, start_old: Callable[[], Machines], start_new: Callable[[],
 def compare(case: Case, writers: list[Writer], moment: int) -> None:
     raw, transactional, etcd = writers
     restored = read(case, "shop/")
-    states = raw.states(moment - RAW_WINDOW, moment)
+    # A raw write that was under way at the moment may have reached only some of its regions.
+    states = raw.states(moment, moment)
     for key in set(restored).union(*states):
         allowed = {state.get(key) for state in states}
         assert restored.get(key) in allowed, f"the raw key {key} has {restored.get(key)}, and not one of {allowed}"

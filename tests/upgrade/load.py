@@ -25,8 +25,6 @@ SUCCESSES_PER_STEP = 4
 LEASE_SECONDS = 15
 # After this time without an answer, a renewal or a watch goes to the next gateway.
 SILENCE_SECONDS = 3
-# A raw value in a continuous backup may be 15 s old. A timestamp has milliseconds above 18 logical bits.
-RAW_WINDOW = 15_000 << 18
 # These exit codes mean that a server was away, or that a transaction was rolled back meanwhile.
 TRANSIENT_EXIT_CODES = [4, 5, 6, 9]
 
@@ -197,8 +195,8 @@ class Backup:
         stop(self.process)
         self.process = self.follow(binary)
 
-    def wait_until_current(self, margin: int = 0) -> None:
-        moment = int(self.cluster.json("tso")["timestamp"]) + margin
+    def wait_until_current(self) -> None:
+        moment = int(self.cluster.json("tso")["timestamp"])
 
         def is_restorable() -> bool:
             assert self.process.is_running(), "the backup process has ended"
@@ -208,7 +206,7 @@ class Backup:
 
     def restore(self, stack: contextlib.ExitStack) -> Cluster:
         """Ends the backup, and returns a new cluster with its last moment."""
-        self.wait_until_current(RAW_WINDOW)
+        self.wait_until_current()
         stop(self.process)
         # A file's name begins with its chain. A second chain would hide what the first one has missed.
         chains = {file.name.split("-")[0] for file in self.directory.glob("*.changes")}

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use client::{Client, TxnOptions};
+use nix::sys::signal::Signal;
 use tokio::task::JoinHandle;
 
 use super::start;
+use crate::harness::background::Background;
 use crate::harness::random::SeededRng;
 use crate::harness::write_load::WriteLoad;
 use crate::harness::{Cluster, Commands, patient, wait_for};
@@ -113,5 +115,68 @@ async fn a_save_that_loses_a_store_and_is_killed_does_not_read_everything_again(
     assert_eq!(
         target.ok(&["scan", "--prefix", "m", "--keys-only"]),
         source.ok(&["scan", "--prefix", "m", "--keys-only"])
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn every_restorable_moment_of_a_continuous_backup_is_one_of_all_data() {
+    let ((source, client), target) = tokio::join!(filled_cluster(100_000), Cluster::start(1));
+    let directory = source.dir.path().join("b");
+    let directory = directory.to_str().unwrap();
+    let counter = Counter::start(&client);
+    let writes = WriteLoad::start(&client, 8, 10);
+    counter.advance();
+    let last_moment = || {
+        let verified = start(&source, source.dir.path(), "backup verify b").ok();
+        verified["timestamp"].as_str().unwrap().parse::<u64>().unwrap()
+    };
+    let mut named = Vec::new();
+    // The second backup process goes on after a kill.
+    for _ in 0..2 {
+        let mut follower = Background::start(&source, &["backup", "follow", directory]);
+        follower.prints("following from", 1);
+        let acknowledged = counter.advance();
+        let at = client.timestamp().await.unwrap();
+        wait_for("a later moment", || (last_moment() > at).then_some(()));
+        assert!(restored_number(&source, &target, "b") >= acknowledged);
+        named.push(at);
+    }
+    drop((counter, writes.stop().await));
+    let mut follower = Background::start(&source, &["backup", "follow", directory]);
+    follower.prints("following from", 1);
+    follower.stop(Signal::SIGTERM).ends(0).says("the backup reaches until");
+
+    let spans = source.json(&["backup", "list", directory]);
+    for at in named {
+        let has_moment = |span: &serde_json::Value| {
+            let [first, last] = ["first_timestamp", "last_timestamp"]
+                .map(|end| span[end].as_str().unwrap().parse::<u64>().unwrap());
+            (first..=last).contains(&at)
+        };
+        let verify = source.run(&format!("backup verify {directory} --at {at}"));
+        // On a slow machine, two moments may be too far apart for one span.
+        if spans.as_array().unwrap().iter().any(has_moment) {
+            verify.ends(0).says("the last moment before it is used");
+            restored_number(&source, &target, &format!("b --at {at}"));
+        } else {
+            verify.ends(1).says("is not a restorable moment");
+        }
+        let inexact = source.json(&[
+            "backup",
+            "verify",
+            directory,
+            "--at",
+            &at.to_string(),
+            "--allow-inexact",
+        ]);
+        assert_eq!(inexact["timestamp"], at.to_string());
+    }
+    assert_eq!(
+        fs::read_dir(directory)
+            .unwrap()
+            .flatten()
+            .filter(|file| file.path().extension().is_some_and(|it| it == "base"))
+            .count(),
+        1
     );
 }

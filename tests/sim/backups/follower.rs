@@ -16,6 +16,7 @@ use backup::list::Listed;
 use backup::{Cluster, Error};
 use futures::future::{Either, select};
 use proto::flotillapb::HistoryRequest;
+use proto::limits::LOGICAL_BITS;
 
 use super::connection::Connection;
 use super::contents::Contents;
@@ -31,6 +32,8 @@ pub(super) const KEEP_MS_MAX: u64 = 16_000;
 const PIECE_BYTES: [u64; 3] = [1, 200, 1 << 20];
 /// Without faults, retention must remove a moment within this time.
 const EXPIRY_TIME_MAX: Duration = Duration::from_secs(90);
+/// While raw data change, a restore takes a moment from up to 12 s earlier.
+const STEP_MAX: u64 = 12_000 << LOGICAL_BITS;
 
 pub(super) struct Runs<'a> {
     source: &'a Source,
@@ -235,7 +238,10 @@ impl Runs<'_> {
                 world.ledger.borrow().draw_moments(first..=last, &mut world.rng.borrow_mut()),
             );
             for moment in moments {
-                self.read(Some(moment)).await?;
+                let taken = self.read(Some(moment)).await?.header.timestamp;
+                if !(first.max(moment.saturating_sub(STEP_MAX))..=moment).contains(&taken) {
+                    return Err(Failure::new(EXACT, format!("{taken} is taken for {moment}")));
+                }
             }
             for outside in [first - 1, last + 1].into_iter().filter(|it| !is_listed(listed, *it)) {
                 let read = self.machine.read(Path::new(DIRECTORY), Some(outside)).await;

@@ -201,7 +201,9 @@ impl Observer for User {
     fn notice(&self, notice: Notice<'_>) {
         let mut noticed = lock(&self.noticed);
         match notice {
-            Notice::SaveResumed(_) | Notice::RestoreResumed(_) => noticed.has_resumed = true,
+            Notice::SaveResumed(_) | Notice::SpoolResumed(_) | Notice::RestoreResumed(_) => {
+                noticed.has_resumed = true
+            }
             Notice::AfterLoss(_) => noticed.has_named_loss = true,
             Notice::NotCovered(_) => noticed.later_chains += 1,
             Notice::ReadingBacklog(_) => noticed.backlogs += 1,
@@ -210,7 +212,9 @@ impl Observer for User {
             Notice::ChainEnded(ChainEnd::Damaged) => noticed.has_damaged_chain = true,
             Notice::ChainEnded(_) | Notice::BaseGivenUp(_) => noticed.has_broken_chain = true,
             // The drill's own reads would fill the log with these.
-            Notice::LaterMomentsSkipped(..) | Notice::PartialFileIgnored(_) => return,
+            Notice::LaterMomentsSkipped(..)
+            | Notice::EarlierMomentUsed(_)
+            | Notice::PartialFileIgnored(_) => return,
             _ => {}
         }
         self.log(&notice.to_string());

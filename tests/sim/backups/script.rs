@@ -194,7 +194,7 @@ async fn compare_results(source: &Source, restores: &Restores<'_>) -> Result<(),
             // A loss takes acknowledged writes away.
             let is_intact = !source.has_begun(Operation::loses_data);
             let missing = find_missing(&source.raw_writes.borrow(), found, ledger.time_of(moment));
-            let missing = missing.filter(|_| is_intact && *reader == Reader::Save);
+            let missing = missing.filter(|_| is_intact);
             missing.or(ledger.compare_raw(found, moment)).or(restores.find_part(found))
         });
         if let Some(difference) = ledger.compare_versions(found, &versions).or(of_backup) {

@@ -34,6 +34,8 @@ pub enum Notice<'a> {
     AfterLoss(&'a Loss),
     /// The files reach until this moment, which lies in this gap.
     LaterMomentsSkipped(&'a str, &'a Gap),
+    /// The named moment lies between two moments of the raw data. This is the earlier one.
+    EarlierMomentUsed(&'a str),
     /// The chosen moment lies in this gap.
     InexactMoment(&'a Gap),
     /// The timestamps of the chosen wall time differ from it.
@@ -121,6 +123,10 @@ impl fmt::Display for Notice<'_> {
                 f,
                 "warning: the last restorable moment is used. The files reach until {last}, but \
                  then {gap}; --allow-inexact takes that moment"
+            ),
+            Notice::EarlierMomentUsed(moment) => write!(
+                f,
+                "raw data were changing at that time, so the last moment before it is used: {moment}"
             ),
             Notice::InexactMoment(gap) => write!(f, "warning: this moment is not exact: {gap}"),
             Notice::ClockWasWrong => f.write_str(

@@ -72,7 +72,7 @@ pub(crate) struct SelectionArgs {
     // It needs no `--prefix`, because the backup may have a prefix of its own.
     #[arg(long)]
     pub(super) without_etcd: bool,
-    /// Accept a moment that `backup list` leaves out, for example one with old raw data
+    /// Take the moment as it is, even if `backup list` leaves it out or its raw data are older
     #[arg(long)]
     pub(super) allow_inexact: bool,
 }

@@ -8,14 +8,14 @@ use admin::text;
 use super::directory::{Directory, following};
 use super::names::{CATALOGUE, Part};
 use crate::error::{Error, Result, unless_damaged};
-use crate::format::{Gap, GapCause, KeyRange};
+use crate::format::{Gap, GapCause, KeyRange, STEP_MAX};
 use crate::host::Host;
 use crate::notice::Notice;
 
 /// The reason for the end of a chain that was written without a catalogue.
 pub(super) const UNKNOWN_END: &str = "the backup process needed a new base";
 
-/// Consecutive moments that are all restorable.
+/// Consecutive moments that are all restorable. Within a step, that means the moment before it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
     /// The timestamps of the moments.
@@ -32,6 +32,32 @@ impl Directory {
         let mut gaps = self.gaps_of(self.parts().filter(|part| part.has_moment(at)), keys)?;
         gaps.retain(|gap| gap.contains(at));
         Ok(gaps)
+    }
+
+    /// The moment before the step in which `at` lies, or else `at` itself.
+    pub(crate) fn before_step(&self, at: u64, keys: &KeyRange) -> Result<u64> {
+        if !self.gaps_at(at, keys)?.iter().any(Gap::may_be_step) {
+            return Ok(at);
+        }
+        let is_near = |part: &Part| {
+            part.after <= at.saturating_add(STEP_MAX) && part.up_to >= at.saturating_sub(STEP_MAX)
+        };
+        let (steps, _) = self.separate_steps(self.gaps_of(self.parts().filter(is_near), keys)?);
+        Ok(steps.iter().find(|step| step.contains(at)).map_or(at, |step| step.after))
+    }
+
+    /// Returns the steps, and the other gaps. A step has a restorable moment on either side.
+    fn separate_steps(&self, mut gaps: Vec<Gap>) -> (Vec<Gap>, Vec<Gap>) {
+        Gap::join_adjacent(&mut gaps);
+        let mut others = gaps.clone();
+        others.retain(|gap| gap.cause != GapCause::RawDataNotRead);
+        let spans = self.spans();
+        gaps.into_iter().partition(|gap| {
+            let has_files =
+                |span: &RangeInclusive<u64>| *span.start() <= gap.after && gap.up_to < *span.end();
+            let touches = |other: &Gap| other.after <= gap.up_to && gap.after <= other.up_to;
+            gap.may_be_step() && spans.iter().any(has_files) && !others.iter().any(touches)
+        })
     }
 
     fn gaps_of(&self, parts: impl Iterator<Item = Part>, keys: &KeyRange) -> Result<Vec<Gap>> {
@@ -89,13 +115,14 @@ impl Directory {
     /// All moments at which these keys are restorable, the oldest first. A file whose header cannot
     /// be read counts as missing.
     pub(crate) fn restorable_spans(&mut self, host: &Host, keys: &KeyRange) -> Result<Vec<Span>> {
-        let mut gaps = match self.retrying(|listing| listing.read_headers(listing.parts(), keys)) {
+        let gaps = match self.retrying(|listing| listing.read_headers(listing.parts(), keys)) {
             Err(Error::Unreadable(_)) => self.leave_out_damaged_files(host, keys)?,
             gaps => gaps?,
         };
         if self.has_lost_catalogue().unwrap_or(false) {
             host.notice(Notice::CatalogueLost);
         }
+        let (_, mut gaps) = self.separate_steps(gaps);
         gaps.sort_by_key(|gap| gap.after);
         let mut restorable = Vec::new();
         for files in self.spans() {

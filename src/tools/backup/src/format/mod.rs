@@ -16,7 +16,7 @@ pub(crate) use changes::{ChangesReader, ChangesWriter, Period, Version};
 pub use client::KeyRange;
 pub(crate) use frames::{BLOCK_BYTES, ReadError, crc};
 pub(crate) use keys::Place;
-pub(crate) use outline::{ClearedRange, Outline, RawState};
+pub(crate) use outline::{ClearedRange, Outline, RawState, STEP_MAX};
 pub use outline::{Gap, GapCause};
 pub use pieces::PIECE_FORMAT;
 pub(crate) use pieces::Piece;

@@ -5,11 +5,15 @@ use std::fmt;
 
 use bytes::{Buf, BufMut, Bytes};
 use proto::escape::show;
+use proto::limits::LOGICAL_BITS;
 
 use super::KeyRange;
 use super::archive::Section;
 use super::frames::{put_field, take_field};
 use super::pieces::Piece;
+
+/// The longest step between two moments of raw data, in timestamps. A longer gap ends a span.
+pub(crate) const STEP_MAX: u64 = 12_000 << LOGICAL_BITS;
 
 /// Everything in a file of changes except its versions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,7 +31,8 @@ pub(crate) struct Outline {
 /// How current the raw data of a chain are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RawState {
-    /// Every raw key was read after this timestamp; 0 before the first pass.
+    /// The last moment of the raw data; 0 before the first one. Up to version 0.1.5, every raw key
+    /// was read at some time after this timestamp.
     pub(crate) read_after: u64,
     /// Whether the chain has ever had a raw key.
     pub(crate) has_data: bool,
@@ -53,7 +58,7 @@ pub enum GapCause {
     DestroyedRange = 0,
     /// The cluster had a part of a backup or of an import.
     UnfinishedRestore = 1,
-    /// The raw data are much older or newer than the moments.
+    /// The raw data are not known as of these moments.
     RawDataNotRead = 2,
     /// The moment is that of a base, whose data may have changed while it was saved.
     BaseNotExact = 3,
@@ -95,6 +100,12 @@ impl Outline {
 impl Gap {
     pub(crate) fn contains(&self, moment: u64) -> bool {
         self.after < moment && moment <= self.up_to
+    }
+
+    /// Whether this may be a *step*: the usual time between two moments of raw data that change.
+    /// A restore within a step takes the moment before it.
+    pub(crate) fn may_be_step(&self) -> bool {
+        self.cause == GapCause::RawDataNotRead && self.up_to.saturating_sub(self.after) < STEP_MAX
     }
 
     /// Joins the gaps that have the same cause and keys, and no moment between them.

@@ -62,6 +62,8 @@ impl Choice {
             }
         };
         directory.plan(at)?;
+        let at =
+            if interrupted == Some(at) { at } else { self.outside_steps(host, directory, at)? };
         for gap in directory.gaps_at(at, &self.keys())? {
             if !self.allow_inexact && interrupted != Some(at) {
                 return Err(self.refusal(directory, at, &gap)?);
@@ -75,6 +77,19 @@ impl Choice {
         let is_default = self.at.is_none() && interrupted.is_none();
         let loss = if is_default { self.loss_before(directory, at)? } else { None };
         Ok(Chosen { at, time, follows_raw_data, loss })
+    }
+
+    /// Raw data are known only at some moments. Between two of them, the earlier one is meant.
+    fn outside_steps(&self, host: &Host, directory: &Directory, at: u64) -> Result<u64> {
+        if self.allow_inexact {
+            return Ok(at);
+        }
+        let moment = directory.before_step(at, &self.keys())?;
+        if moment != at {
+            host.notice(Notice::EarlierMomentUsed(&directory.describe(moment)));
+            directory.plan(moment)?;
+        }
+        Ok(moment)
     }
 
     fn keys(&self) -> KeyRange {

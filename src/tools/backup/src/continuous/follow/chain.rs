@@ -19,8 +19,13 @@ use crate::notice::ChainEnd;
 
 /// The interval of the passes over raw data, each of which is followed by a file.
 const FILE_INTERVAL: Duration = Duration::from_millis(3500);
-/// The time limit for reading raw data before a file, and again for reading commits. It keeps a
-/// slow read of one kind from delaying the other.
+/// The interval while the passes have no moment.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The most passes for one file. Each has less to read, and so is more likely to have a moment.
+const PASSES_MAX: usize = 3;
+/// The time limits for reading raw data before a file, and for reading commits. They keep a slow
+/// read of one kind from delaying the other. A pass that exceeds its limit loses its moment.
+const RAW_READ_TIME_MAX: Duration = Duration::from_secs(10);
 const READ_TIME_MAX: Duration = Duration::from_secs(3);
 /// A program that has destroyed a range may do so again, and each gap begins at the last read. So
 /// for this long, commits are read at this interval even if no store tells of any.
@@ -125,7 +130,7 @@ impl<'a> Chain<'a> {
     pub(super) fn backlog(&self) -> Option<Period> {
         let period =
             Period { chain: self.id, after: self.position, up_to: self.raw.last_timestamp };
-        let is_ready = self.commits.cursor() == self.position && !self.raw.may_miss_first_data();
+        let is_ready = self.commits.cursor() == self.position;
         (self.commits.has_backlog && is_ready && period.after < period.up_to).then_some(period)
     }
 
@@ -160,8 +165,10 @@ impl<'a> Chain<'a> {
         if !self.raw.is_in_pass() {
             host.until(self.next_pass, self.read_commits_until_full(host)).await.transpose()?;
         }
-        // A backlog ends with the last pass.
-        let is_time = host.clock.now() >= self.next_pass || self.commits.has_backlog;
+        // A file ends with a pass, and so does a backlog.
+        let is_time = host.clock.now() >= self.next_pass
+            || self.commits.has_backlog
+            || self.raw.last_timestamp <= self.position;
         let is_pass_due = !self.raw.is_in_pass() && is_time;
         if is_pass_due {
             self.next_pass = host.clock.now() + FILE_INTERVAL;
@@ -172,20 +179,24 @@ impl<'a> Chain<'a> {
         if self.raw.has_deferred() {
             self.make_file_due();
         }
-        self.raw.forget_old_starts(host.clock.now());
-        // While a chain has no raw data, an outdated pass causes no gap. So no file is written
-        // until a pass has shown whether the first raw keys have appeared.
-        let up_to =
-            if self.raw.may_miss_first_data() { self.position } else { self.commits.cursor() };
+        if self.raw.has_missed_moment() {
+            self.next_pass = self.next_pass.min(host.clock.now() + RETRY_INTERVAL);
+        }
+        let up_to = self.commits.cursor().min(self.raw.last_timestamp).max(self.position);
         Ok(Period { chain: self.id, after: self.position, up_to })
     }
 
     /// Begins or continues a pass over the raw data, and then reads the commits up to the present.
     /// What either read leaves at its time limit goes into a later file.
     async fn read_raw_data_and_catch_up(&mut self, host: &Host) -> client::Result<()> {
-        let deadline = host.clock.now() + READ_TIME_MAX;
-        host.until(deadline, self.raw.read(host.clock.now())).await.transpose()?;
-        self.raw.assign_timestamp(self.position).await?;
+        let deadline = host.clock.now() + RAW_READ_TIME_MAX;
+        for _ in 0..PASSES_MAX {
+            host.until(deadline, self.raw.read()).await.transpose()?;
+            self.raw.assign_timestamp(self.position, !self.commits.has_backlog).await?;
+            if !self.raw.has_missed_moment() {
+                break;
+            }
+        }
 
         let deadline = host.clock.now() + READ_TIME_MAX;
         host.until(deadline, self.commits.read_to_present()).await.transpose()?;
@@ -270,8 +281,7 @@ impl<'a> Chain<'a> {
             prefix: &self.prefix,
             commits: &self.commits.reads,
             raw: self.raw.state,
-            passes: &self.raw.passes,
-            recent_from: self.raw.recent_from(),
+            moments: &self.raw.moments,
         }
     }
 
@@ -306,7 +316,11 @@ impl<'a> Chain<'a> {
     pub(super) fn versions<'v>(&'v self, period: Period, checked: &'v Checked) -> Vec<&'v Version> {
         let mut scans: Vec<_> = checked.outline.cleared.iter().collect();
         scans.retain(|scan| scan.section.raw_cf().is_none());
-        let commits = self.commits.versions.iter().filter(|commit| !is_scanned(commit, &scans));
+        let commits = self
+            .commits
+            .versions
+            .iter()
+            .filter(|commit| period.contains(commit.timestamp) && !is_scanned(commit, &scans));
         let mut versions: Vec<&Version> = commits.chain(&checked.rescanned).collect();
         versions.sort();
         versions.append(&mut self.raw_versions(period));
@@ -328,7 +342,7 @@ impl<'a> Chain<'a> {
             self.polls_until = now + POLL_TIME;
         }
         self.position = period.up_to;
-        self.commits.on_written();
+        self.commits.on_written(period.up_to);
         self.raw.on_written(period.up_to)
     }
 }

@@ -95,9 +95,9 @@ impl<'a> Commits<'a> {
         Ok(())
     }
 
-    pub(super) fn on_written(&mut self) {
-        self.versions.clear();
-        self.reads.clear();
-        self.bytes = 0;
+    pub(super) fn on_written(&mut self, up_to: u64) {
+        self.versions.retain(|version| version.timestamp > up_to);
+        self.reads.retain(|read| read.cursor > up_to);
+        self.bytes = self.versions.iter().map(Version::size_bytes).sum();
     }
 }

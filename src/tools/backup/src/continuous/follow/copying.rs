@@ -55,7 +55,7 @@ impl<'a> Follower<'a> {
             self.cluster,
             self.prefix(),
             base,
-            RawChanges::new(self.cluster, feed, raw_state),
+            RawChanges::new(self.cluster, feed, raw_state, id),
         );
         let checkpoint = Checkpoint { copy: Some(state.clone()), ..chain.checkpoint() };
         self.write_checkpoint(checkpoint, Some(base))?;
@@ -140,7 +140,7 @@ impl<'a> Follower<'a> {
         self.directory.remove_pieces_except(period, is_listed)?;
         self.registration.own.read = last.up_to;
         let feed = RawFeed::new(self.cluster, self.prefix()).resume(checkpoint.spans);
-        let raw = RawChanges::new(self.cluster, feed, raw_state);
+        let raw = RawChanges::new(self.cluster, feed, raw_state, last.up_to);
         self.take_chain(Chain::new(self.cluster, self.prefix(), last, raw));
         self.take_copy(period, outline, state);
         let copy = self.copy.as_ref().expect("it was just taken");

@@ -5,24 +5,19 @@
 //! - A *restore* or an *import* is followed like any other writer, but its moments are a gap.
 //! - Any other break ends the chain.
 //!
-//! Moments whose raw data are old are a gap too, unless it is known that there were none.
+//! The time between two moments of the raw data is a gap too, unless none of them have changed.
 
 use bytes::Bytes;
 use client::core::txn::physical_ms;
 use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::{HistoryBreak, HistoryResponse};
-use proto::limits::LOGICAL_BITS;
 use rangemap::{RangeMap, RangeSet};
 
 use super::commits::Read;
-use super::raw::Pass;
+use super::raw::RawMoment;
 use crate::breaks;
 use crate::format::{ClearedRange, Gap, GapCause, KeyRange, Period, RawState, Section};
 
-/// The greatest age of a restorable moment's raw data, in timestamps. The promise is 15 s.
-const RAW_AGE_MAX: u64 = 12_000 << LOGICAL_BITS;
-/// A restart of the scheduler puts timestamps less far ahead of its clock than this.
-const USUAL_LEAD_MS: u64 = 5_000;
 /// The timestamp of something that has not happened yet. It is later than every moment.
 const NOT_YET: u64 = u64::MAX;
 
@@ -31,11 +26,9 @@ pub(super) struct Readings<'a> {
     pub(super) period: Period,
     pub(super) prefix: &'a Bytes,
     pub(super) commits: &'a [Read],
-    /// The state at the start of the period, and the passes since.
+    /// The state at the start of the period, and the moments since.
     pub(super) raw: RawState,
-    pub(super) passes: &'a [Pass],
-    /// The passes from this timestamp on began at most 15 s of real time ago.
-    pub(super) recent_from: u64,
+    pub(super) moments: &'a [RawMoment],
 }
 
 /// The break that keeps a chain from going on behind `position`. A loss is preferred.
@@ -75,7 +68,7 @@ impl Readings<'_> {
     pub(super) fn gaps(&self, history: &HistoryResponse) -> Vec<Gap> {
         let mut gaps = self.gaps_of_destroyed_ranges(history);
         gaps.append(&mut self.gaps_of_restores(history));
-        gaps.append(&mut self.gaps_of_raw_data(history));
+        gaps.append(&mut self.gaps_of_raw_data());
         gaps.retain(|gap| gap.after < gap.up_to && !gap.keys.is_empty());
         Gap::join_adjacent(&mut gaps);
         gaps
@@ -102,14 +95,14 @@ impl Readings<'_> {
         gaps
     }
 
-    /// A restore is whole in the backup only after a pass over the raw data that has followed it.
+    /// A restore is whole in the backup only from the next moment of the raw data on.
     fn gaps_of_restores(&self, history: &HistoryResponse) -> Vec<Gap> {
         let position = self.raw.read_after.max(self.period.chain);
         let mut gaps = Vec::new();
         for one in breaks::after(history, position, self.prefix) {
             if !one.cause().rewrites_past() {
-                let next_pass = self.passes.iter().find(|pass| pass.began >= end_of(&one));
-                let whole_at = next_pass.map_or(NOT_YET, |pass| pass.ended);
+                let next = self.moments.iter().find(|moment| moment.at >= end_of(&one));
+                let whole_at = next.map_or(NOT_YET, |moment| moment.at);
                 let keys = self.keys_of(&one);
                 gaps.push(self.gap(GapCause::UnfinishedRestore, keys, one.begin, whole_at));
             }
@@ -117,34 +110,16 @@ impl Readings<'_> {
         gaps
     }
 
-    /// Timestamps tell the age of a pass only roughly. While they are ahead of the scheduler's
-    /// clock, they advance at half speed, and not at all while the scheduler is down.
-    fn raw_age_max(&self, pass: &Pass, history: &HistoryResponse) -> u64 {
-        if pass.began >= self.recent_from {
-            RAW_AGE_MAX
-        } else if history.timestamp_ms > history.wall_ms + USUAL_LEAD_MS {
-            0
-        } else {
-            RAW_AGE_MAX / 2
-        }
-    }
-
-    /// The raw data of a pass serve the moments from its end until the end of the next pass. Those
-    /// moments at which they are too old are a gap.
-    fn gaps_of_raw_data(&self, history: &HistoryResponse) -> Vec<Gap> {
-        let earlier =
-            Pass { began: self.raw.read_after, ended: self.period.after, has_cleared: false };
-        let passes = [&earlier].into_iter().chain(self.passes);
-        let next_passes = self.passes.iter().map(Some).chain([None]);
+    /// Nothing is known of the time after the last moment.
+    fn gaps_of_raw_data(&self) -> Vec<Gap> {
+        let unknown = RawMoment { at: NOT_YET, has_changed: true };
+        let mut previous = self.raw.read_after;
         let mut gaps = Vec::new();
-        for (pass, next) in passes.zip(next_passes) {
-            if !self.raw.has_data && !next.is_some_and(|next| next.has_cleared) {
-                continue;
+        for RawMoment { at, has_changed } in self.moments.iter().copied().chain([unknown]) {
+            if has_changed {
+                gaps.push(self.gap(GapCause::RawDataNotRead, KeyRange::default(), previous, at));
             }
-            let next_end = next.map_or(NOT_YET, |next| next.ended);
-            let age_max = self.raw_age_max(pass, history);
-            let after = pass.began.saturating_add(age_max).max(pass.ended - 1);
-            gaps.push(self.gap(GapCause::RawDataNotRead, KeyRange::default(), after, next_end));
+            previous = at;
         }
         gaps
     }
@@ -197,9 +172,11 @@ pub(super) fn last_restorable(period: Period, gaps: &[Gap]) -> Option<u64> {
     period.contains(moment).then_some(moment)
 }
 
-/// The time of a period that is in none of its gaps.
+/// The time of a period that is in none of its gaps, except for the steps between its moments.
 pub(super) fn restorable_ms(period: Period, gaps: &[Gap]) -> u64 {
-    let in_gaps: RangeSet<u64> = gaps.iter().map(|gap| gap.after..gap.up_to).collect();
+    let is_step = |gap: &&Gap| gap.may_be_step() && gap.up_to < period.up_to;
+    let in_gaps: RangeSet<u64> =
+        gaps.iter().filter(|gap| !is_step(gap)).map(|gap| gap.after..gap.up_to).collect();
     let moments = period.after..period.up_to;
     physical_ms(in_gaps.gaps(&moments).map(|between| between.end - between.start).sum())
 }
@@ -211,13 +188,14 @@ fn end_of(one: &HistoryBreak) -> u64 {
 #[cfg(test)]
 mod tests {
     use proto::flotillapb::HistoryBreaks;
+    use proto::limits::LOGICAL_BITS;
 
     use super::*;
 
     const SECOND: u64 = 1000 << LOGICAL_BITS;
     static ALL_KEYS: Bytes = Bytes::new();
 
-    /// The period from second 100 to 140, of a cluster without raw data.
+    /// The period from second 100 to 140, of a cluster whose raw data do not change.
     const READINGS: Readings<'_> = Readings {
         period: Period { chain: SECOND, after: 100 * SECOND, up_to: 140 * SECOND },
         prefix: &ALL_KEYS,
@@ -226,11 +204,11 @@ mod tests {
             Read { cursor: 109 * SECOND, finished: 111 * SECOND },
         ],
         raw: RawState { read_after: 99 * SECOND, has_data: false },
-        recent_from: 0,
-        passes: &[
-            Pass { began: 103 * SECOND, ended: 104 * SECOND, has_cleared: false },
-            Pass { began: 108 * SECOND, ended: 125 * SECOND, has_cleared: false },
-            Pass { began: 129 * SECOND, ended: 130 * SECOND, has_cleared: false },
+        moments: &[
+            RawMoment { at: 103 * SECOND, has_changed: false },
+            RawMoment { at: 108 * SECOND, has_changed: false },
+            RawMoment { at: 130 * SECOND, has_changed: false },
+            RawMoment { at: 140 * SECOND, has_changed: false },
         ],
     };
 
@@ -275,28 +253,21 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_pass_is_a_gap_only_if_there_are_raw_data() {
+    fn the_time_between_two_moments_is_a_gap_only_if_raw_data_have_changed() {
         let no_breaks = HistoryResponse::default();
         assert_eq!(READINGS.gaps(&no_breaks), []);
-        let with_data = Readings { raw: RawState { has_data: true, ..READINGS.raw }, ..READINGS };
-        assert_eq!(seconds(&with_data.gaps(&no_breaks)), [(115, 130)]);
+        let mut moments = READINGS.moments.to_vec();
+        moments[1].has_changed = true;
+        moments[2].has_changed = true;
+        let gaps = Readings { moments: &moments, ..READINGS }.gaps(&no_breaks);
+        assert_eq!(seconds(&gaps), [(103, 108), (108, 130)]);
+        assert_eq!(restorable_ms(READINGS.period, &gaps), 18_000, "only the short one is a step");
     }
 
     #[test]
-    fn a_late_rescan_does_not_show_that_there_were_no_raw_data_before_it() {
-        let mut passes = READINGS.passes.to_vec();
-        passes[1].has_cleared = true;
-        let rescanned = Readings { passes: &passes, ..READINGS };
-        assert_eq!(seconds(&rescanned.gaps(&HistoryResponse::default())), [(115, 125)]);
-    }
-
-    #[test]
-    fn slow_timestamps_do_not_hide_the_age_of_raw_data() {
-        let raw = RawState { has_data: true, ..READINGS.raw };
-        let late = Readings { raw, recent_from: 129 * SECOND, ..READINGS };
-        assert_eq!(seconds(&late.gaps(&HistoryResponse::default())), [(109, 130)]);
-        let ahead =
-            HistoryResponse { timestamp_ms: 140_000, wall_ms: 80_000, ..Default::default() };
-        assert_eq!(seconds(&late.gaps(&ahead)), [(100, 130)]);
+    fn the_time_after_the_last_moment_is_a_gap() {
+        let readings = Readings { moments: &READINGS.moments[..3], ..READINGS };
+        let gaps = readings.gaps(&HistoryResponse::default());
+        assert_eq!(last_restorable(READINGS.period, &gaps), Some(130 * SECOND));
     }
 }

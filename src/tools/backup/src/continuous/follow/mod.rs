@@ -382,6 +382,8 @@ impl<'a> Follower<'a> {
 
     /// Warns when the files begin to have no restorable moment.
     fn announce_gap(&mut self, gap: Option<&Gap>) {
+        let after = self.registration.own.restorable;
+        let gap = gap.filter(|gap| !Gap { after, ..(*gap).clone() }.may_be_step());
         if let Some(gap) = gap
             && self.last_gap != Some(gap.cause)
         {

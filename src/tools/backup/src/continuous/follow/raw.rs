@@ -1,43 +1,34 @@
 //! The changes of raw data that the backup process has read and not yet written.
 //!
-//! Raw data have no versions. The backup process reads the changed keys in *passes* ([`RawFeed`]),
-//! and gives them a timestamp from after the read. So no moment has a value from its future, and
-//! none has a value from before the start of its last complete pass.
+//! Raw data have no versions. The backup process reads the changed keys in *passes* ([`RawFeed`]).
+//! The pages of a pass that has a moment get the timestamp of that moment. All other pages get
+//! timestamps between two moments, and those are a gap if anything has changed between the two.
 //!
-//! The raw data of a base are read at any time until it is finished. So no pass counts before that.
+//! The raw data of a base are read at any time until it is finished. So a pass that began before
+//! that has no moment.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use crate::cluster::Cluster;
-use crate::format::{ClearedRange, KeyRange, RawState, Version};
+use crate::format::{ClearedRange, RawState, Version};
 use crate::raw_feed::{RawFeed, RawPage, Span};
 
 /// No more is read while the changes take this much memory.
 const BYTES_MAX: usize = 16 << 20;
-/// A pass is *recent* for this long after its start, by the monotonic clock.
-const RECENT: Duration = Duration::from_secs(15);
 
-/// Every raw key was read between these timestamps.
+/// A timestamp at which the chain has exactly the cluster's raw data.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pass {
-    pub(super) began: u64,
-    pub(super) ended: u64,
-    /// Whether it has cleared a range, which may have had keys that no pass has seen.
-    pub(super) has_cleared: bool,
+pub(super) struct RawMoment {
+    pub(super) at: u64,
+    /// Whether raw data may have changed since the previous moment.
+    pub(super) has_changed: bool,
 }
 
-/// When a pass began, by the backup process's clock and by the cluster's.
-struct PassStart {
-    monotonic: Duration,
-    timestamp: u64,
-}
-
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     BetweenPasses,
-    Reading { began: u64 },
-    AllRead { began: u64 },
+    Reading,
+    AllRead,
 }
 
 pub(super) struct RawChanges<'a> {
@@ -51,13 +42,15 @@ pub(super) struct RawChanges<'a> {
     pub(super) state: RawState,
     pub(super) versions: Vec<Version>,
     pub(super) cleared: Vec<ClearedRange>,
-    pub(super) passes: Vec<Pass>,
-    /// The starts of the recent passes, the oldest first.
-    recent_starts: Vec<PassStart>,
-    /// Whether a page has cleared a range since the last pass that counts.
-    has_cleared: bool,
+    /// The moments that are not written.
+    pub(super) moments: Vec<RawMoment>,
+    /// Whether raw data may have changed since the last moment.
+    has_changed: bool,
     pub(super) awaits_base: bool,
-    /// The last timestamp that was given to pages.
+    /// Whether the last pass began while a base was awaited.
+    began_before_base: bool,
+    /// The last timestamp that was given to pages. Further pages get later ones, so no file may end
+    /// above it.
     pub(super) last_timestamp: u64,
     /// The files have all changes up to these cursors.
     pub(super) written_spans: Rc<[Span]>,
@@ -66,7 +59,13 @@ pub(super) struct RawChanges<'a> {
 }
 
 impl<'a> RawChanges<'a> {
-    pub(super) fn new(cluster: &'a dyn Cluster, feed: RawFeed<'a>, state: RawState) -> Self {
+    /// Goes on behind a file that ends at `position`, with this state.
+    pub(super) fn new(
+        cluster: &'a dyn Cluster,
+        feed: RawFeed<'a>,
+        state: RawState,
+        position: u64,
+    ) -> Self {
         RawChanges {
             cluster,
             written_spans: feed.spans(),
@@ -77,17 +76,17 @@ impl<'a> RawChanges<'a> {
             state,
             versions: Vec::new(),
             cleared: Vec::new(),
-            passes: Vec::new(),
-            recent_starts: Vec::new(),
-            has_cleared: false,
+            moments: Vec::new(),
+            has_changed: state.has_data && state.read_after != position,
             awaits_base: false,
+            began_before_base: false,
             last_timestamp: 0,
             unwritten_spans: Vec::new(),
         }
     }
 
     pub(super) fn is_in_pass(&self) -> bool {
-        !matches!(self.stage, Stage::BetweenPasses)
+        self.stage != Stage::BetweenPasses
     }
 
     /// Whether the last pass has left rescans to the next one.
@@ -95,36 +94,24 @@ impl<'a> RawChanges<'a> {
         self.feed.has_deferred()
     }
 
-    pub(super) fn forget_old_starts(&mut self, now: Duration) {
-        self.recent_starts.retain(|start| now - start.monotonic <= RECENT);
-    }
-
-    /// The passes that began at this timestamp or later are recent.
-    pub(super) fn recent_from(&self) -> u64 {
-        self.recent_starts.first().map_or(u64::MAX, |start| start.timestamp)
-    }
-
-    /// Whether only a further pass can tell that there are still no raw data.
-    pub(super) fn may_miss_first_data(&self) -> bool {
-        let last_pass_began = self.passes.last().map_or(self.state.read_after, |pass| pass.began);
-        let is_outdated = last_pass_began < self.recent_from();
-        !self.state.has_data && is_outdated
+    /// Whether the last pass has ended without a moment, although it could have had one.
+    pub(super) fn has_missed_moment(&self) -> bool {
+        let could_have_one = !self.is_in_pass() && !self.began_before_base && !self.has_deferred();
+        could_have_one && self.has_changed
     }
 
     /// Begins or continues a pass, until it is complete or the memory is full. Dropping the future
     /// loses nothing.
-    pub(super) async fn read(&mut self, now: Duration) -> client::Result<()> {
+    pub(super) async fn read(&mut self) -> client::Result<()> {
         if !self.is_in_pass() {
-            let began = self.cluster.timestamp().await?;
-            self.stage = Stage::Reading { began };
-            self.recent_starts.push(PassStart { monotonic: now, timestamp: began });
+            self.stage = Stage::Reading;
+            self.began_before_base = self.awaits_base;
+            self.feed.seeks_moments = !self.awaits_base;
         }
-        while let Stage::Reading { began } = self.stage
-            && self.bytes < BYTES_MAX
-        {
+        while self.stage == Stage::Reading && self.bytes < BYTES_MAX {
             match self.feed.next().await? {
                 Some(page) => self.add(page),
-                None => self.stage = Stage::AllRead { began },
+                None => self.stage = Stage::AllRead,
             }
         }
         Ok(())
@@ -141,33 +128,36 @@ impl<'a> RawChanges<'a> {
         if !page.entries.is_empty() || !page.deleted.is_empty() {
             self.state.has_data = true;
         }
-        self.has_cleared |= !page.cleared.is_empty();
+        self.has_changed = true;
         self.pages.push(page);
     }
 
-    /// Gives a timestamp to what was read. `position` is the end of the last file.
-    pub(super) async fn assign_timestamp(&mut self, position: u64) -> client::Result<()> {
-        let mut timestamp = self.cluster.timestamp().await?;
-        // A file may end at a commit timestamp that a store has computed.
-        while timestamp <= position {
-            timestamp = self.cluster.timestamp().await?;
+    /// Gives a timestamp to what was read. `position` is the end of the last file. With `may_lag`,
+    /// the files stay behind until a large pass is complete, so that it can keep its moment.
+    pub(super) async fn assign_timestamp(
+        &mut self,
+        position: u64,
+        may_lag: bool,
+    ) -> client::Result<()> {
+        let is_complete = self.stage == Stage::AllRead;
+        if !is_complete && self.pages.is_empty() {
+            return Ok(());
         }
-        for RawPage { section, cleared, deleted, entries } in std::mem::take(&mut self.pages) {
-            for (start, end) in cleared {
-                let keys = KeyRange { start, end };
-                if !keys.is_empty() {
-                    self.cleared.push(ClearedRange { timestamp, section, keys });
-                }
-            }
-            let deletes = deleted.into_iter().map(|key| Version::delete(section, key, timestamp));
-            let puts = entries.into_iter().map(|entry| Version::put(section, entry, timestamp));
-            self.versions.extend(deletes.chain(puts));
+        let first_free = position.max(self.last_timestamp) + 1;
+        let moment = self.feed.moment().filter(|at| !self.began_before_base && first_free <= *at);
+        let timestamp = match moment {
+            Some(at) if is_complete => at,
+            Some(at) if may_lag && self.bytes >= BYTES_MAX && first_free < at => first_free,
+            _ => self.timestamp_from(first_free).await?,
+        };
+        for page in std::mem::take(&mut self.pages) {
+            self.versions.extend(page.into_versions(timestamp, &mut self.cleared));
         }
         self.last_timestamp = timestamp;
-        if let Stage::AllRead { began } = self.stage {
-            if !self.has_deferred() && !self.awaits_base {
-                let has_cleared = std::mem::take(&mut self.has_cleared);
-                self.passes.push(Pass { began, ended: timestamp, has_cleared });
+        if is_complete {
+            if let Some(at) = moment {
+                let has_changed = std::mem::take(&mut self.has_changed);
+                self.moments.push(RawMoment { at, has_changed });
             }
             self.unwritten_spans.truncate(1);
             self.unwritten_spans.push((timestamp, self.feed.spans()));
@@ -176,11 +166,23 @@ impl<'a> RawChanges<'a> {
         Ok(())
     }
 
+    /// A file may end at a commit timestamp that a store has computed, and that is not handed out.
+    async fn timestamp_from(&self, first: u64) -> client::Result<u64> {
+        loop {
+            let timestamp = self.cluster.timestamp().await?;
+            if timestamp >= first {
+                return Ok(timestamp);
+            }
+        }
+    }
+
     /// The state of a file that ends at `up_to`.
     pub(super) fn state_at(&self, up_to: u64) -> RawState {
-        let last_pass = self.passes.iter().rfind(|pass| pass.ended <= up_to);
-        let read_after = last_pass.map_or(self.state.read_after, |pass| pass.began);
-        RawState { read_after, ..self.state }
+        let last = self.moments.iter().rfind(|moment| moment.at <= up_to);
+        RawState {
+            read_after: last.map_or(self.state.read_after, |moment| moment.at),
+            ..self.state
+        }
     }
 
     /// Returns the size of the versions that were written.
@@ -195,7 +197,7 @@ impl<'a> RawChanges<'a> {
         let written_bytes = written.map(|version| version.size_bytes()).sum();
         self.bytes -= written_bytes;
         self.cleared.retain(|range| range.timestamp > up_to);
-        self.passes.retain(|pass| pass.ended > up_to);
+        self.moments.retain(|moment| moment.at > up_to);
         written_bytes
     }
 }

@@ -78,7 +78,7 @@ impl<'a> Follower<'a> {
             Some(checkpoint) => RawFeed::new(self.cluster, self.prefix()).resume(checkpoint.spans),
             None => self.raw_feed().await?,
         };
-        let raw = RawChanges::new(self.cluster, feed, raw_state);
+        let raw = RawChanges::new(self.cluster, feed, raw_state, position);
         self.take_chain(Chain::new(self.cluster, self.prefix(), last, raw));
         Ok(true)
     }

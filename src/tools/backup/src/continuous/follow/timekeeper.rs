@@ -130,6 +130,10 @@ impl Timekeeper {
         gaps: &[Gap],
         now: Duration,
     ) {
+        if period.up_to == period.after + 1 {
+            // The file has a part of a large pass, whose time counts with its last file.
+            return;
+        }
         let elapsed_ms = (now - self.written_at).as_millis() as u64;
         self.written_at = now;
         let length_ms = physical_ms(period.up_to - period.after) + 1;
