@@ -37,6 +37,10 @@ fn start(cluster: &Cluster, dir: &Path, line: &str) -> Running {
 }
 
 impl Running {
+    fn is_running(&mut self) -> bool {
+        self.0.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
+    }
+
     /// Checks the exit code and a part of stderr. Returns stdout.
     #[track_caller]
     fn ends(mut self, code: i32, message: &str) -> Value {

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use client::{Client, TxnOptions};
+use etcd::api::PutRequest;
+use etcd::api::kv_client::KvClient;
 use nix::sys::signal::Signal;
 use tokio::task::JoinHandle;
 
@@ -89,6 +91,28 @@ async fn a_save_beside_raw_writers_is_one_moment() {
         assert!(restored_number(&source, &target, "b") >= acknowledged);
     }
     assert_eq!(writes.stop().await.errors(), [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_write_of_etcds_api_is_not_saved_without_the_raw_write_before_it() {
+    let ((source, client), target) = tokio::join!(filled_cluster(500_000), Cluster::start(1));
+    let mut gateway = KvClient::connect(format!("http://{}", source.endpoints[0])).await.unwrap();
+    let mut write = async |number: u64| {
+        let value = format!("{number}");
+        client.put("a", value.clone()).await.unwrap();
+        let put = PutRequest { key: "e".into(), value: value.into(), ..PutRequest::default() };
+        gateway.put(put).await.unwrap();
+    };
+    write(0).await;
+    let mut save = start(&source, source.dir.path(), "backup save b");
+    for number in (1..).take_while(|_| save.is_running()) {
+        write(number).await;
+    }
+    save.ok();
+    start(&target, source.dir.path(), "backup restore b --replace").ok();
+    let read = |line| target.run(line).ends(0).stdout.trim().parse::<u64>().expect("a number");
+    let [first, second] = ["get a", "get e --etcd"].map(read);
+    assert!(first == second || first == second + 1, "{first}, {second}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

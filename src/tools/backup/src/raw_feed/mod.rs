@@ -56,7 +56,8 @@ pub struct RawFeed<'a> {
 impl<'a> RawFeed<'a> {
     /// The first passes return everything, unless `skip_to_present` was called.
     pub fn new(cluster: &'a dyn Cluster, prefix: Bytes) -> RawFeed<'a> {
-        let cutter = Cutter::new(cluster.changed_ranges(&prefix), Box::new(|| cluster.timestamp()));
+        let stores = || cluster.changed_ranges(&prefix);
+        let cutter = Cutter::new(stores, Box::new(|| cluster.timestamp()));
         RawFeed::of_prefix(Rc::new(|request| cluster.raw_changes(request)), cutter, prefix)
     }
 

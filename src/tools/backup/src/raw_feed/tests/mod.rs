@@ -30,7 +30,7 @@ fn feed_of<'a>(stores: &'a RefCell<Stores>, prefix: &'static str) -> RawFeed<'a>
         answer.map(Result::unwrap).boxed_local()
     };
     let timestamps = Box::new(|| async { Ok(1) }.boxed_local());
-    let cutter = Cutter::new(Box::new(stores.borrow().written.clone()), timestamps);
+    let cutter = Cutter::new(|| Box::new(stores.borrow().written.clone()), timestamps);
     RawFeed::of_prefix(Rc::new(source), cutter, prefix.into())
 }
 

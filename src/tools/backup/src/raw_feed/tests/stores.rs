@@ -46,7 +46,7 @@ impl Default for Written {
 #[async_trait(?Send)]
 impl ChangedRanges for Written {
     async fn with_commits(&mut self, _: u64, _: u64) -> client::Result<Vec<format::KeyRange>> {
-        unreachable!("a feed reads only raw data")
+        Ok(Vec::new())
     }
 
     async fn with_raw_writes(&mut self) -> client::Result<Vec<format::KeyRange>> {
