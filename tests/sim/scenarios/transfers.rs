@@ -25,7 +25,7 @@ fn transfer_to_stalled_disk(run: &mut Run) -> Result {
     run.cluster.stop_store(2);
     run.put(0, LEFT);
     run.run_for(ELECTION.times(3))?;
-    run.cluster.processes[1].sync_delay = ELECTION.times(3);
+    run.cluster.processes[1].sync_delay = ELECTION.times(6);
     run.cluster.inject(Fault::Transfer(REGION, 1))?;
     run.run_for(TICK.times(2))?;
     transfer_under_writes(run)

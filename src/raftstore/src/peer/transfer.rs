@@ -95,7 +95,7 @@ impl Peer {
             let status = self.raft.status();
             if status.transferee.is_none() {
                 // With new entries here, a target that is syncing its vote would lose the election.
-                match self.slow_transferee(context).filter(|_| self.leadership.extend_transfer()) {
+                match self.awaited_transferee(context) {
                     Some(to) => self.raft.transfer_leader(NodeId(to.get())),
                     None => self.leadership.give_up_transfer(status.lease_void),
                 }
@@ -119,9 +119,9 @@ impl Peer {
         }
     }
 
-    /// The target of the transfer, if it waits for its disk and is still able to lead. A stalled
-    /// one counts too if the others are no majority: serving again would then commit nothing.
-    fn slow_transferee(&self, context: &Context<'_>) -> Option<PeerId> {
+    /// The target of the transfer, if it waits for its disk and gets another election timeout. If
+    /// the others are no majority, it gets any number: serving again would commit nothing.
+    fn awaited_transferee(&mut self, context: &Context<'_>) -> Option<PeerId> {
         let to = self.leadership.last_transferee()?;
         let is_slow = context.waits_for_disk(self.find_peer(to)?.store_id);
         let helps_to_commit = |peer: &metapb::Peer| {
@@ -129,7 +129,8 @@ impl Peer {
             id == self.peer_id() || (id != to && self.is_live_and_replicating(id, context))
         };
         let is_needed = !has_majority(self.region(), helps_to_commit);
-        (is_slow && (is_needed || self.can_store_lead(to, context))).then_some(to)
+        let can_lead = self.can_store_lead(to, context);
+        (is_slow && (is_needed || (can_lead && self.leadership.extend_transfer()))).then_some(to)
     }
 
     /// An administrator's request to transfer leadership to the peer `to`.
