@@ -128,3 +128,24 @@ async fn calls_to_a_follower_survive_a_failover() {
     };
     assert!(id > 0);
 }
+
+#[tokio::test]
+async fn pipelined_requests_for_timestamps_are_answered_in_order() {
+    let group = Group::start(3).await;
+    let header = group.header().await;
+    let mut last = group.any_timestamp(header).await;
+    let follower = group.followers().await[0];
+    // They fill more than one batch, and the last one is invalid.
+    let counts: Vec<u32> = (0..=1500).rev().collect();
+    let request = |count: &u32| pdpb::TsoRequest { header, count: *count, ..Default::default() };
+    let requests: Vec<_> = counts.iter().map(request).collect();
+    let mut stream =
+        group.pd(follower).tso(tokio_stream::iter(requests)).await.unwrap().into_inner();
+    for count in counts.into_iter().filter(|count| *count > 0) {
+        let answer = stream.message().await.unwrap().unwrap();
+        assert_eq!(answer.count, count);
+        assert!(number(&answer) >= last + u64::from(count));
+        last = number(&answer);
+    }
+    assert_eq!(stream.message().await.unwrap_err().code(), Code::InvalidArgument);
+}

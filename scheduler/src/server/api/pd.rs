@@ -167,7 +167,7 @@ impl Pd for Service {
         request: Request<pdpb::GetMinTsRequest>,
     ) -> Result<Response<pdpb::GetMinTsResponse>, Status> {
         let work = async {
-            let timestamp = Some(self.driver.timestamp(1).await?.0.into());
+            let timestamp = Some(self.driver.timestamp().await?.into());
             Ok(pdpb::GetMinTsResponse { timestamp, header: None })
         };
         self.respond(request.get_ref().header.as_ref(), work).await

@@ -16,7 +16,7 @@ use tonic::{Status, Streaming};
 
 use super::check_cluster;
 use crate::core::{AskedKeys, RegionInfo, Scheduler};
-use crate::server::driver::{Driver, Refusal, Role};
+use crate::server::driver::{Allocation, Driver, Refusal, Role};
 use crate::server::error_map::{header_error, not_leader, pd_error, status};
 use crate::server::instruction_streams::{InstructionStream, with_header};
 use crate::server::middleware::caller_view::CallerView;
@@ -26,6 +26,9 @@ pub(super) type Answers<T> = BoxStream<'static, Result<T, Status>>;
 /// Instructions and refusals queued for one store. Further ones are dropped and sent again after
 /// the next heartbeat.
 const ANSWERS_QUEUED_MAX: usize = 1024;
+
+/// Maximum number of a stream's requests for timestamps that share one confirmation.
+const TIMESTAMP_BATCH_MAX: usize = 1024;
 
 /// A request stream that ends when the leadership ends in which it was opened.
 struct Incoming<T> {
@@ -95,12 +98,18 @@ where
     Ok(answers.boxed())
 }
 
-/// Serves a timestamp stream.
+/// Serves a timestamp stream. TiKV's Rust and Python clients send requests without waiting for
+/// earlier responses, so all that have arrived share the round trip of one confirmation.
 pub(crate) fn timestamps(
     driver: Arc<Driver>,
     requests: Streaming<pdpb::TsoRequest>,
 ) -> Result<Answers<pdpb::TsoResponse>, Status> {
-    one_to_one(driver, requests, timestamp)
+    let requests =
+        one_to_one(Arc::clone(&driver), requests, |_, request| std::future::ready(Ok(request)))?;
+    let batches = requests.ready_chunks(TIMESTAMP_BATCH_MAX);
+    // The first error ends the call.
+    let answers = batches.then(move |batch| timestamp_batch(Arc::clone(&driver), batch));
+    Ok(answers.flat_map(stream::iter).boxed())
 }
 
 /// Serves a stream of region lookups.
@@ -134,22 +143,49 @@ async fn region_query(
     Ok(response)
 }
 
-async fn timestamp(
+/// Answers the requests in order, up to the first error. Clients ignore the headers of these
+/// responses, so every refusal ends the stream.
+async fn timestamp_batch(
     driver: Arc<Driver>,
-    request: pdpb::TsoRequest,
-) -> Result<pdpb::TsoResponse, Status> {
-    // Clients ignore the headers of these responses, so every refusal ends the stream.
-    let cluster_id = check_cluster(&driver, request.header.as_ref())
-        .map_err(|error| Status::failed_precondition(error.message))?;
+    requests: Vec<Result<pdpb::TsoRequest, Status>>,
+) -> Vec<Result<pdpb::TsoResponse, Status>> {
     let started = Instant::now();
-    let (largest, breaks_revision) = driver.timestamp(request.count).await.map_err(status)?;
-    driver.metrics.timestamp_times.record_duration(started.elapsed());
-    Ok(pdpb::TsoResponse {
-        breaks_revision,
-        header: Some(pdpb::ResponseHeader { cluster_id, error: None }),
-        count: request.count,
-        timestamp: Some(largest.into()),
-    })
+    let cluster_id = driver.known_cluster_id();
+    let mut allocations = Vec::with_capacity(requests.len());
+    let mut end = None;
+    for request in requests {
+        match allocate(&driver, request).await {
+            Ok(allocation) => allocations.push(allocation),
+            Err(error) => {
+                end = Some(error);
+                break;
+            }
+        }
+    }
+    if let Err(refusal) = driver.confirm_timestamps(&allocations).await {
+        return vec![Err(status(refusal))];
+    }
+    let elapsed = started.elapsed();
+    let respond = |allocation: Allocation| {
+        driver.metrics.timestamp_times.record_duration(elapsed);
+        pdpb::TsoResponse {
+            breaks_revision: allocation.breaks_revision,
+            header: Some(pdpb::ResponseHeader { cluster_id, error: None }),
+            count: allocation.count,
+            timestamp: Some(allocation.largest.into()),
+        }
+    };
+    allocations.into_iter().map(respond).map(Ok).chain(end.map(Err)).collect()
+}
+
+async fn allocate(
+    driver: &Arc<Driver>,
+    request: Result<pdpb::TsoRequest, Status>,
+) -> Result<Allocation, Status> {
+    let request = request?;
+    check_cluster(driver, request.header.as_ref())
+        .map_err(|error| Status::failed_precondition(error.message))?;
+    driver.allocate_timestamps(request.count).await.map_err(status)
 }
 
 /// Serves a region heartbeat stream: responses are instructions, and errors for refused heartbeats.

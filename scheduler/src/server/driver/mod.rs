@@ -50,6 +50,15 @@ const TIMESTAMP_TRIES: usize = 3;
 
 type Decided<R> = Result<Decision<R>, leadership::Refusal>;
 
+/// The timestamps of one request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Allocation {
+    term: Term,
+    pub(super) count: u32,
+    pub(super) largest: Timestamp,
+    pub(super) breaks_revision: u64,
+}
+
 pub(super) struct Driver {
     pub(super) members: Arc<Members>,
     pub(super) replica: Replica,
@@ -458,27 +467,50 @@ impl Driver {
         Ok(())
     }
 
-    /// Allocates `count` timestamps and returns the largest, with the revision of the breaks.
-    pub(super) async fn timestamp(
+    /// Allocates one timestamp, and confirms it.
+    pub(super) async fn timestamp(self: &Arc<Self>) -> Result<Timestamp, Refusal> {
+        let allocation = self.allocate_timestamps(1).await?;
+        self.confirm_timestamps(&[allocation]).await?;
+        Ok(allocation.largest)
+    }
+
+    /// Confirms the leadership once for all `allocations`.
+    pub(super) async fn confirm_timestamps(
+        &self,
+        allocations: &[Allocation],
+    ) -> Result<(), Refusal> {
+        let mut terms: Vec<Term> = allocations.iter().map(|allocation| allocation.term).collect();
+        terms.dedup();
+        for term in terms {
+            self.confirm(term).await?;
+        }
+        for allocation in allocations {
+            self.metrics.timestamp_requests.increment();
+            self.metrics.timestamps.add(allocation.count.into());
+        }
+        Ok(())
+    }
+
+    /// Allocates `count` timestamps. They may be given out after [`Self::confirm_timestamps`].
+    pub(super) async fn allocate_timestamps(
         self: &Arc<Self>,
         count: u32,
-    ) -> Result<(Timestamp, u64), Refusal> {
+    ) -> Result<Allocation, Refusal> {
         let mut tries = 0;
         let mut turn = None;
         while tries < TIMESTAMP_TRIES {
-            let (allocated, revision) = self.with_time(|leadership, now_ms| {
+            let (allocated, breaks_revision) = self.with_time(|leadership, now_ms| {
                 let revision = leadership.breaks().map_or(0, |breaks| breaks.revision);
                 (leadership.timestamp(count, now_ms), revision)
             });
             let (term, allocated) =
                 allocated.ok().filter(|_| !self.is_stopped()).ok_or_else(|| self.refusal())?;
-            self.confirm(term).await?;
+            if allocated.is_err() {
+                // A deposed leader must not wait for its window, its stores or its clock.
+                self.confirm(term).await?;
+            }
             match allocated {
-                Ok(largest) => {
-                    self.metrics.timestamp_requests.increment();
-                    self.metrics.timestamps.add(count.into());
-                    return Ok((largest, revision));
-                }
+                Ok(largest) => return Ok(Allocation { term, count, largest, breaks_revision }),
                 Err(TimestampError::Invalid(error)) => return Err(error.into()),
                 // Of several concurrent callers, the first extends the window and the others find
                 // it extended.
