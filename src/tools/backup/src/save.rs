@@ -129,9 +129,10 @@ impl Save<'_> {
     pub async fn to_stream(self, stream: &mut dyn Write, scope: Scope) -> Result<Summary> {
         let mut spool = Spool::temporary(&self.host.files, self.begin(&scope).await?);
         let estimated_bytes = self.cluster.approximate_bytes(&scope.prefix).await?;
-        let (header, barrier) = self.find_moment(&mut spool, &scope, None, estimated_bytes).await?;
+        let (header, snapshot) =
+            self.find_moment(&mut spool, &scope, None, estimated_bytes).await?;
         let mut writer = Writer::start(&mut *stream, header).map_err(Error::Stream)?;
-        self.copy(&spool, barrier, &mut writer, &Error::Stream, estimated_bytes).await?;
+        self.copy(&spool, snapshot, &mut writer, &Error::Stream, estimated_bytes).await?;
         let summary = writer.summary;
         stream.flush().map_err(Error::Stream)?;
         Ok(summary)
@@ -215,7 +216,7 @@ impl Save<'_> {
         let (mut spool, saved) = self.start_or_resume(files, start, options).await?;
         let mut has_keys = saved.as_ref().is_some_and(|saved| saved.keys() > 0);
         let written = async {
-            let (header, barrier) =
+            let (header, snapshot) =
                 self.find_moment(&mut spool, scope, saved.as_ref(), estimated_bytes).await?;
             let write_error = partial.output.error();
             let mut writer = match saved {
@@ -223,7 +224,7 @@ impl Save<'_> {
                 None => Writer::start(partial.truncate(0)?, header).map_err(&write_error)?,
             };
             let copied =
-                self.copy(&spool, barrier, &mut writer, &write_error, estimated_bytes).await;
+                self.copy(&spool, snapshot, &mut writer, &write_error, estimated_bytes).await;
             has_keys = writer.summary.keys() > 0;
             Ok((copied?, writer.summary))
         };
@@ -315,8 +316,8 @@ impl Save<'_> {
         Err(Error::Usage(format!("{name} exists ({reason}); --overwrite replaces it")))
     }
 
-    /// Completes the spool. Returns the header of the backup, and a snapshot whose barrier keeps
-    /// the transactional data that `saved` lacks.
+    /// Completes the spool. Returns the header of the backup, and the snapshot of its transactional
+    /// data, whose barrier keeps those that `saved` lacks.
     async fn find_moment(
         self,
         spool: &mut Spool,
@@ -326,24 +327,35 @@ impl Save<'_> {
     ) -> Result<(Header, Box<dyn Snapshot>)> {
         let start = spool.contents.start.clone();
         self.check_history(&start).await?;
-        let found = spool.contents.header();
-        let timestamp = match &found {
-            Some(header) => header.timestamp,
-            None if spool.contents.is_of_past() => start.timestamp,
-            None => self.cluster.timestamp().await?,
+        let header = match spool.contents.header() {
+            Some(header) => header,
+            None => self.fill_behind_barrier(spool, scope, estimated_bytes).await?,
         };
-        let mut barrier = self.cluster.snapshot(timestamp);
+        let mut snapshot = self.cluster.snapshot(header.timestamp);
         if !saved.is_some_and(Summary::has_raw_data) {
-            self.hold(&mut *barrier, &Header { timestamp, ..start }).await?;
+            self.hold(&mut *snapshot, &Header { timestamp: header.timestamp, ..start }).await?;
         }
-        let header = match found {
-            Some(header) => Ok(header),
-            None => self.fill(spool, scope, estimated_bytes).await,
-        };
+        Ok((header, snapshot))
+    }
+
+    /// The barrier is at or before the moment that will be found. The caller moves it there.
+    async fn fill_behind_barrier(
+        self,
+        spool: &mut Spool,
+        scope: &Scope,
+        estimated_bytes: u64,
+    ) -> Result<Header> {
+        let mut earliest = spool.contents.start.clone();
+        if !spool.contents.is_of_past() {
+            earliest.timestamp = self.cluster.timestamp().await?;
+        }
+        let mut barrier = self.cluster.snapshot(earliest.timestamp);
+        self.hold(&mut *barrier, &earliest).await?;
+        let header = self.fill(spool, scope, estimated_bytes).await;
         if header.is_err() {
             barrier.release().await;
         }
-        Ok((header?, barrier))
+        header
     }
 
     /// Adds passes to the spool until one has a moment. Returns the header of the backup.
@@ -404,7 +416,7 @@ impl Save<'_> {
     async fn copy(
         self,
         spool: &Spool,
-        mut barrier: Box<dyn Snapshot>,
+        mut snapshot: Box<dyn Snapshot>,
         writer: &mut Writer<impl Write>,
         write_error: WriteError<'_>,
         estimated_bytes: u64,
@@ -412,8 +424,8 @@ impl Save<'_> {
         let start = &spool.contents.start;
         let progress = self.host.observer.progress("saving", estimated_bytes);
         if !writer.summary.has_raw_data() {
-            let copied = self.copy_transactional(writer, write_error, &*progress).await;
-            barrier.release().await;
+            let copied = copy_transactional(&*snapshot, writer, write_error, &*progress).await;
+            snapshot.release().await;
             if copied.as_ref().is_err_and(Error::may_be_due_to_break) {
                 self.check_history(start).await?;
             }
@@ -447,29 +459,29 @@ impl Save<'_> {
             Err(error) => Err(error.into()),
         }
     }
+}
 
-    async fn copy_transactional(
-        self,
-        writer: &mut Writer<impl Write>,
-        write_error: WriteError<'_>,
-        progress: &dyn Progress,
-    ) -> Result {
-        let section = Section::Transactional;
-        let snapshot = self.cluster.snapshot(writer.summary.header.timestamp);
-        let last_saved = writer.summary.last_key_in(section).cloned();
-        let mut range = ScanOptions::prefix(writer.summary.header.prefix.clone());
-        if let Some(key) = &last_saved {
-            // The scan starts at the saved key itself, whose successor may be too long for a bound.
-            range.start = key.clone();
-        }
-        let mut pages = snapshot.scan(range);
-        while let Some(mut entries) = pages.next().await? {
-            entries.retain(|entry| Some(&entry.key) != last_saved.as_ref());
-            writer.append(section, &entries).map_err(write_error)?;
-            progress.set(writer.summary.data_bytes(), writer.summary.keys());
-        }
-        Ok(())
+/// Appends the transactional data that the backup still lacks.
+async fn copy_transactional(
+    snapshot: &dyn Snapshot,
+    writer: &mut Writer<impl Write>,
+    write_error: WriteError<'_>,
+    progress: &dyn Progress,
+) -> Result {
+    let section = Section::Transactional;
+    let last_saved = writer.summary.last_key_in(section).cloned();
+    let mut range = ScanOptions::prefix(writer.summary.header.prefix.clone());
+    if let Some(key) = &last_saved {
+        // The scan starts at the saved key itself, whose successor may be too long for a bound.
+        range.start = key.clone();
     }
+    let mut pages = snapshot.scan(range);
+    while let Some(mut entries) = pages.next().await? {
+        entries.retain(|entry| Some(&entry.key) != last_saved.as_ref());
+        writer.append(section, &entries).map_err(write_error)?;
+        progress.set(writer.summary.data_bytes(), writer.summary.keys());
+    }
+    Ok(())
 }
 
 /// Appends the raw data that the backup still lacks.
