@@ -21,6 +21,8 @@ mod store_clocks;
 
 use std::ops::RangeInclusive;
 
+use proto::catch_ups::timestamp_ms_at;
+use proto::flotillapb::CatchUp;
 use proto::pdpb::ClusterTime;
 
 use self::store_clocks::StoreClocks;
@@ -166,13 +168,18 @@ impl FilteredClock {
     }
 
     /// Begins a leadership after timestamps that end at `window_end_ms`. Returns the time if it has
-    /// gone back there.
-    pub(crate) fn begin_term(&mut self, window_end_ms: Option<u64>) -> Option<u64> {
+    /// gone back there. `catch_ups` tell how far timestamps are ahead of the time.
+    pub(crate) fn begin_term(
+        &mut self,
+        window_end_ms: Option<u64>,
+        catch_ups: &[CatchUp],
+    ) -> Option<u64> {
         let reading = self.last_reading?;
         self.restart_wait(reading);
         let window_end_ms = window_end_ms?;
         let time_ms = self.time_ms(reading);
-        if time_ms.saturating_add(SMALL_STEP_MS) < window_end_ms {
+        let timestamp_ms = timestamp_ms_at(catch_ups, time_ms).unwrap_or(time_ms);
+        if timestamp_ms.saturating_add(SMALL_STEP_MS) < window_end_ms {
             // The machine may have been paused since it was told the time.
             self.basis = Basis::Unconfirmed;
         }

@@ -1,6 +1,6 @@
 //! A leader with a wrong or stepping wall clock, in virtual time.
 
-use proto::flotillapb::InitialPlan;
+use proto::flotillapb::{CatchUp, InitialPlan, Registrations};
 use proto::limits::LOGICAL_BITS;
 use proto::{metapb, pdpb};
 use raft::Term;
@@ -38,6 +38,17 @@ impl Leader {
         ahead_ms: i64,
         stores_ahead_ms: &[i64],
     ) -> Leader {
+        Leader::succeed_with(None, told_ms, stores, ahead_ms, stores_ahead_ms)
+    }
+
+    /// Does the same with a further record.
+    fn succeed_with(
+        record: Option<Record>,
+        told_ms: Option<u64>,
+        stores: u64,
+        ahead_ms: i64,
+        stores_ahead_ms: &[i64],
+    ) -> Leader {
         let mut records = vec![
             Record::Format(FORMAT),
             Record::ClusterId(7),
@@ -48,6 +59,7 @@ impl Leader {
             let address = format!("127.0.0.1:{id}");
             records.push(Record::Store(metapb::Store { id, address, ..Default::default() }));
         }
+        records.extend(record);
         let mut leader = Leader {
             leadership: Leadership::new(Config::default(), 7),
             elapsed_ms: 0,
@@ -223,6 +235,16 @@ fn a_successor_whose_time_is_behind_the_timestamps_asks_the_stores() {
     let mut leader = Leader::succeed(Some(NOON - 60_000), 3, 0, &[0; 3]);
     assert_eq!(leader.told_after(0), None);
     assert_eq!(leader.told_after(1), Some([0, 0]));
+}
+
+#[test]
+fn a_successor_keeps_its_time_while_timestamps_are_known_to_be_ahead() {
+    // Recent changes of leader have put timestamps 4 s ahead, and their window 3 s further.
+    let catch_ups = vec![CatchUp { wall_ms: NOON - 7000, timestamp_ms: NOON - 3000 }];
+    let record = Record::Registrations(Registrations { catch_ups, ..Default::default() });
+    let stores = [-7000, MONTH];
+    let mut leader = Leader::succeed_with(Some(record), Some(NOON - 7000), 3, -7000, &stores);
+    assert_eq!(leader.told_after(10), Some([-7000; 2]));
 }
 
 #[test]

@@ -213,7 +213,12 @@ impl Leadership {
             Record::TimestampWindow(end_ms) => Some(*end_ms),
             _ => None,
         });
-        let now_ms = self.clock.begin_term(window_end_ms).unwrap_or(now_ms);
+        let catch_ups = records.iter().find_map(|record| match record {
+            Record::Registrations(registrations) => Some(registrations.catch_ups.as_slice()),
+            _ => None,
+        });
+        let now_ms =
+            self.clock.begin_term(window_end_ms, catch_ups.unwrap_or_default()).unwrap_or(now_ms);
         let opened = Scheduler::open(self.config.clone(), records, self.fresh_cluster_id, now_ms);
         let (mut core, mut change) = opened?;
         core.begin_term(term.0, self.first_term.get_or_insert(term).0, &mut change);
