@@ -1,6 +1,7 @@
 //! A leader with a wrong or stepping wall clock, in virtual time.
 
 use proto::flotillapb::{CatchUp, InitialPlan, Registrations};
+use proto::ids::StoreId;
 use proto::limits::LOGICAL_BITS;
 use proto::{metapb, pdpb};
 use raft::Term;
@@ -8,7 +9,7 @@ use raftstore::command::WriteResult;
 
 use super::{Event, Reading};
 use crate::core::{Change, Config, FORMAT, Record, Scheduler};
-use crate::journal::Page;
+use crate::journal::{self, Page};
 use crate::leadership::Leadership;
 
 /// The end of the previous leader's timestamps.
@@ -227,6 +228,17 @@ fn after_a_start_no_value_expires_by_one_clock() {
         assert_eq!(leader.leadership.cluster_time_ms(), None);
         leader.stores_ahead_ms.push(HOUR);
         assert_eq!(leader.told_after(1), Some([HOUR, HOUR]));
+    }
+}
+
+#[test]
+fn a_start_waits_for_the_clock_of_a_disconnected_store_only_if_it_has_peers() {
+    for (holders, told) in [(1, Some([0, 0])), (2, None)] {
+        let holders: Vec<StoreId> = (1..=holders).map(StoreId::new).collect();
+        let record = Record::Region(journal::region(&holders));
+        let mut leader = Leader::succeed_with(Some(record), None, 2, 0, &[0]);
+        assert_eq!(leader.told_after(1), None);
+        assert_eq!(leader.told_after(60), told);
     }
 }
 

@@ -19,6 +19,9 @@ pub(super) struct TimeJumps {
 impl Scheduler {
     /// The wall time of each store that has not left, if its heartbeats reach this leader. There
     /// are none before the first regions are planned: the first stores are no majority yet.
+    ///
+    /// A disconnected store without peers is left out. A lone node that a second one has just
+    /// joined serves without it, and would otherwise get no time after a restart.
     pub(crate) fn store_times_ms(&self, unix_ms: u64) -> Vec<Option<u64>> {
         if !self.is_bootstrapped() {
             return Vec::new();
@@ -36,7 +39,12 @@ impl Scheduler {
             is_usable.then(|| sent_ms + store.heartbeat_age_ms(now_ms))
         };
         let members = self.stores.iter().filter(|store| !store.is_tombstone() && !store.is_lost());
-        members.map(time_ms).collect()
+        let is_needed = |store: &&StoreInfo| {
+            self.region_count() == 0
+                || self.regions.peer_count(store.id()) > 0
+                || !store.is_disconnected(&self.settings, now_ms)
+        };
+        members.filter(is_needed).map(time_ms).collect()
     }
 
     pub(crate) fn set_time_gap(&mut self, gap_ms: u64) {
