@@ -69,6 +69,19 @@ impl ChangeIndex {
             ..ChangedRangesResponse::default()
         }
     }
+
+    /// Widens a range of raw keys to the bounds of the led regions that overlap it. An answer names
+    /// whole regions, so a write to any of these keys makes it name a part of the range.
+    pub fn widen_to_regions(&self, start: &Bytes, end: &Bytes) -> (Bytes, Bytes) {
+        let state = self.lock();
+        let region_around = |key: &Bytes| {
+            let (_, id) = state.by_start.range::<Bytes, _>(..key).next_back()?;
+            Some(&state.led[id].region).filter(|region| region.contains(key))
+        };
+        let start = region_around(start).map_or(start, |region| &region.start_key);
+        let end = region_around(end).map_or(end, |region| &region.end_key);
+        (start.clone(), end.clone())
+    }
 }
 
 impl State {
@@ -222,6 +235,19 @@ mod tests {
             let answer = ask(&index, unknown, false);
             assert!(answer.is_whole_list && answer.gained.len() == 2, "{answer:?}");
         }
+    }
+
+    #[test]
+    fn a_range_is_widened_to_the_led_regions_that_overlap_it() {
+        let (index, _) = store();
+        let bound = |number| encode(&key(number));
+        let within = |number| Bytes::from([&bound(number)[..], &b"/"[..]].concat());
+        let open = Bytes::new();
+        assert_eq!(index.widen_to_regions(&within(3), &within(5)), (bound(3), bound(6)));
+        assert_eq!(index.widen_to_regions(&bound(3), &bound(5)), (bound(3), bound(5)));
+        assert_eq!(index.widen_to_regions(&open, &open), (Bytes::new(), Bytes::new()));
+        index.withdraw(3.into());
+        assert_eq!(index.widen_to_regions(&within(3), &open), (within(3), Bytes::new()));
     }
 
     #[test]

@@ -87,8 +87,8 @@ impl KvHandlers {
             return sink.send(ChangedRangesResponse::default());
         }
         if *hold_for != 0 {
-            let keys = client::KeyRange { start: start_key.clone(), end: end_key.clone() };
-            self.raw_holds.hold(*hold_for, keys);
+            let (start, end) = self.backend.change_index().widen_to_regions(start_key, end_key);
+            self.raw_holds.hold(*hold_for, client::KeyRange { start, end });
         }
         let mut answer = self.backend.changed_ranges(request, &[], last_ping);
         if *hold_for != 0 {
