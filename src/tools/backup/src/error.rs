@@ -39,7 +39,7 @@ pub enum Error {
     #[error(
         "nothing was saved: the raw data have changed during every attempt to read one moment of \
          them. Beside raw writers, a save needs stores of version 0.2.0 or later, a leader for \
-         every region, and round trips of less than 20 ms to the cluster"
+         every region, and round trips of less than 15 ms to the cluster"
     )]
     NoMoment,
     /// The mark of this restore was removed while it ran.
