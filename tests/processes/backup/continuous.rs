@@ -80,8 +80,11 @@ fn directory(cluster: &Cluster) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_moment_equals_a_save_while_processes_are_killed_and_regions_change() {
-    let mut cluster = Cluster::start(3).await;
-    let client = cluster.client(patient()).await;
+    // The probe of `Cluster::start` is a raw write. After one, a merge may hide further ones.
+    let mut cluster = Cluster::prepare(&Layout { stores: 3, ..Layout::default() });
+    cluster.restart_all();
+    cluster.await_nodes().await;
+    let client = Client::connect(&cluster.endpoints, patient()).await.unwrap();
     let dir = &directory(&cluster);
     let operations = Operations::new(&client, &cluster.endpoints);
     operations.split_until(4).await;
@@ -292,8 +295,8 @@ async fn a_restart_copies_a_backlog_in_pieces_and_no_unchanged_raw_data() {
     cluster.run("put changed value").ends(0);
 
     let mut follower = followed.follow(&[]);
-    followed.check_now(&client).await;
     follower.prints("reading the backlog", 1);
+    followed.check_now(&client).await;
     follower.stop(Signal::SIGTERM).ends(0).says("the backup reaches until");
     assert!(followed.files("piece").len() >= 4);
     assert_eq!(cluster.json(&["backup", "verify", dir])["raw"]["keys"], 101);

@@ -170,21 +170,9 @@ async fn every_restorable_moment_of_a_continuous_backup_is_one_of_all_data() {
     follower.prints("following from", 1);
     follower.stop(Signal::SIGTERM).ends(0).says("the backup reaches until");
 
-    let spans = source.json(&["backup", "list", directory]);
     for at in named {
-        let has_moment = |span: &serde_json::Value| {
-            let [first, last] = ["first_timestamp", "last_timestamp"]
-                .map(|end| span[end].as_str().unwrap().parse::<u64>().unwrap());
-            (first..=last).contains(&at)
-        };
-        let verify = source.run(&format!("backup verify {directory} --at {at}"));
-        // On a slow machine, two moments may be too far apart for one span.
-        if spans.as_array().unwrap().iter().any(has_moment) {
-            verify.ends(0).says("the last moment before it is used");
-            restored_number(&source, &target, &format!("b --at {at}"));
-        } else {
-            verify.ends(1).says("is not a restorable moment");
-        }
+        // The counter may have committed nothing between the last moment and this timestamp.
+        let exact = source.run(&format!("backup verify {directory} --at {at} -o json"));
         let inexact = source.json(&[
             "backup",
             "verify",
@@ -194,6 +182,10 @@ async fn every_restorable_moment_of_a_continuous_backup_is_one_of_all_data() {
             "--allow-inexact",
         ]);
         assert_eq!(inexact["timestamp"], at.to_string());
+        match serde_json::from_str::<serde_json::Value>(&exact.stdout) {
+            Ok(earlier) => assert_eq!(earlier["transactional"], inexact["transactional"]),
+            Err(_) => _ = exact.ends(1).says("is not a restorable moment"),
+        }
     }
     assert_eq!(
         fs::read_dir(directory)

@@ -260,13 +260,18 @@ impl Cluster {
         cluster.stores.iter_mut().for_each(ServerProcess::start);
         cluster.client(patient()).await;
         if layout.schedulers == 0 {
-            let security = Security::default();
-            for node in &cluster.endpoints {
-                let is_ready = async || security.get(node, "/readyz").await.ok();
-                wait_for_async("a node that is ready", is_ready).await;
-            }
+            cluster.await_nodes().await;
         }
         cluster
+    }
+
+    /// Waits until all nodes are ready.
+    pub(crate) async fn await_nodes(&self) {
+        let security = Security::default();
+        for node in &self.endpoints {
+            let is_ready = async || security.get(node, "/readyz").await.ok();
+            wait_for_async("a node that is ready", is_ready).await;
+        }
     }
 
     /// A cluster whose processes are not started yet.

@@ -255,7 +255,10 @@ impl Runs<'_> {
     }
 
     async fn read(&self, at: Option<u64>) -> Result<Contents, Failure> {
-        let read = self.machine.read(Path::new(DIRECTORY), at).await;
+        let mut read = self.machine.read(Path::new(DIRECTORY), at).await;
+        if let Some(earlier) = read.as_ref().err().and_then(moment_before_step) {
+            read = self.machine.read(Path::new(DIRECTORY), Some(earlier)).await;
+        }
         let contents = read.map_err(|error| Failure::new(DURABLE, error.to_string()))?;
         self.source.world.counts.borrow_mut().moments += 1;
         self.source.add_result(Reader::Follower, &contents);
@@ -279,4 +282,9 @@ impl Runs<'_> {
             self.source.world.sleep_ms(500, 500).await;
         }
     }
+}
+
+/// The moment that the refusal of a timestamp within a step offers instead.
+fn moment_before_step(refusal: &Error) -> Option<u64> {
+    refusal.to_string().split_once("`--at ")?.1.split_once("` takes that one")?.0.parse().ok()
 }

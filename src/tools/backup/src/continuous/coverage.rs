@@ -8,14 +8,14 @@ use admin::text;
 use super::directory::{Directory, following};
 use super::names::{CATALOGUE, Part};
 use crate::error::{Error, Result, unless_damaged};
-use crate::format::{Gap, GapCause, KeyRange, STEP_MAX};
+use crate::format::{Gap, GapCause, KeyRange, STEP_MAX, Section};
 use crate::host::Host;
 use crate::notice::Notice;
 
 /// The reason for the end of a chain that was written without a catalogue.
 pub(super) const UNKNOWN_END: &str = "the backup process needed a new base";
 
-/// Consecutive moments that are all restorable. Within a step, that means the moment before it.
+/// A time without gaps, except for the steps between the moments of its raw data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
     /// The timestamps of the moments.
@@ -44,6 +44,24 @@ impl Directory {
         };
         let (steps, _) = self.separate_steps(self.gaps_of(self.parts().filter(is_near), keys)?);
         Ok(steps.iter().find(|step| step.contains(at)).map_or(at, |step| step.after))
+    }
+
+    /// Whether a transaction has changed a key with this prefix in `(after, up_to]`.
+    pub(crate) fn has_commits(&self, after: u64, up_to: u64, prefix: &[u8]) -> Result<bool> {
+        let changes = self.parts().filter(|part| part.after < part.up_to);
+        for part in changes.filter(|part| part.after < up_to && after < part.up_to) {
+            for version in self.open_changes(part)?.versions()? {
+                let version = version?;
+                if version.section != Section::Transactional {
+                    break;
+                }
+                let is_between = after < version.timestamp && version.timestamp <= up_to;
+                if is_between && version.key.starts_with(prefix) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the steps, and the other gaps. A step has a restorable moment on either side.

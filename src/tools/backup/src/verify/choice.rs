@@ -79,16 +79,29 @@ impl Choice {
         Ok(Chosen { at, time, follows_raw_data, loss })
     }
 
-    /// Raw data are known only at some moments. Between two of them, the earlier one is meant.
+    /// Raw data are known only at some moments. Between two of them, the earlier one is meant,
+    /// unless it lacks transactions of a timestamp that was named.
     fn outside_steps(&self, host: &Host, directory: &Directory, at: u64) -> Result<u64> {
         if self.allow_inexact {
             return Ok(at);
         }
         let moment = directory.before_step(at, &self.keys())?;
-        if moment != at {
-            host.notice(Notice::EarlierMomentUsed(&directory.describe(moment)));
-            directory.plan(moment)?;
+        if moment == at {
+            return Ok(at);
         }
+        directory.plan(moment)?;
+        let is_exact = matches!(self.at, Some(TimestampArg::Timestamp(_)));
+        if is_exact && directory.has_commits(moment, at, &self.prefix)? {
+            return Err(Error::Unreadable(format!(
+                "{}: {} is not a restorable moment, because both raw and transactional data have \
+                 changed since the last one. `--at {moment}` takes that one, of {}, and \
+                 --allow-inexact adds the later transactions to it",
+                text::path(&directory.path),
+                directory.describe(at),
+                directory.time(moment)
+            )));
+        }
+        host.notice(Notice::EarlierMomentUsed(&directory.describe(moment)));
         Ok(moment)
     }
 
