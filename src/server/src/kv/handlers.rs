@@ -142,7 +142,7 @@ pub(crate) struct KvHandlers {
     pub(super) shutdown: Shutdown,
     /// Is held during a check of locks, and during its pause.
     pub(super) lock_check_turn: Arc<tokio::sync::Mutex<()>>,
-    pub(super) raw_holds: Arc<RawHolds>,
+    pub(crate) raw_holds: Arc<RawHolds>,
 }
 
 /// What is needed to answer a raw write once it has ended.
@@ -321,11 +321,8 @@ impl KvHandlers {
             handlers.answer_write::<H>(pending, outcome, sink);
         });
         let reply = reply.awaiting_outcome(awaits_outcome);
-        if self.raw_holds.is_held(&request) {
-            let backend = Arc::clone(&self.backend);
-            return self.raw_holds.propose_later(move || backend.write(header, request, reply));
-        }
-        self.backend.write(header, request, reply);
+        let backend = Arc::clone(&self.backend);
+        self.raw_holds.admit(request, move |request| backend.write(header, request, reply));
     }
 
     /// Asks the client to repeat a write later, or at the leader if that is another store.

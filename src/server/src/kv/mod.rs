@@ -51,4 +51,5 @@ mod wait_for_write;
 mod watched_ranges;
 
 pub(crate) use self::handlers::KvHandlers;
+pub(crate) use self::raw_holds::RawHolds;
 pub(crate) use self::shutdown::Shutdown;

@@ -87,8 +87,15 @@ impl RawHolds {
         });
     }
 
-    /// Whether a write has to be passed to [`RawHolds::propose_later`].
-    pub(crate) fn is_held(&self, request: &Request) -> bool {
+    /// Passes a raw write to `propose`, at once or when its keys are no longer held.
+    pub(crate) fn admit(&self, request: Request, propose: impl FnOnce(Request) + Send + 'static) {
+        if self.is_held(&request) {
+            return self.propose_later(move || propose(request));
+        }
+        propose(request);
+    }
+
+    fn is_held(&self, request: &Request) -> bool {
         self.is_holding.load(Ordering::Relaxed)
             && self.state.lock().window.as_ref().is_some_and(|window| {
                 let is_held = |one| window.holds.iter().any(|(_, keys)| changes(one, keys));
@@ -97,7 +104,7 @@ impl RawHolds {
     }
 
     /// Runs `propose` when the window has ended.
-    pub(crate) fn propose_later(&self, propose: impl FnOnce() + Send + 'static) {
+    fn propose_later(&self, propose: impl FnOnce() + Send + 'static) {
         match &mut self.state.lock().window {
             Some(window) => window.waiting.push(Box::new(propose)),
             None => propose(),

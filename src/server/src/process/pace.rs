@@ -64,7 +64,7 @@ pub(super) async fn run_search<T: Send + 'static>(
     tokio::task::spawn_blocking(timed).await.map_err(stopping)
 }
 
-pub(super) fn stopping<E>(_: E) -> String {
+fn stopping<E>(_: E) -> String {
     "the store is stopping".to_owned()
 }
 

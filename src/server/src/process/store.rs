@@ -43,11 +43,11 @@ use crate::config::Config;
 use crate::counters::Counters;
 use crate::diagnostics::{DiagnosticsService, ProcessInfo, Start};
 use crate::disk_space::{DiskSpace, SpaceChecked};
-use crate::kv::KvHandlers;
 use crate::kv::txn::deadlock_detection::{
     ClusterDeadlockDetection, DeadlockService, SharedDetector,
 };
 use crate::kv::txn::scheduler_timestamps::SchedulerOracle;
+use crate::kv::{KvHandlers, RawHolds};
 use crate::local_replicas::LocalReplicas;
 use crate::readiness::empty_start;
 use crate::scheduler_client::SchedulerClient;
@@ -214,6 +214,7 @@ struct Node {
     stats: StatsSource,
     diagnostics: DiagnosticsService,
     gc: gc::GcWorker,
+    raw_holds: Arc<RawHolds>,
     disk_space: Arc<DiskSpace>,
     health: Health,
     readiness: Readiness,
@@ -299,11 +300,10 @@ impl Node {
         // Create the services: first that for Raft messages, then those for clients.
         let snapshots = snapshot_receive_options(config, files, slots, disk_space.clone());
         let receiver = raft_receiver(identity, &connections, worker.router(), snapshots, &log);
-        let (handlers, deadlocks) = handlers(backend, &scheduler, identity, kv.clone())?;
+        let (handlers, deadlocks) = handlers(backend, &scheduler, identity, kv.clone(), &port)?;
         let handlers = handlers.with_memory(config.memory()).with_disk_space(disk_space.clone());
-        let handlers = handlers.with_shutdown(port.shutdown.clone());
         let gc = gc::GcWorker::new(config, identity, &scheduler, &diagnostics, &handlers, &log);
-        let routes = routes(handlers.with_cluster(gc.cluster_client()), &diagnostics, &health)
+        let routes = routes(handlers.clone().with_cluster(gc.client()), &diagnostics, &health)
             .add_service(receiver.into_service())
             .add_service(Inventory::service(&checkpoints, &scheduler))
             .add_service(recovery)
@@ -328,6 +328,7 @@ impl Node {
             stats,
             diagnostics,
             gc,
+            raw_holds: handlers.raw_holds,
             disk_space,
             health,
             readiness,
@@ -357,6 +358,7 @@ impl Node {
             diagnostics: self.diagnostics.clone(),
             engine: self.diagnostics.info.engine.clone(),
             router: router.clone(),
+            raw_holds: self.raw_holds.clone(),
             clock: self.stats.expiry_clock.clone(),
             round: Duration::from_millis(config.expiry_round_ms),
         };
@@ -368,7 +370,7 @@ impl Node {
         let disk_reserve = DiskReserve::new(config);
         let data_dir = &config.data_dir;
         let cluster_id = self.identity.cluster_id;
-        let cluster = self.gc.cluster_client();
+        let cluster = self.gc.client();
         let info = &self.diagnostics.info;
         tokio::select! {
             error = self.stay_registered(config, &router, &mut on_ready) => error,
@@ -560,6 +562,7 @@ fn handlers(
     scheduler: &Arc<SchedulerClient>,
     identity: Identity,
     counters: Arc<Counters>,
+    port: &StorePort,
 ) -> Result<(KvHandlers, DeadlockServer<DeadlockService>), RunError> {
     let Identity { cluster_id, store_id } = identity;
     let detector = SharedDetector::new();
@@ -569,7 +572,8 @@ fn handlers(
     let handlers =
         KvHandlers::start(Arc::new(backend), Arc::new(oracle), Arc::new(detection), counters)
             .map_err(no_thread)?
-            .with_identity(identity);
+            .with_identity(identity)
+            .with_shutdown(port.shutdown.clone());
     Ok((handlers, DeadlockServer::new(DeadlockService { detector, cluster_id })))
 }
 

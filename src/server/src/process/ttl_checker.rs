@@ -25,10 +25,11 @@ use raftstore::{RegionError, RegionStatus, Reply, StoreMsg, WriteRequest};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::pace::{Deletion, Pace, Search, run_search, stopping};
+use super::pace::{Deletion, Pace, Search, run_search};
 use super::upkeep::{RANKING_TIME, Upkeep};
 use crate::diagnostics::{DiagnosticsService, request_header};
 use crate::expiry_clock::ExpiryClock;
+use crate::kv::RawHolds;
 
 /// The longest pause between two rounds is this many times the shortest.
 const PAUSE_RANGE: u32 = 16;
@@ -37,6 +38,7 @@ pub(super) struct TtlChecker {
     pub(super) diagnostics: DiagnosticsService,
     pub(super) engine: Arc<dyn Engine>,
     pub(super) router: Router,
+    pub(super) raw_holds: Arc<RawHolds>,
     pub(super) clock: ExpiryClock,
     pub(super) round: Duration,
 }
@@ -88,7 +90,7 @@ impl TtlChecker {
             let search = Search { took, rows: batch.rows, found: batch.expired.len() };
             let mut deletion = None;
             if search.found > 0 {
-                deletion = Some(self.delete(status, batch.expired, now)?);
+                deletion = Some(self.delete(status, batch.expired, now));
             }
             pace.after_batch(search, deletion).await?;
             from = batch.rest;
@@ -122,7 +124,7 @@ impl TtlChecker {
         status: &RegionStatus,
         expired: Vec<(RawCf, bytes::Bytes)>,
         now: UnixMs,
-    ) -> Result<Deletion, String> {
+    ) -> Deletion {
         let mutations =
             expired.into_iter().map(|(cf, key)| Mutation::DeleteExpired { cf, key, now }).collect();
         let request = Request::Mutate { mutations, session: None };
@@ -132,7 +134,11 @@ impl TtlChecker {
             let _ = sender.send(outcome.map(drop).map_err(|error| error.to_string()));
         });
         let header = request_header(status);
-        let write = StoreMsg::Write(WriteRequest { header, request, reply });
-        self.router.send(write).map(|()| deletion).map_err(stopping)
+        let router = self.router.clone();
+        self.raw_holds.admit(request, move |request| {
+            // If the store has stopped, the dropped reply fails the deletion.
+            let _ = router.send(StoreMsg::Write(WriteRequest { header, request, reply }));
+        });
+        deletion
     }
 }

@@ -80,7 +80,7 @@ impl GcWorker {
     }
 
     /// The client that destroys ranges in the whole cluster.
-    pub(super) fn cluster_client(&self) -> Arc<ClusterClient> {
+    pub(super) fn client(&self) -> Arc<ClusterClient> {
         self.cluster_client.clone()
     }
 
