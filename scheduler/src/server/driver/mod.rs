@@ -7,12 +7,13 @@
 //! `leadership`.
 //!
 //! A change runs to its end even if the client has disconnected. An answer is sent only after the
-//! leadership was confirmed in the term in which it was computed: by the commit itself, by the
-//! lease, or by asking a quorum.
+//! leadership was confirmed in the term in which it was computed: by the commit itself, or as
+//! for a read.
 
 mod gauges;
 mod group;
 mod region_work;
+mod timestamps;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use slog::{Logger, info, warn};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+pub(super) use self::timestamps::Allocation;
 use super::environment::{WallClock, log_clock_event};
 use super::error::Error;
 use super::instruction_streams::InstructionStreams;
@@ -33,7 +35,7 @@ use super::members::{Members, registry};
 use super::metrics::Metrics;
 use super::replica::{LoadError, Replica, ReplicaStatus};
 use crate::clock::Reading;
-use crate::core::{self, Change, Scheduler, Timestamp, TimestampError};
+use crate::core::{self, Change, Scheduler};
 use crate::journal::{self, Page};
 use crate::leadership::{self, Decision, Leadership, Task};
 
@@ -45,19 +47,8 @@ const ROLE_INTERVAL: Duration = Duration::from_millis(50);
 const SOLE_ROLE_INTERVAL: Duration = Duration::from_millis(250);
 /// A member without contact for this long is reported as inactive.
 const INACTIVE_AFTER: Duration = Duration::from_secs(2);
-/// Attempts to get a timestamp, each after extending the window.
-const TIMESTAMP_TRIES: usize = 3;
 
 type Decided<R> = Result<Decision<R>, leadership::Refusal>;
-
-/// The timestamps of one request.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Allocation {
-    term: Term,
-    pub(super) count: u32,
-    pub(super) largest: Timestamp,
-    pub(super) breaks_revision: u64,
-}
 
 pub(super) struct Driver {
     pub(super) members: Arc<Members>,
@@ -424,6 +415,18 @@ impl Driver {
         self: &Arc<Self>,
         decide: impl FnOnce(&mut Leadership, u64) -> Decided<R> + Send + 'static,
     ) -> Result<R, Refusal> {
+        let (answer, unconfirmed) = self.spawn_unconfirmed_change(decide).await?;
+        if let Some(term) = unconfirmed {
+            self.confirm(term).await?;
+        }
+        Ok(answer)
+    }
+
+    /// Also returns the term of the answer, unless a commit has confirmed it.
+    async fn spawn_unconfirmed_change<R: Send + 'static>(
+        self: &Arc<Self>,
+        decide: impl FnOnce(&mut Leadership, u64) -> Decided<R> + Send + 'static,
+    ) -> Result<(R, Option<Term>), Refusal> {
         let driver = Arc::clone(self);
         let done = tokio::spawn(async move { driver.change_now(decide).await });
         done.await.unwrap_or_else(|failure| {
@@ -436,8 +439,8 @@ impl Driver {
     async fn change_now<R>(
         &self,
         decide: impl FnOnce(&mut Leadership, u64) -> Decided<R>,
-    ) -> Result<R, Refusal> {
-        let order = self.change_order.lock().await;
+    ) -> Result<(R, Option<Term>), Refusal> {
+        let _order = self.change_order.lock().await;
         if self.is_stopped() {
             return Err(self.refusal());
         }
@@ -449,86 +452,28 @@ impl Driver {
             }
             leadership::Refusal::Busy => unreachable!("one change at a time holds the order"),
         })?;
-        let Some(task) = task else {
-            drop(order);
-            self.confirm(term).await?;
-            return Ok(answer);
-        };
-        if self.commit(task).await { Ok(answer) } else { Err(self.refusal()) }
+        let Some(task) = task else { return Ok((answer, Some(term))) };
+        if self.commit(task).await { Ok((answer, None)) } else { Err(self.refusal()) }
     }
 
     /// Extends id and timestamp windows that run low, runs the checkers and balancers, and sends
-    /// instructions to the stores.
+    /// instructions to the stores. With nothing to do, it sends no message to the other members.
     pub(super) async fn tick(self: &Arc<Self>) -> Result<(), Refusal> {
-        self.change_early(|core, now_ms| Ok((core.maintain(now_ms)?, ()))).await?;
-        let instructions = self.change_early(|core, now_ms| Ok(core.tick(now_ms))).await?;
+        self.await_regions().await;
+        self.spawn_unconfirmed_change(|leadership, now_ms| {
+            leadership.decide_early(|core| Ok((core.maintain(now_ms)?, ())))
+        })
+        .await?;
+        let ticked = self.spawn_unconfirmed_change(|leadership, now_ms| {
+            leadership.decide_early(|core| Ok(core.tick(now_ms)))
+        });
+        let (instructions, unconfirmed) = ticked.await?;
+        if let Some(term) = unconfirmed.filter(|_| !instructions.is_empty()) {
+            self.confirm(term).await?;
+        }
         self.metrics.instructions.add(instructions.len() as u64);
         self.instructions.send(instructions, self.known_cluster_id());
         Ok(())
-    }
-
-    /// Allocates one timestamp, and confirms it.
-    pub(super) async fn timestamp(self: &Arc<Self>) -> Result<Timestamp, Refusal> {
-        let allocation = self.allocate_timestamps(1).await?;
-        self.confirm_timestamps(&[allocation]).await?;
-        Ok(allocation.largest)
-    }
-
-    /// Confirms the leadership once for all `allocations`.
-    pub(super) async fn confirm_timestamps(
-        &self,
-        allocations: &[Allocation],
-    ) -> Result<(), Refusal> {
-        let mut terms: Vec<Term> = allocations.iter().map(|allocation| allocation.term).collect();
-        terms.dedup();
-        for term in terms {
-            self.confirm(term).await?;
-        }
-        for allocation in allocations {
-            self.metrics.timestamp_requests.increment();
-            self.metrics.timestamps.add(allocation.count.into());
-        }
-        Ok(())
-    }
-
-    /// Allocates `count` timestamps. They may be given out after [`Self::confirm_timestamps`].
-    pub(super) async fn allocate_timestamps(
-        self: &Arc<Self>,
-        count: u32,
-    ) -> Result<Allocation, Refusal> {
-        let mut tries = 0;
-        let mut turn = None;
-        while tries < TIMESTAMP_TRIES {
-            let (allocated, breaks_revision) = self.with_time(|leadership, now_ms| {
-                let revision = leadership.breaks().map_or(0, |breaks| breaks.revision);
-                (leadership.timestamp(count, now_ms), revision)
-            });
-            let (term, allocated) =
-                allocated.ok().filter(|_| !self.is_stopped()).ok_or_else(|| self.refusal())?;
-            if allocated.is_err() {
-                // A deposed leader must not wait for its window, its stores or its clock.
-                self.confirm(term).await?;
-            }
-            match allocated {
-                Ok(largest) => return Ok(Allocation { term, count, largest, breaks_revision }),
-                Err(TimestampError::Invalid(error)) => return Err(error.into()),
-                // Of several concurrent callers, the first extends the window and the others find
-                // it extended.
-                Err(TimestampError::WindowUsedUp) => {
-                    self.spawn_change(Leadership::extend_timestamps).await?;
-                }
-                Err(TimestampError::AwaitsStores) => self.await_stores().await,
-                Err(TimestampError::AwaitsClock) => {
-                    match turn {
-                        None => turn = Some(self.clock_wait.lock().await),
-                        Some(_) => tokio::time::sleep(Duration::from_millis(1)).await,
-                    }
-                    continue;
-                }
-            }
-            tries += 1;
-        }
-        Err(Refusal::Stopped("the clock runs away from its durable window".into()))
     }
 
     /// Allocates one id.
