@@ -169,7 +169,7 @@ async fn ctrl_c_ends_the_request_and_the_waiting_lines_but_not_the_shell() {
         terminal.clear_with("\x0c");
     }
     terminal.send("backup save b\r");
-    terminal.wait("a progress bar", |screen| screen.contains("saving ") && screen.contains('%'));
+    terminal.wait("a progress bar", |screen| screen.contains("raw data ") && screen.contains('%'));
     terminal.send("\x03");
     terminal.prompt_after("error: interrupted");
     kill(store, Signal::SIGCONT).unwrap();
