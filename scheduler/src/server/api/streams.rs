@@ -16,7 +16,8 @@ use tonic::{Status, Streaming};
 
 use super::check_cluster;
 use crate::core::{AskedKeys, RegionInfo, Scheduler};
-use crate::server::driver::{Allocation, Driver, Refusal, Role};
+use crate::server::driver::timestamps::Allocation;
+use crate::server::driver::{Driver, Refusal, Role};
 use crate::server::error_map::{header_error, not_leader, pd_error, status};
 use crate::server::instruction_streams::{InstructionStream, with_header};
 use crate::server::middleware::caller_view::CallerView;

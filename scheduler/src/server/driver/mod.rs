@@ -13,7 +13,7 @@
 mod gauges;
 mod group;
 mod region_work;
-mod timestamps;
+pub(super) mod timestamps;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,6 @@ use slog::{Logger, info, warn};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-pub(super) use self::timestamps::Allocation;
 use super::environment::{WallClock, log_clock_event};
 use super::error::Error;
 use super::instruction_streams::InstructionStreams;

@@ -10,8 +10,8 @@ use crate::core::walk::Walk;
 use crate::core::{self, Scheduler};
 
 impl Driver {
-    /// Takes the report of a region, in turn with the other work over regions. The leadership is not
-    /// confirmed, which would cost a round trip for each region: stores check every instruction.
+    /// Takes the report of a region, in turn with the other work over regions. Stores check every
+    /// instruction, so the leadership is not confirmed. That saves a round trip for each region.
     pub(in crate::server) async fn take_report<R>(
         &self,
         step: impl FnOnce(&mut Scheduler, u64) -> R,

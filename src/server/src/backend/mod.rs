@@ -57,7 +57,8 @@ pub(crate) trait Backend: Send + Sync + 'static {
     /// Reads at once if the leader's lease allows it.
     fn read_now(&self, header: &RequestHeader, read: ReadFn<'_>) -> Result<(), ReadMiss>;
 
-    /// Reads at once if this store believes to lead. See [`raftstore::LocalReader::read_unconfirmed`].
+    /// Reads at once if this store believes to lead.
+    /// See [`raftstore::LocalReader::read_unconfirmed`].
     fn read_unconfirmed(&self, header: &RequestHeader, read: ReadFn<'_>) -> Result<(), ReadMiss>;
 
     /// Replies once it is certain that there was no later leader at the time of this call.
