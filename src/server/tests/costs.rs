@@ -14,6 +14,8 @@ use std::alloc::System;
 
 use engine::Engine;
 use nix::sys::resource::{UsageWho, getrusage};
+use raftstore::ReadMode;
+use server::Config;
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
 use crate::harness::Cluster;
@@ -78,16 +80,26 @@ impl Counts {
 /// twice and its log writer once. The leader's loop wakes five times, its network thread twice, and
 /// its log writer, its applier and the client once.
 const PUT_MAX: Counts = Counts { hand_overs: 16, allocations: 140, engine_writes: 4, syncs: 3 };
+/// The leader's loop wakes up to four times for the read, its pings and their responses. Its
+/// network thread wakes twice, and each follower's loop and the client once.
+const GET_MAX: Counts = Counts { hand_overs: 9, allocations: 65, engine_writes: 0, syncs: 0 };
 /// The client's thread and the leader's network thread wake each other.
-const GET_MAX: Counts = Counts { hand_overs: 2, allocations: 15, engine_writes: 0, syncs: 0 };
+const LEASE_GET_MAX: Counts = Counts { hand_overs: 2, allocations: 15, ..GET_MAX };
 
 #[tokio::test]
 async fn a_put_and_a_get_stay_within_their_costs() {
-    let cluster = Cluster::start(3).await;
+    check_costs(Config::default(), GET_MAX).await;
+    let mut with_leases = Config::default();
+    with_leases.raftstore.reads = ReadMode::Lease;
+    check_costs(with_leases, LEASE_GET_MAX).await;
+}
+
+async fn check_costs(settings: Config, get_max: Counts) {
+    let cluster = Cluster::start_with(3, settings).await;
     let endpoints = [cluster.scheduler().to_string()];
     let client = client::Client::connect(&endpoints, client::Settings::default()).await.unwrap();
     let put = Counts::of(&cluster, async || client.put("key", "value").await.unwrap()).await;
     let get = async || assert_eq!(client.get("key").await.unwrap().unwrap(), "value");
     let get = Counts::of(&cluster, get).await;
-    assert!(put.is_within(PUT_MAX) && get.is_within(GET_MAX), "put: {put:?}, get: {get:?}");
+    assert!(put.is_within(PUT_MAX) && get.is_within(get_max), "put: {put:?}, get: {get:?}");
 }
