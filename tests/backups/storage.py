@@ -82,9 +82,14 @@ def tls(case: Case) -> None:
 def save_killed_in_upload(case: Case) -> None:
     case.new_cluster(LARGE_MIB)
     file = f"{case.url}/file"
+    # Only raw data are collected on disk.
+    no_disk = {"TMPDIR": str(case.directory / "missing")}
+    case.start("backup", "save", file, **no_disk).ends(1, "TMPDIR")
+    case.start("--txn", "put", "txn/key", "value").ends()
+    assert case.json("backup", "save", f"{case.url}-txn", "--prefix", "txn/", **no_disk)["transactional"]["keys"] == 1
     # The first save succeeds although it does not learn that its upload was completed.
     case.relay.unanswered = [b"POST ", b"?uploadId="]
-    saved = case.json("backup", "save", file, TMPDIR=str(case.directory / "missing"))
+    saved = case.json("backup", "save", file)
     assert not case.relay.unanswered
     case.relay.leave_after(WITHIN_SECOND_PART)
     save = case.start("backup", "save", file)
@@ -189,12 +194,15 @@ def follower_outlasts_killed_server(case: Case) -> None:
     moment = case.json("tso")["timestamp"]
     time.sleep(OUTAGE_SECONDS)
     wait_until("the follower reports the outage", lambda: follower.has_said("the storage is unavailable"))
+    later = case.json("tso")["timestamp"]
     server.start()
     case.check_progress(follower)
     follower.child.terminate()
     follower.ends()
     assert case.json("backup", "verify", case.url)["raw"]["keys"] == 1
-    assert case.json("backup", "verify", case.url, "--at", moment)["transactional"]["keys"] == 1
+    # Both kinds of data have changed just before that timestamp, so it lies between two moments.
+    assert case.json("backup", "verify", case.url, "--at", moment, "--allow-inexact")["transactional"]["keys"] == 1
+    assert case.json("backup", "verify", case.url, "--at", later)["raw"]["keys"] == 1
 
 
 def many_objects(case: Case) -> None:
