@@ -128,6 +128,11 @@ impl ReadDelegate {
         self.lease.lock().can_be_confirmed(&self.region, self.peer)
     }
 
+    /// Whether this follower is among the most prompt ones, whose answers would confirm the lease.
+    pub(crate) fn is_prompt(&self, follower: PeerId) -> bool {
+        self.lease.lock().prompt_followers(&self.region, self.peer).any(|id| id == follower)
+    }
+
     pub(crate) fn region(&self) -> &metapb::Region {
         &self.region
     }

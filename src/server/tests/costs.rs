@@ -80,9 +80,9 @@ impl Counts {
 /// twice and its log writer once. The leader's loop wakes five times, its network thread twice, and
 /// its log writer, its applier and the client once.
 const PUT_MAX: Counts = Counts { hand_overs: 16, allocations: 140, engine_writes: 4, syncs: 3 };
-/// The leader's loop wakes up to four times for the read, its pings and their responses. Its
-/// network thread wakes twice, and each follower's loop and the client once.
-const GET_MAX: Counts = Counts { hand_overs: 9, allocations: 65, engine_writes: 0, syncs: 0 };
+/// The leader's loop wakes up to three times for the read, its ping and the response. Its network
+/// thread wakes twice, and one follower's loop and the client once.
+const GET_MAX: Counts = Counts { hand_overs: 7, allocations: 50, engine_writes: 0, syncs: 0 };
 /// The client's thread and the leader's network thread wake each other.
 const LEASE_GET_MAX: Counts = Counts { hand_overs: 2, allocations: 15, ..GET_MAX };
 

@@ -5,6 +5,9 @@
 //! clock. Each turn of the loop sends at most one ping to a store, for the reads of all regions,
 //! and no peer is visited.
 //!
+//! Only as many followers as a majority needs are pinged, those that have answered most promptly.
+//! If a read still waits when the next one or a tick comes, all are pinged.
+//!
 //! A read goes to its peer, and so to Raft's ReadIndex, if the lease cannot be confirmed: before
 //! the followers are bound, during a split, a merge or a transfer, and when answers stay out.
 //!
@@ -62,18 +65,26 @@ impl Store {
         else {
             return self.on_request(ClientRequest::Read(read));
         };
+        let last_ping = self.env.support.last_ping();
+        let has_earlier = self.ping_waits.0.front().is_some_and(|wait| wait.last_ping < last_ping);
         let peers = delegate.region().peers.iter();
         for voter in peers.filter(|peer| peer.role() != PeerRole::Learner) {
-            self.ping_for_read(voter.store_id.into());
+            if has_earlier || delegate.is_prompt(voter.id.into()) {
+                self.ping_for_read(voter.store_id.into());
+            }
         }
         self.wait_for_pings(Waiter::Read(read, delegate));
     }
 
     pub(super) fn on_confirm_leases(&mut self, reply: Reply<PingNumber>) {
+        self.ping_all_for_reads();
+        self.wait_for_pings(Waiter::Attestation(reply));
+    }
+
+    fn ping_all_for_reads(&mut self) {
         for store in Vec::from_iter(self.env.support.stores()) {
             self.ping_for_read(store);
         }
-        self.wait_for_pings(Waiter::Attestation(reply));
     }
 
     /// A suspected store gets a ping with every tick, and more would only pile up.
@@ -100,6 +111,9 @@ impl Store {
 
     pub(super) fn tick_ping_waits(&mut self) {
         self.review_ping_waits(self.ping_waits.0.len());
+        if !self.ping_waits.0.is_empty() {
+            self.ping_all_for_reads();
+        }
     }
 
     /// Ends those of the `count` oldest waits that are over.

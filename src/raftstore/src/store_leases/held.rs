@@ -94,13 +94,20 @@ pub(crate) struct HeldSupport {
     due: Vec<StoreId>,
     last_holder_id: u64,
     last_ping: PingNumber,
+    answers: u64,
 }
 
 impl HeldSupport {
     pub(crate) fn new(config: &Config) -> HeldSupport {
         let last_holder_id = config.process_id();
         let last_ping = PingNumber::default();
-        HeldSupport { givers: BTreeMap::new(), due: Vec::new(), last_holder_id, last_ping }
+        HeldSupport {
+            givers: BTreeMap::new(),
+            due: Vec::new(),
+            last_holder_id,
+            last_ping,
+            answers: 0,
+        }
     }
 
     /// One more region here has a peer on `store`.
@@ -194,7 +201,8 @@ impl HeldSupport {
             Some(support) if ping < support.answered_ping() => return None,
             _ => giver.support.insert(Arc::new(Support::new(id))).clone(),
         };
-        support.renew(ping, tick);
+        support.renew(ping, self.answers, tick);
+        self.answers += 1;
         if config.reads == ReadMode::Lease {
             let lease_ms = response.lease_ms.min(config.announced_lease_ms());
             support.trust_until(ping.sent().min(now) + Duration::from_millis(lease_ms.into()));

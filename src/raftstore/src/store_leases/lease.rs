@@ -2,6 +2,7 @@
 //!
 //! All leases that rest on one support id share one [`Support`], so an answer visits no region.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -37,6 +38,8 @@ impl PingNumber {
 pub(crate) struct Support {
     id: SupportId,
     answered_ping: AtomicU64,
+    /// How many answers of all stores had arrived before the last one of this store.
+    earlier_answers: AtomicU64,
     renewed_tick: AtomicU64,
     /// It stays 0 unless this store trusts its clock ([`crate::ReadMode::Lease`]).
     until_ns: AtomicU64,
@@ -44,7 +47,13 @@ pub(crate) struct Support {
 
 impl Support {
     pub(super) fn new(id: SupportId) -> Support {
-        Support { id, answered_ping: 0.into(), renewed_tick: 0.into(), until_ns: 0.into() }
+        Support {
+            id,
+            answered_ping: 0.into(),
+            earlier_answers: 0.into(),
+            renewed_tick: 0.into(),
+            until_ns: 0.into(),
+        }
     }
 
     pub(crate) fn id(&self) -> SupportId {
@@ -52,7 +61,8 @@ impl Support {
     }
 
     /// A ping was answered under this id.
-    pub(super) fn renew(&self, ping: PingNumber, tick: u64) {
+    pub(super) fn renew(&self, ping: PingNumber, earlier_answers: u64, tick: u64) {
+        self.earlier_answers.store(earlier_answers, Ordering::Relaxed);
         self.answered_ping.fetch_max(ping.0, Ordering::SeqCst);
         self.renewed_tick.store(tick, Ordering::Relaxed);
     }
@@ -64,6 +74,11 @@ impl Support {
     /// The newest ping that was answered under this id.
     pub(crate) fn answered_ping(&self) -> PingNumber {
         PingNumber(self.answered_ping.load(Ordering::SeqCst))
+    }
+
+    /// It is highest for the store that has answered the newest ping first.
+    fn promptness(&self) -> (PingNumber, Reverse<u64>) {
+        (self.answered_ping(), Reverse(self.earlier_answers.load(Ordering::Relaxed)))
     }
 
     pub(super) fn until(&self) -> Instant {
@@ -101,6 +116,20 @@ impl Lease {
     /// Whether the answers to further pings would confirm the lease.
     pub(crate) fn can_be_confirmed(&self, region: &metapb::Region, leader: PeerId) -> bool {
         self.is_confirmed(region, leader, PingNumber::default())
+    }
+
+    /// As many of the most prompt followers as are needed to confirm the lease.
+    pub(crate) fn prompt_followers(
+        &self,
+        region: &metapb::Region,
+        leader: PeerId,
+    ) -> impl Iterator<Item = PeerId> + use<'_> {
+        let all = self.followers.iter().map(|(_, support)| support.promptness());
+        let suffices =
+            |least: &_| self.has_majority(region, leader, |it| it.promptness() >= *least);
+        let least = all.filter(suffices).max();
+        let is_chosen = move |support: &Support| least.is_some_and(|it| support.promptness() >= it);
+        self.followers.iter().filter(move |(_, support)| is_chosen(support)).map(|(id, _)| *id)
     }
 
     /// The time until which `leader` and its supported followers are a majority of `region`. The

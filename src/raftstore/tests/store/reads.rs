@@ -36,19 +36,36 @@ fn a_lease_needs_no_disk() {
 }
 
 #[test]
-fn one_ping_to_each_follower_confirms_all_reads_of_a_turn() {
+fn one_ping_to_one_follower_confirms_all_reads_of_a_turn() {
     let mut cluster = by_pings();
     assert_eq!(cluster.lease_read(1, "k"), None);
     let slots: Vec<Slot<_>> = (0..10).map(|_| cluster.ask_read(1)).collect();
     cluster.turn_only(1);
     let are_pings = cluster.wire.iter().map(|(_, message)| message.ping.is_some());
-    assert_eq!(Vec::from_iter(are_pings), [true, true]);
+    assert_eq!(Vec::from_iter(are_pings), [true]);
     assert!(slots.iter().all(|slot| slot.take().is_none()));
-    cluster.isolate(3);
     cluster.settle();
     for slot in slots {
         let permit = slot.take().unwrap().unwrap();
         assert_eq!(read(&permit, &cluster, 1, "k"), "v");
+    }
+}
+
+#[test]
+fn a_silent_follower_delays_reads_once_and_until_the_next_tick() {
+    // One tick of two sends the periodic pings anyway.
+    for (silent, phase) in [(2, 0), (2, 1), (3, 0), (3, 1)] {
+        let mut cluster = by_pings();
+        cluster.tick(phase);
+        cluster.isolate(silent);
+        let first = cluster.ask_read(1);
+        cluster.settle();
+        cluster.tick(1);
+        assert!(matches!(first.take(), Some(Ok(_))));
+        cluster.tick(2);
+        let second = cluster.ask_read(1);
+        cluster.settle();
+        assert!(matches!(second.take(), Some(Ok(_))));
     }
 }
 
@@ -60,6 +77,7 @@ fn a_ping_from_before_a_read_does_not_confirm_it() {
     cluster.deliver();
     let second = cluster.ask_read(1);
     cluster.turn_only(2);
+    cluster.turn_only(3);
     cluster.deliver();
     assert!(matches!(first.take(), Some(Ok(_))));
     assert!(second.take().is_none(), "the clock has not moved, but its ping is not even sent");
@@ -88,7 +106,7 @@ fn pings_confirm_a_read_without_any_disk() {
     cluster.settle();
     let slot = cluster.ask_read(1);
     let now = cluster.now;
-    for store in [1, 2] {
+    for store in 1..=3 {
         let pings = cluster.node(store).store.ready_pings(now);
         cluster.wire.extend(pings.into_iter().map(|ping| (store.into(), ping)));
         cluster.deliver();
