@@ -300,7 +300,10 @@ async fn a_restart_copies_a_backlog_in_pieces_and_no_unchanged_raw_data() {
     follower.stop(Signal::SIGTERM).ends(0).says("the backup reaches until");
     assert!(followed.files("piece").len() >= 4);
     assert_eq!(cluster.json(&["backup", "verify", dir])["raw"]["keys"], 101);
-    assert_eq!(followed.files("base").len(), 1);
+    // The backlog has outgrown the base, so the chain may have got a second one.
+    let chain = |path: &PathBuf| Some(path.file_name()?.to_str()?.split_once('-')?.0.to_owned());
+    let bases = followed.files("base");
+    assert!(bases.iter().all(|base| chain(base) == chain(&bases[0])), "{bases:?}");
     let metrics = Security::default().get(cluster.stores[0].address(), "/metrics").await.unwrap();
     assert!(metrics.contains("flotilla_raw_rescan_keys_total 0\n"), "{metrics}");
 }
