@@ -296,7 +296,8 @@ async fn a_restart_copies_a_backlog_in_pieces_and_no_unchanged_raw_data() {
 
     let mut follower = followed.follow(&[]);
     follower.prints("reading the backlog", 1);
-    followed.check_now(&client).await;
+    let now = client.timestamp().await.unwrap();
+    followed.totals(now);
     follower.stop(Signal::SIGTERM).ends(0).says("the backup reaches until");
     assert!(followed.files("piece").len() >= 4);
     assert_eq!(cluster.json(&["backup", "verify", dir])["raw"]["keys"], 101);
@@ -306,6 +307,8 @@ async fn a_restart_copies_a_backlog_in_pieces_and_no_unchanged_raw_data() {
     assert!(bases.iter().all(|base| chain(base) == chain(&bases[0])), "{bases:?}");
     let metrics = Security::default().get(cluster.stores[0].address(), "/metrics").await.unwrap();
     assert!(metrics.contains("flotilla_raw_rescan_keys_total 0\n"), "{metrics}");
+    // A save counts as a rescan, so this comes last.
+    followed.check(now);
 }
 
 #[test]
