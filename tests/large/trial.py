@@ -17,7 +17,7 @@ from typing import Any
 from commands import Process
 from costs import Cost, cost_so_far, memory_group, peak_memory_bytes
 from harness import Cluster, Server, new_address, new_binary, request, stop
-from load import RAW_WINDOW, RawWriter, TransactionWriter
+from load import RawWriter, TransactionWriter
 
 MIB = 1 << 20
 REGION_BYTES = 2 * MIB
@@ -198,8 +198,8 @@ class Trial:
     def backup_bytes(self, pattern: str) -> int:
         return sum(file.stat().st_size for file in self.backup.glob(pattern))
 
-    def wait_until_backup_is_current(self, margin: int = 0) -> None:
-        moment = self.timestamp() + margin
+    def wait_until_backup_is_current(self) -> None:
+        moment = self.timestamp()
 
         def is_restorable() -> bool:
             listing = self.cluster.attempt("backup", "list", str(self.backup), "--output=json")
@@ -318,7 +318,7 @@ class Trial:
         return saved["raw"], saved["transactional"]
 
     def restore_and_compare(self) -> None:
-        self.wait_until_backup_is_current(RAW_WINDOW)
+        self.wait_until_backup_is_current()
         self.check_follower_memory()
         peaks = [f"{peak_memory_bytes(process.child.pid) // MIB}" for process in self.processes()]
         self.report(f"peaks in MiB of the scheduler, the stores, the watch and the follower: {', '.join(peaks)}")
