@@ -156,7 +156,8 @@ impl Peer {
         let impairment = context.reports.of(target.store_id).impairment;
         let obstacle = if self.lacks_space_to_lead(to, context) {
             "lacks disk space"
-        } else if !impairment.can_lead() {
+        } else if !impairment.can_lead() || impairment > context.impairment {
+            // A more impaired store would hand the leadership back, and a scheduler ask again.
             impairment.describe()
         } else {
             self.transfer_leadership(to, context);
