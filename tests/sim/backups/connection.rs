@@ -277,6 +277,10 @@ impl Cluster for Connection {
 
     /// The size decides only into how many tasks a copy is divided.
     async fn approximate_bytes(&self, _: &Bytes) -> std::result::Result<u64, admin::Error> {
+        // A slow answer lets a whole recovery pass while a base is being planned.
+        if self.world.ledger.borrow().is_losing {
+            self.world.sleep_ms(5000, 30_000).await;
+        }
         Ok(self.world.between(0, DATA_BYTES_MAX))
     }
 

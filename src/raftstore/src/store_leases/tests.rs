@@ -107,7 +107,10 @@ fn a_support_id_ends_with_a_withdrawal_and_with_a_restart() {
 #[test]
 fn a_response_to_an_earlier_process_grants_nothing() {
     let (response, _) = answer(&mut giver(1), ping(&mut holder(1), 20));
-    assert!(take(&mut holder(2), &response).is_none());
+    let mut restarted = holder(2);
+    // After a ping of its own, only the id tells the restarted process that this is not its answer.
+    ping(&mut restarted, 30);
+    assert!(take(&mut restarted, &response).is_none());
 }
 
 #[test]

@@ -77,7 +77,7 @@ impl<'a> RawChanges<'a> {
             versions: Vec::new(),
             cleared: Vec::new(),
             moments: Vec::new(),
-            has_changed: state.has_data && state.read_after != position,
+            has_changed: has_pages_after_moment(state, position),
             awaits_base: false,
             began_before_base: false,
             last_timestamp: 0,
@@ -199,5 +199,23 @@ impl<'a> RawChanges<'a> {
         self.cleared.retain(|range| range.timestamp > up_to);
         self.moments.retain(|moment| moment.at > up_to);
         written_bytes
+    }
+}
+
+/// Whether a chain that ends at `position` may have raw changes that belong to no moment yet.
+fn has_pages_after_moment(state: RawState, position: u64) -> bool {
+    state.has_data && state.read_after != position
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restart_remembers_the_pages_after_the_last_moment() {
+        let state = RawState { has_data: true, read_after: 7 };
+        assert!(has_pages_after_moment(state, 9));
+        assert!(!has_pages_after_moment(state, 7));
+        assert!(!has_pages_after_moment(RawState { has_data: false, ..state }, 9));
     }
 }
