@@ -29,6 +29,8 @@ class Checks:
     def check_protocol_and_notices(self, host):
         host.copy(CHECKOUT / "proto", ".", ["proto"])
         host.sh(f"diff -r proto {self.prefix}/share/flotilla/proto")
+        host.copy(CHECKOUT / "src/etcd", "etcd", ["proto"])
+        host.sh(f"diff -r --exclude gateway.proto etcd/proto {self.prefix}/share/flotilla/etcd-proto")
         host.sh(f"cd {self.prefix}/share/doc/flotilla && grep Apache copyright")
         host.sh("grep -q 'Rust Standard Library' notices/rust-standard-library.html")
         notices = host.sh("cat notices/libraries.txt && cd")
