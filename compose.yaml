@@ -1,4 +1,5 @@
 # Three schedulers, three stores, a gateway and a client: `docker compose up`. See docs/use/installing.md.
+# This trial uses plaintext within its own network, and publishes its ports only on loopback.
 
 x-flotilla: &flotilla
   build:
@@ -29,12 +30,14 @@ x-scheduler: &scheduler
   <<: *server
   environment:
     FLOTILLA_ADDR: 0.0.0.0:2379
+    FLOTILLA_INSECURE: "true"
     FLOTILLA_PEERS: scheduler-1=scheduler-1:2379,scheduler-2=scheduler-2:2379,scheduler-3=scheduler-3:2379
 
 x-store: &store
   <<: *server
   environment:
     FLOTILLA_ADDR: 0.0.0.0:20160
+    FLOTILLA_INSECURE: "true"
     FLOTILLA_SCHEDULERS: *schedulers
   depends_on: [scheduler-1, scheduler-2, scheduler-3]
 
@@ -72,6 +75,7 @@ services:
     command: etcd --advertise-addr gateway:23790
     environment:
       FLOTILLA_LISTEN: 0.0.0.0:23790
+      FLOTILLA_INSECURE: "true"
       FLOTILLA_SCHEDULERS: *schedulers
     depends_on: [store-1, store-2, store-3]
     # This port serves etcd's clients on the host.

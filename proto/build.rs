@@ -8,7 +8,8 @@ use std::{env, fs};
 
 use protox::prost::Message as _;
 
-const FILES: [&str; 17] = [
+const FILES: [&str; 18] = [
+    "certificates.proto",
     "changes.proto",
     "coprocessor.proto",
     "eraftpb.proto",

@@ -10,7 +10,7 @@
 //! | gateway | `History` | the response |
 //!
 //! The version is kept in the record of the settings, so it survives the loss of the schedulers as
-//! they do. `scheduler/src/core/upgrade` decides when it rises.
+//! they do. `scheduler/src/core/upgrade` decides when it rises. Revoked names travel with it.
 
 use crate::flotillapb::Settings;
 use crate::version::Version;
@@ -27,13 +27,15 @@ pub const UNREPORTED: Version = Version::new([0, 1, 4]);
 pub enum Feature {
     /// Members with etcd's flags show a secret, so their peer port may refuse callers without one.
     PeerSecrets,
+    /// The record of the settings has revoked names, and all servers refuse them.
+    RevokedNames,
 }
 
 impl Feature {
     /// The first version that has the feature.
     pub const fn since(self) -> Version {
         match self {
-            Feature::PeerSecrets => Version::new([0, 2, 0]),
+            Feature::PeerSecrets | Feature::RevokedNames => Version::new([0, 2, 0]),
         }
     }
 }

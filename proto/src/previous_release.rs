@@ -182,8 +182,8 @@ mod tests {
         let version = VersionRecord { active: "0.1.5".into(), required: "0.2.0".into(), countdown };
         let settings = Settings {
             items: items(&[("max_replicas", "5")]),
-            revision: 0,
             version: Some(version),
+            ..Settings::default()
         };
         let barrier = Barrier { name: "a".into(), timestamp: 1, until_ms: 2 };
         let original = SchedulerCheckpoint {

@@ -11,6 +11,7 @@ use tonic::codegen::BoxFuture;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::internalpb::certificates_client::CertificatesClient;
 use crate::internalpb::nodes_client::NodesClient;
 
 /// A list of regions with long keys exceeds gRPC's default limit.
@@ -126,4 +127,8 @@ calls! { NodesClient in internalpb:
     opening(OpeningRequest) | remove(RemoveNodeRequest) -> ClusterOpening;
     report(NodeReport) -> NodeOrders;
     -> UpgradeStatus;
+}
+
+calls! { CertificatesClient in internalpb:
+    revoke(RevokeRequest) -> RevokeResponse;
 }

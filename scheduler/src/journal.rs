@@ -16,7 +16,7 @@
 
 use bytes::Bytes;
 use engine::{Cf, Engine, KeyRange, Op};
-use proto::cluster_version::{ClusterVersion, UNREPORTED};
+use proto::flotillapb::Settings;
 use proto::ids::{RegionId, StoreId};
 use proto::metapb;
 use raft::Term;
@@ -185,11 +185,11 @@ pub fn cluster_id(engine: &dyn Engine) -> Result<Option<u64>, JournalError> {
     }
 }
 
-/// The cluster's version in this member's copy of the records, which may be outdated.
-pub fn cluster_version(engine: &dyn Engine) -> Result<ClusterVersion, JournalError> {
+/// The settings in this member's copy of the records, which may be outdated.
+pub fn settings(engine: &dyn Engine) -> Result<Settings, JournalError> {
     match read_one(engine, Key::Settings)? {
-        Some(Record::Settings(settings)) => Ok(ClusterVersion::recorded_in(&settings)),
-        _ => Ok(ClusterVersion::at(UNREPORTED)),
+        Some(Record::Settings(settings)) => Ok(settings),
+        _ => Ok(Settings::default()),
     }
 }
 

@@ -26,6 +26,8 @@ SCHEDULER_PORT = 2379
 STORE_PORT = 20160
 ETCD_API_PORT = 23790
 ETCD_PEER_PORT = 2380
+# Both systems run in plaintext. Earlier releases ignore the variable, and would refuse the flag.
+INSECURE = ["env", "FLOTILLA_INSECURE=true"]
 
 Result = TypeVar("Result")
 
@@ -165,7 +167,7 @@ class Flotilla(Cluster):
             self.start_server(machine, "etcd", address, f"--schedulers={self.schedulers()}")
 
     def start_server(self, machine: Machine, verb: str, *flags: str) -> None:
-        self.servers.append(machine.start(f"flotilla-{verb}", [self.setup.flotilla, verb, *flags]))
+        self.servers.append(machine.start(f"flotilla-{verb}", [*INSECURE, self.setup.flotilla, verb, *flags]))
 
     def command(self, *arguments: str) -> list[str]:
         return [str(self.setup.flotilla), f"--endpoints={self.schedulers()}", "--output=jsonl", *arguments]

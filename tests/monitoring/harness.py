@@ -15,6 +15,7 @@ import sys
 import tempfile
 import unittest
 import urllib.error
+import urllib.parse
 import urllib.request
 
 sys.path += [str(pathlib.Path(__file__).resolve().parents[2] / path) for path in ["src/test-cluster", "tests/support"]]
@@ -147,6 +148,24 @@ class Node(Program):
         with socket.create_server(("127.0.0.1", 0)) as unused:
             self.address = address or f"127.0.0.1:{unused.getsockname()[1]}"
         self.start([BINARY, "node", f"--addr={self.address}", *args], re.escape(self.address))
+
+
+class Prometheus(Program):
+    def __init__(self, targets, **settings):
+        super().__init__()
+        job = {"job_name": "flotilla", "scrape_interval": "1s", "static_configs": [{"targets": targets}], **settings}
+        (self.dir / "config.yml").write_text(json.dumps({"scrape_configs": [job]}))
+        command = [
+            "prometheus",
+            "--config.file=config.yml",
+            "--storage.tsdb.path=data",
+            "--web.listen-address=127.0.0.1:0",
+        ]
+        self.address = self.start(command, r'(?s)(?=.*is ready to).*"Listening on".*?address=(\S+)')[1]
+
+    def values(self, query):
+        answer = json.loads(http(f"http://{self.address}/api/v1/query?query={urllib.parse.quote(query)}"))
+        return [series["value"][1] for series in answer["data"]["result"] if series["value"][1] != "NaN"]
 
 
 class Browser(Program):

@@ -6,31 +6,12 @@ import pathlib
 import re
 import subprocess
 import unittest
-import urllib.parse
 
-from harness import Playground, Program, http, is_ready, require, wait_until
+from harness import Playground, Prometheus, http, is_ready, require, wait_until
 
 DASHBOARD = pathlib.Path(__file__).parents[2] / "docs/dashboard.json"
 ALERTS = DASHBOARD.with_name("alerts.yml")
 SYNC_DELAY_MS = 20
-
-
-class Prometheus(Program):
-    def __init__(self, targets):
-        super().__init__()
-        job = {"job_name": "flotilla", "scrape_interval": "1s", "static_configs": [{"targets": targets}]}
-        (self.dir / "config.yml").write_text(json.dumps({"scrape_configs": [job]}))
-        command = [
-            "prometheus",
-            "--config.file=config.yml",
-            "--storage.tsdb.path=data",
-            "--web.listen-address=127.0.0.1:0",
-        ]
-        self.address = self.start(command, r'(?s)(?=.*is ready to).*"Listening on".*?address=(\S+)')[1]
-
-    def values(self, query):
-        answer = json.loads(http(f"http://{self.address}/api/v1/query?query={urllib.parse.quote(query)}"))
-        return [series["value"][1] for series in answer["data"]["result"] if series["value"][1] != "NaN"]
 
 
 class Metrics(unittest.TestCase):

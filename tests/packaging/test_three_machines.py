@@ -1,7 +1,9 @@
 """The README's nodes on three machines, under a checked load: a power-off, a rolling restart and a replacement."""
 
+import base64
 import json
 import os
+import re
 import shlex
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -10,13 +12,14 @@ from pathlib import Path
 from unittest import TestCase, mock
 
 import machines
-from harness import WAIT_SECONDS_MAX, documented, eventually, require, temporary_directory
+from harness import CHECKOUT, WAIT_SECONDS_MAX, documented, eventually, require, run, temporary_directory
 
 # The lab's machines get the addresses that the README prints. They have no route to any other host.
 README_NETWORK = "10.0.0"
 ROUND_TRIP_MILLISECONDS = 2
 # The second key begins a region of its own.
 KEYS = ["apples", "melons"]
+FILES = ["ca.pem", "shop.pem", "shop.key"]
 WRITES_PER_PHASE = 10
 WRITE_PAUSE_SECONDS = 0.1
 
@@ -69,7 +72,12 @@ class ThreeMachines(TestCase):
     def setUp(self):
         require("root and network namespaces", "unshare", "--net", "ip", "tuntap", "add", "mode", "tun")
         require("curl", "curl", "--version")
-        lines = [line for line, _ in documented("README.md", "Run it on three machines")]
+        export, *lines, self.init, create = [line for line, _ in documented("README.md", "Run it on three machines")]
+        lines += re.findall(r"`(flotilla node .* --replace .*)`", (CHECKOUT / "docs/operate/nodes.md").read_text())
+        self.enterContext(mock.patch.dict(os.environ, PATH=f"{binary().parent}:{os.environ['PATH']}"))
+        os.environ["FLOTILLA_TOKEN"] = run("bash", "-c", f"{export}\necho $FLOTILLA_TOKEN")
+        self.certs = temporary_directory() / "certs"
+        run("bash", "-c", create, cwd=self.certs.parent)
         self.cleanup = ExitStack()
         self.addCleanup(self.cleanup.close)
         self.logs = temporary_directory()
@@ -79,7 +87,7 @@ class ThreeMachines(TestCase):
         self.lab.set_round_trip(ROUND_TRIP_MILLISECONDS)
         *servers, self.client = self.lab.machines
         *self.nodes, self.successor = [Node(machine, line) for machine, line in zip(servers, lines, strict=True)]
-        self.flotilla = [binary(), "--endpoints", self.nodes[0].option("--peers"), "--timeout=50s"]
+        self.flotilla = [binary(), "--endpoints", self.nodes[0].option("--join"), "--timeout=50s"]
 
     def on_client(self, *command):
         try:
@@ -99,6 +107,14 @@ class ThreeMachines(TestCase):
         self.assertCountEqual(schedulers, [([node.url], "voter") for node in self.nodes])
         leader = max(status["schedulers"], key=lambda member: member["leads"])
         return next(node for node in self.nodes if node.url in leader["client_urls"])
+
+    def check_program(self):
+        """The README's certificate opens its prefix to a client of etcd's API, and nothing else."""
+        tls = [f"--{flag} {self.certs}/{file}" for flag, file in zip(["cacert", "cert", "key"], FILES, strict=True)]
+        curl = ["curl", "--silent", *shlex.split(" ".join(tls)), f"https://{self.nodes[0].address}/v3/kv/put", "-d"]
+        within, outside = ({"key": base64.b64encode(key).decode()} for key in [b"shop/k", b"k"])
+        eventually(lambda: self.assertIn("revision", self.on_client(*curl, json.dumps(within))))
+        self.assertIn("permission denied", self.on_client(*curl, json.dumps(outside)))
 
     def start_load(self):
         eventually(self.on_client, *self.flotilla, "region", "split", KEYS[1])
@@ -154,8 +170,10 @@ class ThreeMachines(TestCase):
     def load_and_break(self):
         for node in self.nodes:
             node.start()
+        self.on_client(*shlex.split(self.init))
         for node in self.nodes:
             self.wait_until_ready(node)
+        self.check_program()
         self.start_load()
         self.wait_for_writes()
         self.interrupt_power(eventually(self.check_members))

@@ -178,6 +178,7 @@ async fn a_low_file_limit_plaintext_and_a_slow_disk_are_found() {
     let user = User::of(&cluster);
     let loopback = cluster.stores[0].address().to_owned();
     cluster.stores[0].set_address(&loopback.replace("127.0.0.1", "0.0.0.0"));
+    cluster.stores[0].add_arg("--insecure");
     cluster.stores[0].launcher = machine::after("ulimit -n 512");
     cluster.processes().for_each(ServerProcess::start);
     let load = WriteLoad::start(&cluster.client(patient()).await, 1, 0);
@@ -186,7 +187,6 @@ async fn a_low_file_limit_plaintext_and_a_slow_disk_are_found() {
         ("file-limit", "only 512 files"),
         ("plaintext", "store 1"),
     ]);
-    assert!(cluster.dir.path().join("certs/store.pem").exists());
     let (_, paragraphs) = user.run("doctor -o table");
     assert!(paragraphs.contains("file-limit\n  what    store 1 at"));
     load.stop().await;

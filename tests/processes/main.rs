@@ -52,6 +52,7 @@ mod storm;
 mod terminal;
 mod test_cluster;
 mod tls;
+mod tokens;
 mod transactions;
 mod verbs;
 mod versions;

@@ -13,9 +13,13 @@ fn processes_that_listen_on_all_interfaces_are_reached_from_another_host() {
         process.start();
         process
     };
-    let store = ["store", "--addr=0.0.0.0:20160", "--schedulers=10.0.0.1:2379"];
+    let store = ["store", "--insecure", "--addr=0.0.0.0:20160", "--schedulers=10.0.0.1:2379"];
     let processes = [
-        start("scheduler", 1, &["scheduler", "--addr=0.0.0.0:2379", "--initial-stores=2"]),
+        start(
+            "scheduler",
+            1,
+            &["scheduler", "--insecure", "--addr=0.0.0.0:2379", "--initial-stores=2"],
+        ),
         start("store-1", 1, &store),
         start("store-2", 2, &store),
     ];
@@ -31,7 +35,7 @@ fn processes_that_listen_on_all_interfaces_are_reached_from_another_host() {
     assert_eq!(run(2, &["get", "k", "-o", "raw"]), "v");
     let status = run(2, &["status", "-o", "json"]);
     assert!(status.contains("plaintext beyond loopback at scheduler scheduler, store"), "{status}");
-    assert!(processes.iter().all(|process| process.log().contains("flotilla cert create")));
+    assert!(processes.iter().all(|process| process.log().contains("flotilla token create")));
     let stores = run(2, &["store", "ls"]);
     assert!(stores.contains("10.0.0.1:20160") && stores.contains("10.0.0.2:20160"), "{stores}");
 }
@@ -40,7 +44,8 @@ fn processes_that_listen_on_all_interfaces_are_reached_from_another_host() {
 fn a_node_at_another_address_of_the_machine_is_named_but_not_used() {
     let Some(hosts) = TwoHosts::new() else { return };
     let dir = tempfile::tempdir().expect("a directory");
-    let mut node = ServerProcess::new("node", dir.path(), &["node", "--addr=10.0.0.1:2379"]);
+    let mut node =
+        ServerProcess::new("node", dir.path(), &["node", "--insecure", "--addr=10.0.0.1:2379"]);
     node.launcher = hosts.launcher(1);
     node.start();
     let run = |host, line: &str| {

@@ -68,7 +68,9 @@ fn the_help_of_a_node_is_short_and_its_other_flags_work() {
     let run = |line: &str| Outcome::of(command(home.path()).args(line.split(' ')));
     let help = run("node -h").ends(0).text();
     assert!(help.lines().count() < 70 && !help.contains("--tick-ms"), "{help}");
-    for text in ["--addr", "--name", "--peers", "remove", "`flotilla config default node`"] {
+    for text in
+        ["--addr", "--name", "--join", "--token-file", "remove", "`flotilla config default node`"]
+    {
         assert!(help.contains(text), "{text}: {help}");
     }
     let long = run("node --help").ends(0).text();

@@ -83,6 +83,7 @@ async fn callers_share_an_examination_even_on_all_interfaces() {
     let mut cluster = Cluster::prepare(&Layout { stores: 1, ..Layout::separate() });
     let address = cluster.endpoints[0].clone();
     cluster.schedulers[0].set_address(&address.replace("127.0.0.1", "0.0.0.0"));
+    cluster.schedulers[0].add_arg("--insecure");
     cluster.processes().for_each(ServerProcess::start);
     let security = Security::default();
     wait_for_async("twenty answers from one examination", async || {

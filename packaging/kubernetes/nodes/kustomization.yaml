@@ -1,4 +1,4 @@
-# Three nodes with TLS: `kubectl apply -k .`, and then `flotilla init` once. See docs/operate/kubernetes.md.
+# Three nodes with a token: `kubectl apply -k .`, and then `flotilla init` once. See docs/operate/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: flotilla

@@ -90,10 +90,7 @@ spec:
             - {name: FLOTILLA_ENDPOINTS, value: $(FLOTILLA_ADVERTISE_ADDR)}
             - {name: FLOTILLA_ADDR, value: "0.0.0.0:2379"}
             - {name: FLOTILLA_DATA_DIR, value: /var/lib/flotilla/node}
-            - {name: FLOTILLA_CA_PATH, value: /etc/flotilla/tls/ca.pem}
-            - {name: FLOTILLA_CERT_PATH, value: /etc/flotilla/tls/store.pem}
-            - {name: FLOTILLA_KEY_PATH, value: /etc/flotilla/tls/store.key}
-            - {name: FLOTILLA_ACCESS_PATH, value: /etc/flotilla/tls/access.toml}
+            - {name: FLOTILLA_TOKEN_FILE, value: /etc/flotilla/secret/token}
           ports: [{name: grpc, containerPort: 2379}]
           lifecycle:
             # The port stays open until the service has stopped sending new connections to it.
@@ -119,17 +116,10 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/flotilla}
-            - {name: tls, mountPath: /etc/flotilla/tls, readOnly: true}
+            - {name: token, mountPath: /etc/flotilla/secret, readOnly: true}
       volumes:
-        - name: tls
-          secret:
-            secretName: flotilla-tls
-            defaultMode: 0440
-            items:
-              - {key: ca.pem, path: ca.pem}
-              - {key: access.toml, path: access.toml}
-              - {key: store.pem, path: store.pem}
-              - {key: store.key, path: store.key}
+        - name: token
+          secret: {secretName: flotilla-token, defaultMode: 0440}
   # Claims outlive their pods, so a mistaken `replicas` deletes no data.
   volumeClaimTemplates:
     - metadata:

@@ -31,6 +31,7 @@ mod overview;
 mod placement;
 mod record;
 mod recovery;
+mod revoked_names;
 mod settings;
 #[cfg(test)]
 mod test_leader;

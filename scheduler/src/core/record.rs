@@ -31,7 +31,7 @@ pub enum Key {
     SafePoint,
     /// `05` → `flotilla.InitialPlan`: the first regions.
     Plan,
-    /// `06` → `flotilla.Settings`: settings that differ from their defaults, and the version.
+    /// `06` → `flotilla.Settings`: changed settings, the version, and the revoked names.
     Settings,
     /// `07` → `flotilla.Pauses`: paused balancers.
     Pauses,
@@ -257,6 +257,7 @@ mod tests {
             Record::Settings(flotillapb::Settings {
                 items: vec![Default::default()],
                 revision: 1,
+                revoked_names: vec!["shop".into()],
                 version: Some(flotillapb::VersionRecord {
                     active: "0.1.5".into(),
                     ..Default::default()

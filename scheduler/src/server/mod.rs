@@ -57,6 +57,7 @@ use proto::etcdserverpb::kv_server::KvServer;
 use proto::flotillapb::bootstrap_server::BootstrapServer;
 use proto::flotillapb::members_server::MembersServer;
 use proto::flotillapb::operations_server::OperationsServer;
+use proto::internalpb::certificates_server::CertificatesServer;
 use proto::internalpb::nodes_server::NodesServer;
 use proto::internalpb::placement_server::PlacementServer;
 use proto::internalpb::upgrade_server::UpgradeServer;
@@ -127,6 +128,8 @@ async fn run(
 
     // Find out which member this is. A new one may have to wait until its group accepts it.
     let configured = config.members(&address.to_string())?;
+    security.advertise(&configured.own().client_url);
+    security.advertise(&configured.own().peer_address);
     tokio::pin!(shutdown);
     let identified = identify(configured, security, engine.as_ref(), &logger);
     let members = tokio::select! {
@@ -149,6 +152,7 @@ async fn run(
     }
     let driver = Driver::new(Arc::clone(&members), replica, leadership, clock, logger.clone());
     let driver = Arc::new(driver);
+    driver.follow_revocations()?;
 
     // Serve until the shutdown or a failure.
     let (health, health_service) = tonic_health::server::health_reporter();
@@ -229,6 +233,7 @@ fn routes(
         .add_service(BootstrapServer::new(service.clone()))
         .add_service(NodesServer::new(service.clone()))
         .add_service(PlacementServer::new(service.clone()))
+        .add_service(CertificatesServer::new(service.clone()))
         .add_service(UpgradeServer::new(service.clone()))
         .add_service(OperationsServer::new(service.clone()));
     // A request passes the layers from the last to the first.

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use proto::cluster_version::VersionReport;
+use proto::cluster_version::{ClusterVersion, VersionReport};
 use proto::version::Version;
 
 use super::driver::Driver;
@@ -37,7 +37,7 @@ impl Driver {
         if own.directory == Some(Version::CURRENT) {
             return Ok(());
         }
-        let cluster = journal::cluster_version(self.replica.engine())?;
+        let cluster = ClusterVersion::recorded_in(&journal::settings(self.replica.engine())?);
         let Some(version) = cluster.due_in_directory(own) else { return Ok(()) };
         let driver = Arc::clone(self);
         let record = move || driver.replica.engine().require_version(version.numbers());

@@ -62,7 +62,10 @@ pub(crate) enum Verb {
     /// Print or check configuration files; show or change settings of the running cluster
     #[command(subcommand)]
     Config(Config),
-    /// Create or show certificates for TLS
+    /// Create the token that protects a cluster
+    #[command(subcommand)]
+    Token(verbs::token::Verb),
+    /// Create, show and revoke the certificates of programs
     #[command(subcommand)]
     Cert(verbs::cert::Verb),
     /// Run a whole cluster on this machine; with a subcommand: list or delete playgrounds, or kill,

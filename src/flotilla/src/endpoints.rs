@@ -17,7 +17,7 @@ use futures::future::join_all;
 use node::certificates;
 use playground::SCHEDULER_PORT;
 use playground::registry::{self, RunningPlayground};
-use security::{PeerSecret, Security, SecurityConfig};
+use security::{PeerSecret, Security, SecurityConfig, TokenText};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::failure::Failure;
@@ -123,19 +123,13 @@ fn may_be_node_at_default_address() -> bool {
     metrics.as_deref().is_none_or(is_flotilla)
 }
 
-/// The certificates given by the user. Without any, and without addresses: those of the admin of
-/// the playground that [`discover`] finds.
+/// The token or the certificates given by the user, or those of the playground that [`discover`]
+/// finds.
 pub(crate) fn security(options: &GlobalOptions) -> Result<Security, Failure> {
-    let GlobalOptions { ca_path, cert_path, key_path, endpoints, .. } = options.clone();
-    let [ca, cert, key] = [ca_path, cert_path, key_path].map(Option::unwrap_or_default);
-    let mut config = SecurityConfig::new(ca, cert, key);
-    if config == SecurityConfig::default()
-        && endpoints.iter().all(String::is_empty)
-        && let Some(dir) = choose_playground().and_then(|chosen| chosen.certificates.as_ref())
-    {
-        config = certificates::config(dir, "admin");
-    }
-    let security = Security::load(config)?;
+    let mut options = options.clone();
+    options.endpoints.retain(|given| !given.is_empty());
+    pin_playground(&mut options);
+    let security = Security::load(options.security_config())?;
     let Some(path) = options.peer_secret_path.as_ref().filter(|path| !path.is_empty()) else {
         return Ok(security);
     };
@@ -151,8 +145,11 @@ pub(crate) fn pin_playground(options: &mut GlobalOptions) {
     let found = options.endpoints.is_empty().then(choose_playground);
     let Some(playground) = found.flatten() else { return };
     options.endpoints.clone_from(&playground.endpoints);
+    // No playground has a token, so one in the environment is meant for another cluster.
+    options.token_file = None;
+    options.token = TokenText::default();
     if let Some(dir) = &playground.certificates
-        && let (None, None, None) = (&options.ca_path, &options.cert_path, &options.key_path)
+        && options.security_config() == SecurityConfig::default()
     {
         let files = certificates::config(dir, "admin");
         [options.ca_path, options.cert_path, options.key_path] =
@@ -236,7 +233,15 @@ pub(crate) async fn advice(given: &[String], security: &Security, limit: Duratio
 
 /// What the user can do about the server at one address, if one answers there.
 async fn advice_at(address: &str, security: &Security) -> Option<String> {
-    let metrics = security.get(address, "/metrics").await.unwrap_or_default();
+    let metrics = match security.get(address, "/metrics").await {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            return Some(format!(
+                "a server answers at {address}: call it with its cluster's FLOTILLA_TOKEN or a \
+                 valid certificate, or with neither if it has no TLS"
+            ));
+        }
+        answer => answer.unwrap_or_default(),
+    };
     if metrics.contains("\netcd_server_version") && metrics.contains("\ngo_goroutines") {
         return Some(format!("{address} is etcd, not Flotilla: --endpoints connects to a cluster"));
     }

@@ -31,7 +31,6 @@ mod transaction;
 mod verbs;
 mod write_target;
 
-use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
@@ -62,7 +61,7 @@ const CLOSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 fn main() -> ExitCode {
     servers::environment::warn_of_misspelt_names();
     let outcome = match servers::as_etcd::own_arguments() {
-        Some(flags) => run_as_etcd(flags),
+        Some(flags) => run_server(servers::as_etcd::run(flags)),
         None => run(&Cli::command().try_get_matches().unwrap_or_else(|error| exit_with(&error))),
     };
     match outcome {
@@ -82,6 +81,11 @@ fn exit_with(error: &clap::Error) -> ! {
         let reason = "an argument is not UTF-8: with --escaped, write other bytes of a key or \
                       value as \\xNN\n";
         clap::Error::raw(error.kind(), reason).exit();
+    }
+    let text = error.to_string();
+    if security::hide_tokens(&text) != text {
+        note(&format!("{text}A token belongs in FLOTILLA_TOKEN, or in the file of --token-file."));
+        std::process::exit(error.exit_code());
     }
     error.exit()
 }
@@ -106,8 +110,7 @@ fn run(matches: &ArgMatches) -> Result<(), Failure> {
             run_verb(options, async |context| verbs::node::run(context, verb).await)
         }
         Some(Verb::Node(cli::Node { verb: None, options })) => {
-            shutdown::abort_on_panic();
-            with_runtime(|runtime| runtime.block_on(servers::node::run(options)))
+            run_server(servers::node::run(options))
         }
         Some(Verb::Store(cli::Store { verb: Some(verb), .. })) => {
             run_verb(options, async |context| verbs::store::run(context, verb).await)
@@ -115,15 +118,13 @@ fn run(matches: &ArgMatches) -> Result<(), Failure> {
         Some(Verb::Store(cli::Store { verb: None, options: own })) => {
             // The variable is set for commands, and must not make a store join their cluster.
             let endpoints = if is_typed("endpoints") { options.endpoints } else { Vec::new() };
-            shutdown::abort_on_panic();
-            with_runtime(|runtime| runtime.block_on(servers::store::run(own, &endpoints)))
+            run_server(servers::store::run(own, &endpoints))
         }
         Some(Verb::Scheduler(cli::Scheduler { verb: Some(verb), .. })) => {
             run_verb(options, async |context| verbs::scheduler::run(context, verb).await)
         }
         Some(Verb::Scheduler(cli::Scheduler { verb: None, options })) => {
-            shutdown::abort_on_panic();
-            with_runtime(|runtime| runtime.block_on(servers::scheduler::run(options)))
+            run_server(servers::scheduler::run(options))
         }
         Some(Verb::Etcd(cli::Etcd { verb: Some(verb), .. })) => {
             run_verb(options, async |context| verbs::etcd::run(context, verb).await)
@@ -132,13 +133,16 @@ fn run(matches: &ArgMatches) -> Result<(), Failure> {
             shutdown::abort_on_panic();
             servers::gateway::run(&own, &options, is_typed("endpoints"))
         }
-        Some(Verb::AsEtcd { flags }) => run_as_etcd(flags),
+        Some(Verb::AsEtcd { flags }) => run_server(servers::as_etcd::run(flags)),
         Some(Verb::Config(cli::Config::File(verb))) => servers::config::run(verb),
         Some(Verb::Config(cli::Config::Cluster(verb))) => {
             run_verb(options, async |context| verbs::cluster_config::run(context, verb).await)
         }
         Some(Verb::Manual(verb)) => cli::run_manual(verb),
-        Some(Verb::Cert(verb)) => verbs::cert::run(&mut Context::new(options), verb),
+        Some(Verb::Token(verb)) => verbs::token::run(verb),
+        Some(Verb::Cert(verb)) => {
+            run_verb(options, async |context| verbs::cert::run(context, verb).await)
+        }
         Some(Verb::Playground(playground::Playground { verb: Some(verb), .. })) => {
             with_runtime(|runtime| runtime.block_on(playground::control::run(verb, &options)))
         }
@@ -159,9 +163,9 @@ fn run(matches: &ArgMatches) -> Result<(), Failure> {
     }
 }
 
-fn run_as_etcd(flags: Vec<OsString>) -> Result<(), Failure> {
+fn run_server(server: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     shutdown::abort_on_panic();
-    with_runtime(|runtime| runtime.block_on(servers::as_etcd::run(flags)))
+    with_runtime(|runtime| runtime.block_on(server))
 }
 
 fn run_shell(mut options: GlobalOptions, has_etcd_flag: bool) -> Result<(), Failure> {

@@ -12,8 +12,8 @@ use crate::output::note;
 type Options = &'static [&'static str];
 
 const CLUSTER: Options =
-    &["endpoints", "timeout", "ca_path", "cert_path", "key_path", "peer_secret_path"];
-const TLS: Options = &["ca_path", "cert_path", "key_path"];
+    &["endpoints", "timeout", "token_file", "ca_path", "cert_path", "key_path", "peer_secret_path"];
+const TLS: Options = &["token_file", "ca_path", "cert_path", "key_path"];
 const KEYS: Options = &["hex", "escaped", "literal"];
 const RECORDS: Options = &["output", "no_header", "null"];
 const ONE_VALUE: Options = &["output", "null"];
@@ -48,20 +48,20 @@ const USED: &[(&[&str], &[Options])] = &[
        "store ls", "store status", "store safe-to-stop", "store drain", "store remove",
        "store replace", "store restore", "store label",
        "node ls", "node remove", "scheduler recover", "scheduler remove",
-       "etcd import", "etcd raise-revision", "config get", "config set"],
+       "etcd import", "etcd raise-revision", "config get", "config set", "cert revoke"],
      &[CLUSTER, RECORDS]),
-    (&["etcd disable-auth"], &[CLUSTER]),
+    (&["etcd disable-auth", "page"], &[CLUSTER]),
     (&["node", "scheduler"], &[TLS]),
     (&["store", "etcd"], &[TLS, &["endpoints"]]),
     (&["bench"], &[TLS, RECORDS, &["timeout", "peer_secret_path"]]),
-    (&["cert create"], &[KEYS, RECORDS]),
+    (&["cert create"], &[KEYS, RECORDS, &["token_file"]]),
     (&["cert show", "playground ls"], &[RECORDS]),
     (&["playground kill", "playground stop", "playground pause", "playground resume",
        "playground start"],
      &[&["endpoints", "timeout"]]),
     (&["echo"], &[&["escaped", "literal"]]),
     (&["playground", "playground clean", "config default", "config check", "completion", "man",
-       "as-etcd", "timing", "clear", "exit"],
+       "token create", "as-etcd", "timing", "clear", "exit"],
      &[]),
 ];
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::builder::BoolishValueParser;
 use clap::{Args, ValueEnum};
+use security::{SecurityConfig, TokenText};
 
 use crate::parse::{duration, set_variable};
 
@@ -72,6 +73,11 @@ pub(crate) struct GlobalOptions {
     /// (exit code 9)
     #[arg(long, global = true)]
     pub(crate) plain_writes: bool,
+    /// File with the cluster's token [default: the token in FLOTILLA_TOKEN]
+    #[arg(long, global = true, env = set_variable("FLOTILLA_TOKEN_FILE"), value_name = "FILE")]
+    pub(crate) token_file: Option<String>,
+    #[arg(skip = TokenText::from_environment())]
+    pub(crate) token: TokenText,
     /// For TLS: certificates of the trusted authorities, PEM
     #[arg(long, global = true, env = set_variable("FLOTILLA_CA_PATH"), value_name = "FILE")]
     pub(crate) ca_path: Option<String>,
@@ -88,6 +94,16 @@ pub(crate) struct GlobalOptions {
 }
 
 impl GlobalOptions {
+    /// The token and the certificates that the user has given.
+    pub(crate) fn security_config(&self) -> SecurityConfig {
+        let path = |typed: &Option<String>| typed.clone().unwrap_or_default();
+        SecurityConfig {
+            token_file: path(&self.token_file).into(),
+            token: self.token.clone(),
+            ..SecurityConfig::new(path(&self.ca_path), path(&self.cert_path), path(&self.key_path))
+        }
+    }
+
     /// Whether backslashes in keys and values begin escapes.
     pub(crate) fn decodes_escapes(&self) -> bool {
         self.escaped && !self.literal

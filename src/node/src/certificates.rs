@@ -1,19 +1,18 @@
-//! Creates a directory of certificates: an authority, and `NAME.pem` with `NAME.key` for each
-//! holder. An existing authority and existing keys are kept, so a second run renews certificates.
+//! Creates a directory of certificates: `ca.pem`, and `NAME.pem` with `NAME.key` for each holder.
+//! Existing keys are kept, so a second run renews certificates.
 //!
-//! A client's certificate states the rights that the access file gives to its name at that time.
+//! [`create_from_token`] needs nothing else. [`create`] keeps an authority of its own in `ca.key`,
+//! and a client's certificate then states the rights that the access file gives to its name.
 
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use std::time::{Duration, SystemTime};
 
-use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType,
-};
+use rcgen::KeyPair;
 pub use security::HOLDERS;
-use security::{AUTHORITY_NAME, AccessRules, CertificateInfo, Rights, Role, SecurityConfig};
+use security::{
+    AccessRules, Authority, CertificateInfo, Rights, Role, SecurityConfig, Subject, Validity,
+};
 
 use crate::access_file::{self, INITIAL_TEXT};
 use crate::error::{Error, Notify};
@@ -24,7 +23,6 @@ pub const ACCESS_FILE: &str = "access.toml";
 pub const DEFAULT_DAYS: u32 = 365;
 /// How long the certificate of the authority is valid.
 pub const AUTHORITY_DAYS: u32 = 3650;
-const DAY: Duration = Duration::from_secs(86_400);
 
 impl From<rcgen::Error> for Error {
     fn from(error: rcgen::Error) -> Error {
@@ -49,17 +47,15 @@ pub fn create(
     notify: Notify,
 ) -> Result<(), Error> {
     std::fs::create_dir_all(dir).map_err(Error::file(dir))?;
-    let issuer = authority(dir)?;
+    let authority = authority(dir)?;
     let rules = admit_new(dir, holders)?;
     for name in holders {
-        let SecurityConfig { cert_path, key_path, .. } = config(dir, name);
-        let earlier = CertificateInfo::from_pem(read(&cert_path)?.unwrap_or_default().as_bytes());
-        let earlier = earlier.map(|mut chain| chain.swap_remove(0)).unwrap_or_default();
+        let earlier = existing(dir, name)?;
         let is_of_set = HOLDERS.contains(name);
         // The certificate of a gateway stays one, however it is renewed.
         let is_gateway = gateways.contains(name) || (!is_of_set && earlier.for_server);
         let is_server = HOLDERS[..2].contains(name) || is_gateway;
-        let hosts = if is_server { all_hosts(earlier.hosts, hosts) } else { Vec::new() };
+        let hosts = is_server.then(|| [&earlier.hosts, hosts].concat());
         let listed = rules.rights(name);
         let unlisted = format!("{} does not list {name}", dir.join(ACCESS_FILE).display());
         if listed.is_none() && !is_of_set {
@@ -72,18 +68,45 @@ pub fn create(
             rights if is_of_set => rights.filter(|rights| rights.role == Role::Restricted),
             rights => Some(rights.unwrap_or(Rights::of(Role::Client))),
         };
-        let mut params = params(name, hosts, days)?;
-        if let Some(rights) = rights {
-            params.subject_alt_names.push(SanType::URI(rights.to_uri().try_into()?));
-        }
-        params.is_ca = IsCa::ExplicitNoCa;
-        params.use_authority_key_identifier_extension = true;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages =
-            if is_server { vec![ServerAuth, ClientAuth] } else { vec![ClientAuth] };
-        write(&cert_path, &params.signed_by(&key(&key_path)?, &issuer)?.pem(), 0o644)?;
+        let validity = Validity::for_days(days);
+        issue(dir, &authority, Subject { name: (*name).to_owned(), hosts, rights, validity })?;
     }
     Ok(())
+}
+
+/// Writes the `authorities` of all tokens into `ca.pem`, and issues certificates with the first.
+pub fn create_from_token(
+    dir: &Path,
+    authorities: &[Authority],
+    subjects: Vec<Subject>,
+) -> Result<(), Error> {
+    std::fs::create_dir_all(dir).map_err(Error::file(dir))?;
+    let path = config(dir, "ca").cert_path;
+    if let Some(pem) = read(&path)? {
+        let earlier = CertificateInfo::from_pem(pem.as_bytes()).unwrap_or_default();
+        if !earlier.iter().any(|one| authorities.iter().any(|own| own.name() == one.name)) {
+            return Err(Error::Invalid(format!(
+                "{} is not from this token, so the directory may serve another cluster: choose \
+                 another one, or delete that file",
+                path.display()
+            )));
+        }
+    }
+    write(&path, &String::from_iter(authorities.iter().map(|one| one.pem.as_str())), 0o644)?;
+    subjects.into_iter().try_for_each(|subject| issue(dir, &authorities[0], subject))
+}
+
+/// What the certificate of a holder says; all is empty if there is none.
+pub fn existing(dir: &Path, name: &str) -> Result<CertificateInfo, Error> {
+    let path = config(dir, name).cert_path;
+    let Some(pem) = read(&path)? else { return Ok(CertificateInfo::default()) };
+    let chain = CertificateInfo::from_pem(pem.as_bytes());
+    Ok(chain.map(|mut chain| chain.swap_remove(0)).unwrap_or_default())
+}
+
+fn issue(dir: &Path, authority: &Authority, subject: Subject) -> Result<(), Error> {
+    let SecurityConfig { cert_path, key_path, .. } = config(dir, &subject.name);
+    write(&cert_path, &authority.issue(subject, &key(&key_path)?)?.pem(), 0o644)
 }
 
 /// Gives rights to names in the access file. This comes before [`create`], so that a certificate
@@ -123,55 +146,24 @@ fn admit_new(dir: &Path, names: &[&str]) -> Result<AccessRules, Error> {
     Ok(rules)
 }
 
-fn all_hosts(earlier: Vec<String>, given: &[String]) -> Vec<String> {
-    let mut hosts = earlier;
-    hosts.extend_from_slice(given);
-    hosts.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
-    hosts.sort();
-    hosts.dedup();
-    hosts
-}
-
-fn authority(dir: &Path) -> Result<Issuer<'static, KeyPair>, Error> {
+fn authority(dir: &Path) -> Result<Authority, Error> {
     let files = config(dir, "ca");
-    if let Some(pem) = read(&files.cert_path)? {
-        files.key_path.metadata().map_err(Error::file(&files.key_path))?;
-        let key = key(&files.key_path)?;
-        // While the authority is being changed, the file has two.
-        let has_key = |pem: &&str| {
-            CertificateInfo::from_pem(pem.as_bytes())
-                .is_ok_and(|one| one[0].public_key == key.public_key_raw())
-        };
-        let Some(own) = pem.split_inclusive("-----END CERTIFICATE-----").find(has_key) else {
-            return Err(Error::Failed(format!(
-                "{}: ca.key is not the key of ca.pem",
-                dir.display()
-            )));
-        };
-        return Ok(Issuer::from_ca_cert_pem(own, key)?);
-    }
+    let Some(pem) = read(&files.cert_path)? else {
+        let created = Authority::create(key(&files.key_path)?, Validity::for_days(AUTHORITY_DAYS))?;
+        write(&files.cert_path, &created.pem, 0o644)?;
+        return Ok(created);
+    };
+    files.key_path.metadata().map_err(Error::file(&files.key_path))?;
     let key = key(&files.key_path)?;
-    // Authorities of different clusters have different names.
-    let id = hex::encode(&key.public_key_raw()[1..5]);
-    let mut params = params(&format!("{AUTHORITY_NAME} {id}"), Vec::new(), AUTHORITY_DAYS)?;
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    write(&files.cert_path, &params.self_signed(&key)?.pem(), 0o644)?;
-    Ok(Issuer::new(params, key))
-}
-
-fn params(name: &str, hosts: Vec<String>, days: u32) -> Result<CertificateParams, Error> {
-    #[expect(clippy::disallowed_methods, reason = "certificates are valid in real time")]
-    let now = SystemTime::now();
-    let mut params = CertificateParams::new(hosts)?;
-    params.distinguished_name.push(DnType::CommonName, name);
-    // The clocks of other machines may be behind.
-    params.not_before = (now - DAY).into();
-    params.not_after = (now + DAY * days).into();
-    // The default depends on the key, so a renewed certificate would repeat it.
-    let nanos = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos();
-    params.serial_number = Some((nanos as u64).into());
-    Ok(params)
+    // While the authority is being changed, the file has two.
+    for pem in pem.split_inclusive("-----END CERTIFICATE-----") {
+        if let Ok(described) = CertificateInfo::from_pem(pem.as_bytes())
+            && described[0].public_key == key.public_key_raw()
+        {
+            return Ok(Authority::load(pem, described[0].name.clone(), key)?);
+        }
+    }
+    Err(Error::Failed(format!("{}: ca.key is not the key of ca.pem", dir.display())))
 }
 
 /// Reads the key, or creates it.

@@ -12,22 +12,29 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::error::Error;
 use crate::old_servers;
+use crate::protection::Protection;
 
 /// The options of a gateway.
 pub struct Options {
     /// Its settings. If they name no schedulers, the caller must add some before [`run`].
     pub config: Config,
+    protection: Protection,
 }
 
 impl Options {
     /// All settings that [`Options::from_table`] reads, with their defaults.
     pub fn settings() -> Vec<Setting> {
-        [Config::default().settings(), SecurityConfig::default().settings()].concat()
+        [
+            Config::default().settings(),
+            SecurityConfig::default().settings(),
+            Protection::default().settings(),
+        ]
+        .concat()
     }
 
     /// Reads and validates the settings. An error names its setting in backticks.
     pub fn from_table(table: &Table) -> Result<Options, String> {
-        let security = Security::load_for_gateway(SecurityConfig::from_table(table)?);
+        let security = Security::load_for_gateway(SecurityConfig::of_server(table)?);
         let security = security.map_err(|error| error.to_string())?;
         let config = Config { security, ..Declared::from_table(table)? };
         Address::parse_listening(&config.listen)
@@ -40,7 +47,7 @@ impl Options {
             Address::parse_url(url).map_err(|why| format!("setting `schedulers` {why}"))?;
         }
         config.validate()?;
-        Ok(Options { config })
+        Ok(Options { config, protection: Protection::from_table(table)? })
     }
 }
 
@@ -69,7 +76,11 @@ pub async fn run(
     logger: Logger,
     stop: BoxFuture<'static, ()>,
 ) -> Result<(), Error> {
-    let Options { config } = options;
+    let Options { config, protection } = options;
+    if !config.has_only_client_port() {
+        protection.check_gateway(&config.listen, &config.security, &config.schedulers)?;
+    }
+    config.security.advertise(&config.advertise_addr);
     let opened = listen(&config.listen, Wildcard::Literal);
     let (listener, _) = opened.map_err(Error::io(format!("cannot listen on {}", config.listen)))?;
     let (stop, verdict) = old_servers::check(config.schedulers.clone(), &config.security, stop);

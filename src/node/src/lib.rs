@@ -7,7 +7,8 @@
 //! process. [`etcd_flags`] lets a node stand in for etcd. `old_servers` ends a server that starts
 //! beside old servers in a cluster that is too old for that.
 //!
-//! [`certificates`] creates the files for TLS. [`private_dir`] keeps the data from other users.
+//! [`certificates`] creates the files for TLS. [`private_dir`] keeps the data from other users,
+//! and `protection` from the network.
 //!
 //! Nothing here prints. This crate is compiled at a lower optimization level than the servers, so
 //! it must not instantiate generic or `async` code through which their requests pass: a server's
@@ -26,6 +27,7 @@ pub mod instance;
 mod node;
 mod old_servers;
 pub mod private_dir;
+mod protection;
 pub mod scheduler;
 pub mod shutdown;
 pub mod store;

@@ -12,6 +12,7 @@ use slog::Logger;
 
 use crate::error::Error;
 use crate::old_servers;
+use crate::protection::Protection;
 
 declare! {
     /// The settings from which this file makes the scheduler's environment.
@@ -32,6 +33,7 @@ pub struct Options {
     pub config: Config,
     /// Tells the status page which commands bring stopped servers back.
     pub restarts: fn() -> Restarts,
+    protection: Protection,
 }
 
 impl Options {
@@ -41,19 +43,21 @@ impl Options {
             ProcessSettings::default().settings(),
             Config::default().settings(),
             SecurityConfig::default().settings(),
+            Protection::default().settings(),
         ]
         .concat()
     }
 
     /// Reads and validates the settings. An error names its setting in backticks.
     pub fn from_table(table: &Table) -> Result<Options, String> {
-        let security = Security::load_for_server(SecurityConfig::from_table(table)?);
+        let security = Security::load_for_server(SecurityConfig::of_server(table)?);
         let security = security.map_err(|error| error.to_string())?;
         let process = ProcessSettings::from_table(table)?;
         let config = Config { security, ..Config::from_table(table)? };
         Address::parse_listening(&process.addr).map_err(|why| format!("setting `addr` {why}"))?;
         config.validate().map_err(|error| error.to_string())?;
-        Ok(Options { process, config, restarts: Restarts::default })
+        let protection = Protection::from_table(table)?;
+        Ok(Options { process, config, restarts: Restarts::default, protection })
     }
 }
 
@@ -63,7 +67,8 @@ pub async fn run(
     logger: Logger,
     stop: BoxFuture<'static, ()>,
 ) -> Result<(), Error> {
-    let Options { process, config, restarts } = options;
+    let Options { process, config, restarts, protection } = options;
+    let stop = protection.check(&process.addr, &config.security, &process.data_dir, stop)?;
     let opened = listen(&process.addr, Wildcard::Literal);
     let (listener, bound) =
         opened.map_err(Error::io(format!("cannot listen on {}", process.addr)))?;

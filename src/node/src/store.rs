@@ -8,6 +8,7 @@ use slog::Logger;
 
 use crate::error::Error;
 use crate::old_servers;
+use crate::protection::Protection;
 
 /// The options of a store.
 pub struct Options {
@@ -15,6 +16,7 @@ pub struct Options {
     pub config: server::Config,
     /// Whether it runs without schedulers and without replication.
     pub standalone: bool,
+    protection: Protection,
 }
 
 impl Options {
@@ -24,13 +26,14 @@ impl Options {
             server::Config::default().settings(),
             raftstore::Config::default().settings(),
             SecurityConfig::default().settings(),
+            Protection::default().settings(),
         ]
         .concat()
     }
 
     /// Reads and validates the settings. An error names its setting in backticks.
     pub fn from_table(table: &Table, standalone: bool) -> Result<Options, String> {
-        let security = Security::load_for_server(SecurityConfig::from_table(table)?);
+        let security = Security::load_for_server(SecurityConfig::of_server(table)?);
         let config = server::Config {
             security: security.map_err(|error| error.to_string())?,
             raftstore: raftstore::Config::from_table(table)?,
@@ -40,7 +43,7 @@ impl Options {
         if !standalone {
             config.validate_schedulers().map_err(|error| error.to_string())?;
         }
-        Ok(Options { config, standalone })
+        Ok(Options { config, standalone, protection: Protection::from_table(table)? })
     }
 }
 
@@ -50,7 +53,9 @@ pub async fn run(
     logger: Logger,
     stop: BoxFuture<'static, ()>,
 ) -> Result<(), Error> {
-    let Options { config, standalone } = options;
+    let Options { config, standalone, protection } = options;
+    let stop = protection.check(&config.addr, &config.security, &config.data_dir, stop)?;
+    config.security.advertise(&config.advertise_addr);
     if standalone {
         return server::run_standalone(config, stop, logger).await.map_err(Error::failed);
     }

@@ -43,7 +43,8 @@ impl Cluster {
     /// The cluster's version as a process has last saved it.
     pub(crate) fn known_version(&self, place: usize) -> Option<ClusterVersion> {
         if self.is_scheduler_node(place) {
-            return journal::cluster_version(self.processes[place].engine.as_ref()).ok();
+            let settings = journal::settings(self.processes[place].engine.as_ref()).ok()?;
+            return Some(ClusterVersion::recorded_in(&settings));
         }
         let checkpoint = self.inventory(place)?.report?.checkpoint?;
         Some(ClusterVersion::recorded_in(&checkpoint.settings?))

@@ -49,11 +49,12 @@ impl Config {
 }
 
 impl Scheduler {
-    /// The record of these settings, with the cluster's version as it is. It lacks the flags until
-    /// the cluster has regions, so that they may be corrected.
+    /// The record of these settings, with the version and the revoked names as they are. It lacks
+    /// the flags until the cluster has regions, so that they may be corrected.
     pub(crate) fn record_of(&self, settings: &Settings) -> flotillapb::Settings {
         let mut record = settings.record(&self.config);
         record.version.clone_from(&self.settings_record.version);
+        record.revoked_names.clone_from(&self.settings_record.revoked_names);
         if self.plan.is_some() {
             for Flag { name, value_in, .. } in FLAGS {
                 record.items.push(ConfigItem {

@@ -21,6 +21,10 @@ fn store(id: u64, version: Version) -> metapb::Store {
 }
 
 impl Leader {
+    pub(in crate::core) fn of_current_version() -> Leader {
+        Leader::founded_by([NEW; 3])
+    }
+
     fn founded_by(stores: [VersionReport; 3]) -> Leader {
         let mut leader = Leader::start(&Records::new(), 1, NOW);
         leader.decide(|core, _| Ok(core.alloc_ids(9)));

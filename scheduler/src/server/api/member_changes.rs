@@ -74,7 +74,7 @@ impl MemberChanges {
         self.change(follow).await.map(drop)
     }
 
-    /// Follows the replica's list and version; on the leader, takes one step.
+    /// Follows the replica's list, version and revoked names; on the leader, takes one step.
     async fn step(&self) -> Result<(), Error> {
         let Driver { members, replica, .. } = &*self.driver;
         let region = replica.region_status().await;
@@ -82,6 +82,7 @@ impl MemberChanges {
         self.exchange.adopt(list.clone()).await;
         members.check_not_removed()?;
         self.driver.record_required_version().await?;
+        self.driver.follow_revocations()?;
         let Some(region) = region else { return Ok(()) };
         let term = region.raft.term;
         if self.serving() != Some(term) || list.version == 0 {

@@ -2,6 +2,7 @@
 //! header of every response.
 
 mod bootstrap;
+mod certificates;
 mod etcd;
 mod format;
 pub(super) mod http;
@@ -63,6 +64,7 @@ with_header!(
     proto::internalpb::ClusterOpening,
     proto::internalpb::Machines,
     proto::internalpb::NodeOrders,
+    proto::internalpb::RevokeResponse,
     proto::internalpb::UpgradeStatus,
     pdpb::AdvanceGcSafePointResponse,
     pdpb::AdvanceTxnSafePointResponse,

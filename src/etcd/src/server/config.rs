@@ -175,7 +175,8 @@ impl Config {
         let access_path = self.security.access_path();
         let loaded = Security::load_for_etcd_port(SecurityConfig { access_path, ..files });
         let loaded = loaded.and_then(|security| security.with_protocols(protocols));
-        loaded.and_then(|security| security.with_revocations(&self.crl_file)).map_err(|error| {
+        let loaded = loaded.and_then(|security| security.with_revocations(&self.crl_file));
+        let mut security = loaded.map_err(|error| {
             let setting = match error.setting {
                 "ca_path" => "trusted_ca_file",
                 "key_path" => "key_file",
@@ -184,7 +185,9 @@ impl Config {
                 _ => "cert_file",
             };
             SecurityError { setting, ..error }
-        })
+        })?;
+        security.revoked_names = self.security.revoked_names.clone();
+        Ok(security)
     }
 
     pub(super) fn token_time_to_live(&self) -> Duration {

@@ -1,7 +1,8 @@
 //! The heartbeat of a gateway, and its copy of the scheduler's registration of the prefix.
 //!
-//! Each heartbeat reports the gateway as running. Its answer has the breaks in history, and the
-//! registration, which is the only list of gateways and includes the roster of etcd's members.
+//! Each heartbeat reports the gateway as running. Its answer has the breaks in history, the revoked
+//! names, and the registration, which is the only list of gateways and includes the roster of
+//! etcd's members.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -13,10 +14,12 @@ use parking_lot::Mutex;
 use prost::Message;
 use proto::flotillapb::history_request::GatewayReport;
 use proto::flotillapb::{GatewayRegistration, GatewayRoster, HistoryRequest, HistoryResponse};
+use security::RevokedNames;
 use slog::{Logger, warn};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::Config;
 use crate::api::Member;
 use crate::cluster::HeartbeatBreaks;
 use crate::core::{Error, Presence, Result, Roster, id_of, member_of};
@@ -57,6 +60,7 @@ pub(super) struct Registration {
     client: Client,
     own: GatewayReport,
     scheme: &'static str,
+    revoked_names: RevokedNames,
     known: Mutex<Known>,
     /// Every response names this id, so it is read without a lock.
     member_id: AtomicU64,
@@ -65,12 +69,13 @@ pub(super) struct Registration {
 }
 
 impl Registration {
-    pub(super) fn new(client: &Client, own: GatewayReport, scheme: &'static str) -> Registration {
+    pub(super) fn new(client: &Client, own: GatewayReport, config: &Config) -> Registration {
         Registration {
             client: client.clone(),
             member_id: id_of(&own.address).into(),
             own,
-            scheme,
+            scheme: config.main_scheme(),
+            revoked_names: config.security.revoked_names.clone(),
             known: Mutex::default(),
             breaks: Arc::default(),
             started: Instant::now(),
@@ -147,6 +152,7 @@ impl Registration {
             Some(report) => Box::pin(self.report(report)).await?,
             None => Box::pin(self.client.history(HistoryRequest::default())).await?,
         };
+        self.revoked_names.extend(&records.revoked_names);
         self.breaks.lock().update(records.breaks.unwrap_or_default(), sent_at);
         let mut prefixes = records.registrations.unwrap_or_default().gateways.into_iter();
         let registered = prefixes.find(|registered| registered.prefix == self.own.prefix);

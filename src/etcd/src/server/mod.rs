@@ -256,7 +256,7 @@ async fn open(
         let opened = async {
             let schedulers = &config.schedulers;
             let client = Client::connect_with(schedulers, Settings::default(), as_client).await?;
-            let registration = Registration::new(&client, own.clone(), config.main_scheme());
+            let registration = Registration::new(&client, own.clone(), config);
             // The gateway registers first. A restore or import that begins later is then refused,
             // and the break of an earlier one is seen.
             let heartbeat = Heartbeat::start(registration, log).await?;

@@ -23,7 +23,7 @@ const BLOCK_ROWS: usize = 500;
 /// Prints a message for the user to stderr.
 pub(crate) fn note(text: &str) {
     // If stderr is closed, nobody can read the message.
-    let _ = writeln!(io::stderr().lock(), "{text}");
+    let _ = writeln!(io::stderr().lock(), "{}", security::hide_tokens(text));
 }
 
 /// Which columns of key-value pairs are printed.

@@ -286,6 +286,8 @@ async fn exec(
         .envs(for_etcdctl.into_iter().filter(|(_, value)| is_needed(value)))
         .args(["-c", command])
         .env("FLOTILLA_ENDPOINTS", endpoints)
+        .env_remove(security::TOKEN_VARIABLE)
+        .env_remove("FLOTILLA_TOKEN_FILE")
         .env("FLOTILLA_CA_PATH", &tls.ca_path)
         .env("FLOTILLA_CERT_PATH", &tls.cert_path)
         .env("FLOTILLA_KEY_PATH", &tls.key_path)

@@ -8,7 +8,7 @@ use crate::servers::{gateway, node, scheduler, store};
 const PREFIX: &str = "FLOTILLA_";
 
 /// Variables of the command line's options.
-const OPTIONS: [&str; 7] = [
+const OPTIONS: [&str; 8] = [
     "FLOTILLA_CONFIG",
     "FLOTILLA_ENDPOINTS",
     "FLOTILLA_ESCAPED",
@@ -16,6 +16,7 @@ const OPTIONS: [&str; 7] = [
     "FLOTILLA_OUTPUT",
     "FLOTILLA_PEER_SECRET_PATH",
     "FLOTILLA_TIMEOUT",
+    security::TOKEN_VARIABLE,
 ];
 
 pub(crate) fn warn_of_misspelt_names() {

@@ -16,15 +16,12 @@ const USUAL: &[&str] = &[
     "advertise_addr",
     "name",
     "data_dir",
-    "peers",
     "join",
     "replace",
+    "token_file",
+    "insecure",
     "labels",
     "memory_budget_bytes",
-    "ca_path",
-    "cert_path",
-    "key_path",
-    "access_path",
 ];
 
 /// The settings of a node.

@@ -6,8 +6,16 @@ use toml::{Table, Value};
 use crate::failure::Failure;
 use crate::servers::settings::Given;
 
-const FILE_SETTINGS: [&str; 7] =
-    ["ca_path", "cert_path", "key_path", "access_path", "cert_file", "key_file", "trusted_ca_file"];
+const FILE_SETTINGS: [&str; 8] = [
+    "token_file",
+    "ca_path",
+    "cert_path",
+    "key_path",
+    "access_path",
+    "cert_file",
+    "key_file",
+    "trusted_ca_file",
+];
 
 /// Parses the settings of a server that is about to start.
 pub(super) fn parse_settings<T>(

@@ -61,7 +61,7 @@ impl Input {
     pub(super) fn next_line(&self, prompt: &str) -> Result<Option<String>, Failure> {
         loop {
             if let Some(line) = self.pasted.borrow_mut().pop_front() {
-                let _ = self.editor.borrow_mut().add_history_entry(&line);
+                let _ = self.editor.borrow_mut().add_history_entry(security::hide_tokens(&line));
                 return Ok(Some(line));
             }
             match self.read(prompt) {

@@ -446,6 +446,7 @@ fn inherit(
         }
     }
     for (option, typed, own) in [
+        ("token_file", &line.token_file, &shell.token_file),
         ("ca_path", &line.ca_path, &shell.ca_path),
         ("cert_path", &line.cert_path, &shell.cert_path),
         ("key_path", &line.key_path, &shell.key_path),

@@ -125,6 +125,7 @@ fn paragraph(cells: &[String], width: usize) -> String {
 fn connection_flags(options: &GlobalOptions) -> String {
     let flags = [
         ("endpoints", "FLOTILLA_ENDPOINTS", Some(options.endpoints.join(","))),
+        ("token-file", "FLOTILLA_TOKEN_FILE", options.token_file.clone()),
         ("ca-path", "FLOTILLA_CA_PATH", options.ca_path.clone()),
         ("cert-path", "FLOTILLA_CERT_PATH", options.cert_path.clone()),
         ("key-path", "FLOTILLA_KEY_PATH", options.key_path.clone()),

@@ -15,6 +15,7 @@ mod init;
 mod mvcc;
 pub(crate) mod node;
 mod op;
+mod page;
 mod recover;
 mod region;
 pub(crate) mod safe_to_stop;
@@ -22,6 +23,7 @@ mod scan;
 pub(crate) mod scheduler;
 mod status;
 pub(crate) mod store;
+pub(crate) mod token;
 mod top;
 mod tso;
 mod ttl;
@@ -213,6 +215,8 @@ pub(crate) enum ClusterVerb {
     Why(region::why::Args),
     /// Watch the load of the stores and the busiest regions
     Top(top::Args),
+    /// Serve the cluster's status page to a browser on this machine
+    Page(page::Args),
     /// List, split, merge and move regions
     #[command(subcommand)]
     Region(region::Verb),
@@ -246,6 +250,7 @@ impl ClusterVerb {
             ClusterVerb::Doctor(args) => Box::pin(doctor::run(context, args)).await,
             ClusterVerb::Why(args) => Box::pin(region::why::run(context, args)).await,
             ClusterVerb::Top(args) => top::run(context, args).await,
+            ClusterVerb::Page(args) => Box::pin(page::run(context, args)).await,
             ClusterVerb::Region(verb) => region::run(context, verb).await,
             ClusterVerb::Op(verb) => op::run(context, verb).await,
             ClusterVerb::Balance(verb) => balance::run(context, verb).await,

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use security::TokenText;
+
 use super::addresses::{Placement, Url};
 use super::translation::Translation;
 use crate::certificates::{self, DEFAULT_DAYS};
@@ -75,7 +77,12 @@ pub(super) fn translate(
     let is_alone = placement.first_members.is_alone() && placement.new_members.len() <= 1;
     let verifies_peers =
         peer_url.has_tls && translate_peers(translation, &mut automatic, is_alone)?;
-    if !verifies_peers && !peer_url.address.is_loopback() {
+    if !peer_url.has_tls && flags.given.contains_key("listen-peer-urls") {
+        translation.set("insecure", true, "listen-peer-urls");
+    }
+    let has_token = translation.settings.origin("token_file").is_some()
+        || !TokenText::from_environment().is_empty();
+    if !verifies_peers && !has_token && !peer_url.address.is_loopback() {
         let warning = "whoever reaches this port can pose as a member, and so read and change all \
                        data without a password: use https and --peer-trusted-ca-file, or a \
                        firewall";

@@ -81,6 +81,8 @@ pub async fn run(
     logger: Logger,
     stop: BoxFuture<'static, ()>,
 ) -> Result<(), Error> {
+    let NodeSettings { addr, data_dir, .. } = &options.node;
+    let stop = options.protection.check(addr, &options.store.security, data_dir, stop)?;
     // The scheduler opens its database before the store does.
     server::release_reserve_if_needed(&options.store, &logger);
     let stop = stop.shared();

@@ -11,6 +11,7 @@ use settings::{Declared, Setting, Table};
 use super::identity;
 use super::own_settings::{NodeSettings, Peer};
 use crate::error::Error;
+use crate::protection::Protection;
 
 /// The settings of the roles that a node does not offer, because it derives them.
 const DERIVED: [&str; 4] = ["schedulers", "listen", "advertise_url", "initial_stores"];
@@ -29,6 +30,7 @@ pub struct Options {
     pub node: NodeSettings,
     /// The settings of its store, which has those of the port and of TLS too.
     pub store: server::Config,
+    pub(super) protection: Protection,
     pub(super) scheduler: scheduler::server::Config,
     pub(crate) gateway: etcd::server::Config,
     /// The name of the node, after [`Options::place_at`].
@@ -68,7 +70,7 @@ impl Options {
     pub fn from_table(table: &Table) -> Result<Options, String> {
         let node = NodeSettings::from_table(table)?;
         node.validate()?;
-        let files = SecurityConfig::from_table(table)?;
+        let files = SecurityConfig::of_server(table)?;
         let security = match node.verify_peers {
             true => Security::load_for_server(files),
             false => Security::load_unverified(files),
@@ -111,6 +113,7 @@ impl Options {
         Ok(Options {
             node,
             store,
+            protection: Protection::from_table(table)?,
             scheduler,
             gateway,
             name: String::new(),
@@ -172,6 +175,7 @@ impl Options {
         let is_used = has_cluster(&self.node.data_dir) || self.node.scheduler_dir().exists();
         self.name = identity::name(&self.node, derived, is_used)?;
 
+        self.store.security.advertise(&own.to_string());
         self.store.advertise_addr = own.to_string();
         self.store.schedulers = known;
         self.gateway.advertise_addr = own.to_string();

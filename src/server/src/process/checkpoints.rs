@@ -6,7 +6,8 @@
 //! old records. `flotilla scheduler recover` reads it through the service `StoreInventory`.
 //!
 //! The exchange also reports the store's version, and brings that of the cluster. So a store has
-//! closed its directory to older binaries before it gets its first region.
+//! closed its directory to older binaries before it gets its first region. It learns the revoked
+//! names in the same way, and knows them after a restart without a scheduler.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -19,10 +20,12 @@ use proto::flotillapb::{
     CheckpointReport, InventoryRequest, InventoryResponse, SchedulerCheckpoint, Settings,
 };
 use raftstore::store::{read_inventory, save_checkpoint};
+use security::RevokedNames;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::RunError;
+use crate::config::Config;
 use crate::disk_space::DiskSpace;
 use crate::scheduler_client::{SchedulerClient, SchedulerError};
 
@@ -40,26 +43,31 @@ pub(super) struct Checkpoints {
     report: Mutex<(CheckpointReport, Instant)>,
     /// This lock is held during an exchange, so that checkpoints are saved in order.
     exchanging: tokio::sync::Mutex<()>,
+    revoked_names: RevokedNames,
     log: slog::Logger,
 }
 
 impl Checkpoints {
     pub(super) fn open(
+        config: &Config,
         engine: &Arc<dyn Engine>,
         address: &str,
-        disk_space: Arc<DiskSpace>,
+        disk_space: &Arc<DiskSpace>,
         log: &slog::Logger,
     ) -> Result<Arc<Checkpoints>, RunError> {
         let inventory = read_inventory(&**engine).map_err(|e| RunError::Refused(e.to_string()))?;
         let report = inventory.report.unwrap_or_default();
         let report = CheckpointReport { address: address.to_owned(), ..report };
-        Ok(Arc::new(Checkpoints {
+        let checkpoints = Arc::new(Checkpoints {
             engine: Arc::downgrade(engine),
-            disk_space,
+            disk_space: disk_space.clone(),
             report: Mutex::new((report, Instant::now())),
             exchanging: tokio::sync::Mutex::default(),
+            revoked_names: config.security.revoked_names.clone(),
             log: log.clone(),
-        }))
+        });
+        checkpoints.revoked_names.extend(&checkpoints.settings().revoked_names);
+        Ok(checkpoints)
     }
 
     fn report(&self) -> CheckpointReport {
@@ -87,7 +95,9 @@ impl Checkpoints {
                 return Ok(());
             }
         };
-        self.record_required_version(&current.cluster_settings(), version).await;
+        let settings = current.cluster_settings();
+        self.revoked_names.extend(&settings.revoked_names);
+        self.record_required_version(&settings, version).await;
         if report.checkpoint.as_ref() == Some(&current) {
             return Ok(());
         }

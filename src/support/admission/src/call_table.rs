@@ -42,6 +42,9 @@ macro_rules! calls {
         pub const METHOD_PATHS: &[&str] =
             &[$($($(concat!("/", $service, "/", stringify!($method)),)+)*)*];
 
+        /// All other declared paths, and the declared prefixes of paths.
+        pub const ROUTE_PATHS: &[&str] = &[$($($path,)+)* $($($prefix,)+)*];
+
         /// Returns the row of a path, or `None` if the path is closed.
         pub fn declaration(path: &str) -> Option<Declaration> {
             Some(match path {
@@ -141,6 +144,7 @@ calls! {
             Remove | Opening => (SCHEDULER, Admin, Leader),
             Report => (SCHEDULER, Server, Leader),
         }
+        "internalpb.Certificates" { Revoke => (SCHEDULER, Admin, Leader), }
         "internalpb.Upgrade" {
             Status => (SCHEDULER, Restricted, Leader),
             Finish => (SCHEDULER, Admin, Leader),

@@ -7,7 +7,7 @@ use security::Role;
 pub struct Declaration {
     pub(crate) target: Target,
     /// The lowest role that may make the call.
-    pub(crate) right: Role,
+    pub right: Role,
     pub forwarding: Forwarding,
     pub(crate) marks: &'static [Mark],
 }

@@ -48,7 +48,7 @@ pub use self::call::message_body::{BatchMessages, Extent, Message};
 pub use self::call::response::{keep_until_sent, map_sent_body, replace_body, with_memory};
 pub use self::call::schema::{CLUSTER_SCHEMA, Schema, etcd_json_route, is_etcd_path};
 pub use self::call::unary::UnaryCall;
-pub use self::call_table::{METHOD_PATHS, declaration, has_mark};
+pub use self::call_table::{METHOD_PATHS, ROUTE_PATHS, declaration, has_mark};
 pub use self::connection::Connection;
 pub use self::connection::accept::Acceptor;
 pub use self::connection::caller::Caller;

@@ -1,18 +1,25 @@
-//! The settings for TLS and access control. The first four have TiKV's names.
+//! The settings for TLS and access control. Those for files of PEM have TiKV's names.
 
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use settings::{Declared, Table};
+
+use crate::authority::Authority;
+use crate::files::File;
+use crate::token::{self, TokenText};
 
 settings::declare! {
-    /// Without any path, connections are plaintext. Clients need the first three settings only.
+    /// Without a token and without any path, connections are plaintext.
     #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
     #[serde(default, deny_unknown_fields)]
     pub struct SecurityConfig {
-        /// Certificates of the trusted authorities, PEM; empty: no TLS.
+        /// File with the cluster's token; empty: the token in FLOTILLA_TOKEN, if there is one.
+        token_file: PathBuf = PathBuf::new();
+        /// Certificates of your own authorities, PEM.
         ca_path: PathBuf = PathBuf::new();
         // The certificates of intermediate authorities may follow in the file.
-        /// Own certificate, PEM.
+        /// Own certificate, PEM; empty: one from the token.
         cert_path: PathBuf = PathBuf::new();
         /// Private key, PEM.
         key_path: PathBuf = PathBuf::new();
@@ -21,9 +28,15 @@ settings::declare! {
         /// File that lists all servers, admins and clients; empty: a certificate has the rights
         /// that it states, or else those of an admin.
         access_path: PathBuf = PathBuf::new();
-        /// With certificates, unset or require: TLS only; to change a running cluster, first allow
-        /// (also accepts plaintext, and connects with it), then prefer (connects with TLS).
+        /// With a token or certificates, unset or require: TLS only; to change a running cluster,
+        /// first allow (also accepts plaintext, and connects with it), then prefer (connects with
+        /// TLS).
         tls_mode: Option<TlsMode> = None;
+    }
+    internal {
+        /// It counts unless `token_file` is set.
+        #[serde(skip)]
+        token: TokenText = TokenText::default();
     }
 }
 
@@ -57,6 +70,29 @@ impl SecurityConfig {
         SecurityConfig { ca_path, cert_path, key_path, ..SecurityConfig::default() }
     }
 
+    /// The settings of a server, with the token in the environment of its process.
+    pub fn of_server(table: &Table) -> Result<Self, String> {
+        Ok(SecurityConfig { token: TokenText::from_environment(), ..Self::from_table(table)? })
+    }
+
+    pub fn has_token(&self) -> bool {
+        !is_unset(&self.token_file) || !self.token.is_empty()
+    }
+
+    pub(crate) fn has_authorities(&self) -> bool {
+        self.has_token() || !is_unset(&self.ca_path)
+    }
+
+    /// Whether the rights of callers come from an access file, or from certificates of a token.
+    pub(crate) fn has_rights_of_callers(&self) -> bool {
+        !is_unset(&self.access_path) || (self.has_token() && is_unset(&self.ca_path))
+    }
+
+    /// The authorities of the tokens, if there are any. The first one issues certificates.
+    pub fn token_authorities(&self) -> Result<Vec<Authority>, SecurityError> {
+        File::of_tokens(self).map_or(Ok(Vec::new()), |file| file.parse(token::authorities))
+    }
+
     pub(crate) fn allows(&self, name: &str) -> bool {
         self.cert_allowed_cn.is_empty() || self.cert_allowed_cn.iter().any(|cn| cn == name)
     }
@@ -66,16 +102,18 @@ impl SecurityConfig {
         if *self == SecurityConfig::default() {
             return Ok(false);
         }
+        let has_own_files = !is_unset(&self.cert_path) || !is_unset(&self.key_path);
         let required = [
-            ("ca_path", &self.ca_path),
-            ("cert_path", &self.cert_path),
-            ("key_path", &self.key_path),
+            ("ca_path", &self.ca_path, !self.has_token()),
+            ("cert_path", &self.cert_path, !self.has_token() || has_own_files),
+            ("key_path", &self.key_path, !self.has_token() || has_own_files),
         ];
-        match required.into_iter().find(|(_, path)| is_unset(path)) {
+        match required.into_iter().find(|(_, path, is_needed)| *is_needed && is_unset(path)) {
             None => Ok(true),
-            Some((setting, _)) => Err(SecurityError {
+            Some((setting, ..)) => Err(SecurityError {
                 setting,
-                reason: "it is missing: TLS needs ca_path, cert_path and key_path".to_owned(),
+                reason: "it is missing: TLS needs ca_path, cert_path and key_path, or only a token"
+                    .to_owned(),
             }),
         }
     }

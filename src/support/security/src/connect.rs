@@ -186,11 +186,13 @@ pub(crate) fn explain(error: &io::Error) -> Option<io::Error> {
     let reason = match error.get_ref()?.downcast_ref()? {
         rustls::Error::InvalidMessage(_) => "the server does not use TLS".to_owned(),
         rustls::Error::AlertReceived(alert) => {
-            format!("the server refuses the certificate in cert_path: {alert:?}")
+            format!("the server refuses the certificate in cert_path, or the token: {alert:?}")
         }
         rustls::Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        ) => "the certificate of the server is not from an authority in ca_path".to_owned(),
+        ) => "the certificate of the server is not from an authority in ca_path, or the cluster \
+              has another token"
+            .to_owned(),
         other => format!("TLS: {other}"),
     };
     Some(io::Error::new(io::ErrorKind::PermissionDenied, reason))

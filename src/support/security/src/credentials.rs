@@ -1,153 +1,174 @@
-//! Reads the configured files, and builds the configurations of rustls from them.
+//! Builds the configurations of rustls from the configured files, and checks the own certificate.
 
 use std::collections::BTreeSet;
-use std::fmt::Display;
-use std::path::{Path, PathBuf};
+use std::net::IpAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
-use tokio_rustls::rustls::client::{WantsClientCert, verify_server_name};
+use tokio_rustls::rustls::client::{ResolvesClientCert, WantsClientCert, verify_server_name};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{
-    NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier,
+    NoServerSessionStorage, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier,
 };
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{CertificateError, ClientConfig, ConfigBuilder, Error, ServerConfig};
 
 use crate::access::{AccessRules, Rights, Role};
 use crate::any_server::AnyServer;
-use crate::certificate::{CertificateInfo, parse_pem, without_mark};
-use crate::config::{SecurityConfig, SecurityError, is_unset};
+use crate::certificate::{CertificateInfo, parse_pem};
+use crate::config::{SecurityConfig, SecurityError};
+use crate::files::{File, Files, Own};
 use crate::protocols::Protocols;
 use crate::revocation::Revocations;
+use crate::self_issued::{ForConnection, SelfIssued};
+use crate::state::Holder;
+use crate::token;
 use crate::verifier::{VERSION_3_REMEDY, Verifier};
 
 /// The size of a public key on the curve P-521, which ring lacks.
 const P521_KEY_BYTES: usize = 133;
 const KEY_REMEDY: &str = "keys must be RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or \
                           Ed25519, as from `openssl ecparam -genkey -noout -name secp384r1`";
+/// Beyond this number, all verified certificates are forgotten. Self-issued ones never recur.
+const TRUSTED_MAX: usize = 1024;
 
-#[derive(Clone, PartialEq, Eq)]
-struct File {
-    setting: &'static str,
-    path: PathBuf,
-    /// The bytes of the file, or the reason why it cannot be read.
-    content: Result<Vec<u8>, String>,
+/// The own certificate and its key.
+enum Identity {
+    Fixed {
+        key: Arc<CertifiedKey>,
+        /// When the first of the certificate and its authorities expires, in Unix seconds.
+        expires_at: i64,
+    },
+    SelfIssued(Arc<SelfIssued>),
 }
 
-impl File {
-    fn read(setting: &'static str, path: &Path) -> File {
-        let content = std::fs::read(path).map(|content| without_mark(&content).to_vec());
-        File { setting, path: path.to_owned(), content: content.map_err(|e| e.to_string()) }
-    }
-
-    fn parse<T>(&self, parse: impl Fn(&[u8]) -> Result<T, String>) -> Result<T, SecurityError> {
-        let content = self.content.as_ref().map_err(|reason| self.error(reason))?;
-        parse(content).map_err(|reason| self.error(reason))
-    }
-
-    fn verifier(
-        &self,
-        revocations: Revocations,
+impl Identity {
+    fn new(
+        files: &Files,
+        holder: Holder,
         protocols: &Protocols,
-    ) -> Result<Arc<Verifier>, SecurityError> {
-        let described = self.parse(CertificateInfo::from_pem)?;
+    ) -> Result<(Identity, CertificateInfo), SecurityError> {
+        match &files.own {
+            Own::Files { cert, key } => {
+                let key = certified_key(cert, key, protocols)?.into();
+                let mut chain = cert.parse(CertificateInfo::from_pem)?;
+                let top = &chain[chain.len() - 1];
+                let roots = files.ca.as_ref().map(|ca| ca.parse(CertificateInfo::from_pem));
+                let roots = roots.transpose()?.unwrap_or_default();
+                let issuers = roots.iter().filter(|root| root.name == top.issuer);
+                let root = issuers.max_by_key(|root| root.not_after);
+                let ends = chain.iter().chain(root).map(|one| one.not_after);
+                let expires_at = ends.fold(i64::MAX, Ord::min);
+                Ok((Identity::Fixed { key, expires_at }, chain.swap_remove(0)))
+            }
+            Own::Token(file) => file.parse(|text| {
+                let own = SelfIssued::new(token::authorities(text)?.swap_remove(0), holder)?;
+                let described = CertificateInfo::from_der(&own.issue(Vec::new())?)?;
+                Ok((Identity::SelfIssued(own.into()), described))
+            }),
+        }
+    }
+}
+
+fn certified_key(
+    cert: &File,
+    key: &File,
+    protocols: &Protocols,
+) -> Result<CertifiedKey, SecurityError> {
+    let chain = cert.parse(parse_pem)?;
+    let private = key.parse(|pem| {
+        PrivateKeyDer::from_pem_slice(pem)
+            .map_err(|_| "it has no private key in PEM format without a passphrase".to_owned())
+    })?;
+    CertifiedKey::from_der(chain, private, &protocols.provider()).map_err(|error| match error {
+        Error::InconsistentKeys(_) => {
+            key.error(format!("it is not the key of {}", cert.path.display()))
+        }
+        Error::InvalidCertificate(_) => {
+            cert.error(format!("X.509 v3 is required ({error}): {VERSION_3_REMEDY}"))
+        }
+        error => key.error(format!("{KEY_REMEDY} ({error})")),
+    })
+}
+
+/// Trusts the authorities of a file and those of the tokens; `None` if there are neither.
+fn verifier(
+    ca: Option<&File>,
+    tokens: Option<&File>,
+    revocations: Revocations,
+    protocols: &Protocols,
+) -> Result<Option<Arc<Verifier>>, SecurityError> {
+    let Some(named_in_errors) = ca.or(tokens) else { return Ok(None) };
+    let mut trusted = Vec::new();
+    if let Some(ca) = ca {
+        let described = ca.parse(CertificateInfo::from_pem)?;
         if described.iter().all(|authority| authority.public_key.len() == P521_KEY_BYTES) {
-            return Err(self.error(format!("its authority has a key of P-521, but {KEY_REMEDY}")));
+            return Err(ca.error(format!("its authority has a key of P-521, but {KEY_REMEDY}")));
         }
-        let verifier = Verifier::new(self.parse(parse_pem)?, revocations, protocols.provider());
-        verifier.map(Arc::new).map_err(|error| self.error(error))
+        trusted.extend(ca.parse(parse_pem)?);
     }
-
-    fn error(&self, reason: impl Display) -> SecurityError {
-        SecurityError {
-            setting: self.setting,
-            reason: format!("{}: {reason}", self.path.display()),
-        }
+    if let Some(tokens) = tokens {
+        trusted.extend(tokens.parse(|text| {
+            let pem: String = token::authorities(text)?.into_iter().map(|one| one.pem).collect();
+            parse_pem(pem.as_bytes())
+        })?);
     }
-}
-
-/// The content of all files at one time.
-#[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Files {
-    /// Without authorities, no certificate of the other end is verified.
-    ca: Option<File>,
-    cert: File,
-    key: File,
-    access: Option<File>,
-    revocations: Option<File>,
-}
-
-impl Files {
-    pub(crate) fn read(config: &SecurityConfig, revocation_path: Option<&Path>) -> Files {
-        let access = Some(&config.access_path).filter(|path| !is_unset(path));
-        let ca = Some(&config.ca_path).filter(|path| !is_unset(path));
-        Files {
-            ca: ca.map(|path| File::read("ca_path", path)),
-            cert: File::read("cert_path", &config.cert_path),
-            key: File::read("key_path", &config.key_path),
-            access: access.map(|path| File::read("access_path", path)),
-            revocations: revocation_path.map(|path| File::read("crl_path", path)),
-        }
-    }
-
-    /// The rules are the file of access and the list of revoked certificates.
-    pub(crate) fn with_rules_of(&self, other: &Files) -> Files {
-        let access = other.access.clone();
-        let revocations = other.revocations.clone();
-        Files { access, revocations, ..self.clone() }
-    }
+    let verifier = Verifier::new(trusted, revocations, protocols.provider());
+    Ok(Some(verifier.map_err(|error| named_in_errors.error(error))?.into()))
 }
 
 pub(crate) struct Credentials {
     pub(crate) files: Files,
     pub(crate) client: Arc<ClientConfig>,
-    pub(crate) server: Arc<ServerConfig>,
-    verifier: Option<Arc<Verifier>>,
+    server: Arc<ServerConfig>,
+    pub(crate) verifier: Option<Arc<Verifier>>,
     /// The certificates of callers that `trusts` has verified. Many connections share one.
     trusted: Mutex<BTreeSet<Vec<u8>>>,
+    identity: Identity,
     pub(crate) own: CertificateInfo,
-    /// When the first of the own certificate and its authorities expires, in Unix seconds.
-    pub(crate) expires_at: i64,
     /// `None` without an access file.
     pub(crate) rules: Option<AccessRules>,
 }
 
 impl Credentials {
-    pub(crate) fn new(files: Files, protocols: &Protocols) -> Result<Credentials, SecurityError> {
-        let Files { ca, cert, key, access, revocations } = &files;
+    pub(crate) fn new(
+        files: Files,
+        holder: Holder,
+        protocols: &Protocols,
+    ) -> Result<Credentials, SecurityError> {
+        let Files { ca, tokens, access, revocations, .. } = &files;
         let revocations = revocations.as_ref().map(|file| file.parse(Revocations::parse));
         let revocations = revocations.transpose()?.unwrap_or_default();
-        let verifier = ca.as_ref().map(|ca| ca.verifier(revocations, protocols)).transpose()?;
-        let certificates = cert.parse(parse_pem)?;
-        let private = key.parse(|pem| {
-            PrivateKeyDer::from_pem_slice(pem)
-                .map_err(|_| "it has no private key in PEM format without a passphrase".to_owned())
-        })?;
-        let configs = rustls_configs(verifier.clone(), protocols, certificates, private);
-        let (client, server) = configs.map_err(|error| match error {
-            Error::InconsistentKeys(_) => {
-                key.error(format!("it is not the key of {}", cert.path.display()))
-            }
-            Error::InvalidCertificate(_) => {
-                cert.error(format!("X.509 v3 is required ({error}): {VERSION_3_REMEDY}"))
-            }
-            error => key.error(format!("{KEY_REMEDY} ({error})")),
-        })?;
-        let chain = cert.parse(CertificateInfo::from_pem)?;
-        let own = chain[0].clone();
-        let top = &chain[chain.len() - 1];
-        let roots = ca.as_ref().map_or(Ok(Vec::new()), |ca| ca.parse(CertificateInfo::from_pem))?;
-        let root = roots.iter().filter(|root| root.name == top.issuer).max_by_key(|r| r.not_after);
-        let expires_at = chain.iter().chain(root).fold(i64::MAX, |end, c| end.min(c.not_after));
+        let verifier = verifier(ca.as_ref(), tokens.as_ref(), revocations, protocols)?;
+        let (identity, own) = Identity::new(&files, holder, protocols)?;
+        let configs = rustls_configs(verifier.clone(), protocols, &identity);
+        let (client, server) = configs.map_err(|error| files.of_own_certificate().error(error))?;
         let rules = access.as_ref().map(|file| file.parse(AccessRules::parse)).transpose()?;
         let client = client.into();
         let server = server.into();
         let trusted = Mutex::default();
-        Ok(Credentials { files, client, server, verifier, trusted, own, expires_at, rules })
+        Ok(Credentials { files, client, server, verifier, trusted, identity, own, rules })
+    }
+
+    /// The configuration for a connection that has arrived at the address `local`.
+    pub(crate) fn server(&self, advertised: &[String], local: IpAddr) -> Arc<ServerConfig> {
+        let Identity::SelfIssued(own) = &self.identity else { return self.server.clone() };
+        let mut server = ServerConfig::clone(&self.server);
+        server.cert_resolver = ForConnection::new(own.clone(), advertised.to_vec(), Some(local));
+        server.into()
+    }
+
+    /// When the first of the own certificate and its authorities expires, in Unix seconds.
+    pub(crate) fn expires_at(&self) -> Option<i64> {
+        match self.identity {
+            Identity::Fixed { expires_at, .. } => Some(expires_at),
+            Identity::SelfIssued(_) => None,
+        }
     }
 
     /// The rights of a verified certificate, or why it may not connect.
@@ -172,16 +193,20 @@ impl Credentials {
 
     /// Checks that servers with the same authorities would accept the own certificate now.
     pub(crate) fn verify(&self) -> Result<(), SecurityError> {
-        let Files { ca, cert, .. } = &self.files;
-        let (Some(ca), Some(verifier)) = (ca, &self.verifier) else { return Ok(()) };
-        let chain = cert.parse(parse_pem)?;
-        match verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()) {
+        let (Identity::Fixed { key, .. }, Some(verifier)) = (&self.identity, &self.verifier) else {
+            return Ok(());
+        };
+        let cert = self.files.of_own_certificate();
+        let trusted = match &self.files.ca {
+            Some(ca) => format!("an authority in {}", ca.path.display()),
+            None => "the token".to_owned(),
+        };
+        match verifier.verify_client_cert(&key.cert[0], &key.cert[1..], UnixTime::now()) {
             Ok(_) => Ok(()),
             Err(Error::InvalidCertificate(error)) => Err(cert.error(match error {
-                CertificateError::UnknownIssuer | CertificateError::BadSignature => format!(
-                    "it is not from an authority in {}, or lacks an intermediate certificate",
-                    ca.path.display()
-                ),
+                CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+                    format!("it is not from {trusted}, or lacks an intermediate certificate")
+                }
                 // The texts of rustls contain the time, and a changed reason is logged again.
                 CertificateError::ExpiredContext { .. } | CertificateError::Expired => {
                     "it has expired".to_owned()
@@ -208,16 +233,20 @@ impl Credentials {
         let verify = |at| verifier.verify_client_cert(own, intermediates, at).is_ok();
         let is_trusted = verify(UnixTime::now()) || verify(UnixTime::since_unix_epoch(at));
         if is_trusted {
-            self.trusted.lock().insert(own.to_vec());
+            let mut trusted = self.trusted.lock();
+            if trusted.len() >= TRUSTED_MAX {
+                trusted.clear();
+            }
+            trusted.insert(own.to_vec());
         }
         is_trusted
     }
 
     /// Checks that callers would accept the own certificate from a server at `host:port`.
     pub(crate) fn check_address(&self, address: &str) -> Result<(), SecurityError> {
-        let cert = &self.files.cert;
-        let chain = cert.parse(parse_pem)?;
-        let own = ParsedCertificate::try_from(&chain[0]).map_err(|error| cert.error(error))?;
+        let Identity::Fixed { key, .. } = &self.identity else { return Ok(()) };
+        let cert = self.files.of_own_certificate();
+        let own = ParsedCertificate::try_from(&key.cert[0]).map_err(|error| cert.error(error))?;
         let name = server_name(address).map_err(|error| cert.error(error))?;
         verify_server_name(&own, &name).map_err(|error| {
             cert.error(format!("nobody could connect to the announced address {address}: {error}"))
@@ -229,7 +258,7 @@ impl Credentials {
         let Credentials { own, files, .. } = self;
         if !(own.for_server && own.for_client) {
             let holder = if own.for_client { "is for a client or admin" } else { "does not fit" };
-            return Err(files.cert.error(format!(
+            return Err(files.of_own_certificate().error(format!(
                 "the certificate of {:?} {holder}: the certificate of a server must name its \
                  hosts (subjectAltName) and allow both serverAuth and clientAuth",
                 own.name
@@ -242,10 +271,11 @@ impl Credentials {
     pub(crate) fn check_server(&self, config: &SecurityConfig) -> Result<(), SecurityError> {
         let Credentials { own, files, .. } = self;
         let name = &own.name;
-        let path = files.cert.path.display();
-        let reason = format!(
-            "the own common name {name:?} is not among the servers (`cert_path` is {path})"
-        );
+        let origin = match &files.own {
+            Own::Files { cert, .. } => format!("`cert_path` is {}", cert.path.display()),
+            Own::Token(_) => "all servers with a token have it".to_owned(),
+        };
+        let reason = format!("the own common name {name:?} is not among the servers ({origin})");
         if !config.allows(&own.name) {
             return Err(SecurityError { setting: "cert_allowed_cn", reason });
         }
@@ -254,7 +284,7 @@ impl Credentials {
             (_, Some(file)) => Err(file.error(format!(
                 "{reason}: the file must list all names that connect, this one in `servers`"
             ))),
-            (_, None) => Err(files.cert.error(format!(
+            (_, None) => Err(files.of_own_certificate().error(format!(
                 "the certificate of {name:?} states fewer rights than those of a server"
             ))),
         }
@@ -271,8 +301,8 @@ pub(crate) fn server_name(address: &str) -> std::io::Result<ServerName<'static>>
 pub(crate) fn anonymous_client(ca_path: &Path) -> Result<ClientConfig, SecurityError> {
     let ca = File::read("ca_path", ca_path);
     let protocols = Protocols::default();
-    let verifier = ca.verifier(Revocations::default(), &protocols)?;
-    let client = client_builder(Some(verifier), &protocols);
+    let verifier = verifier(Some(&ca), None, Revocations::default(), &protocols)?;
+    let client = client_builder(verifier, &protocols);
     Ok(offering_http2(client.map_err(|error| ca.error(error))?.with_no_client_auth()))
 }
 
@@ -298,11 +328,20 @@ fn offering_http2(mut client: ClientConfig) -> ClientConfig {
 fn rustls_configs(
     verifier: Option<Arc<Verifier>>,
     protocols: &Protocols,
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
+    identity: &Identity,
 ) -> Result<(ClientConfig, ServerConfig), Error> {
+    let (as_client, as_server): (Arc<dyn ResolvesClientCert>, Arc<dyn ResolvesServerCert>) =
+        match identity {
+            Identity::Fixed { key, .. } => {
+                let single = Arc::new(SingleCertAndKey::from(CertifiedKey::clone(key)));
+                (single.clone(), single)
+            }
+            Identity::SelfIssued(own) => {
+                (own.clone(), ForConnection::new(own.clone(), Vec::new(), None))
+            }
+        };
     let client = client_builder(verifier.clone(), protocols)?;
-    let client = offering_http2(client.with_client_auth_cert(chain.clone(), key.clone_key())?);
+    let client = offering_http2(client.with_client_cert_resolver(as_client));
     let of_clients: Arc<dyn ClientCertVerifier> = match verifier {
         Some(verifier) => verifier,
         None => WebPkiClientVerifier::no_client_auth(),
@@ -310,7 +349,7 @@ fn rustls_configs(
     let mut server = ServerConfig::builder_with_provider(protocols.provider())
         .with_protocol_versions(&protocols.versions())?
         .with_client_cert_verifier(of_clients)
-        .with_single_cert(chain, key)?;
+        .with_cert_resolver(as_server);
     server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
     // A resumed session is not verified again, so it would outlast its certificate.
     server.session_storage = Arc::new(NoServerSessionStorage {});

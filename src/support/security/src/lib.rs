@@ -1,25 +1,29 @@
 //! Mutual TLS for all connections, and what the holder of a certificate may do.
 //!
 //! - [`config`]: the settings. [`certificate`]: what a certificate says.
+//! - A [`token`] is the key of an [`authority`]. Its holder has [`self_issued`] certificates.
 //! - [`access`] maps a name to [`Rights`], and [`certified_rights`] reads those in a certificate.
-//! - [`credentials`]: the files as rustls needs them. [`Security`] keeps them up to date.
+//! - [`credentials`]: the [`files`] as rustls needs them. [`Security`] keeps them up to date.
 //! - [`verifier`], [`protocols`] and [`peers`]: the certificates, ciphers and callers it accepts.
-//!   [`revocation`] lists withdraw certificates.
+//!   [`revocation`] lists withdraw certificates, and [`revoked_names`] all those of a name.
 //! - [`peer_secret`]: what a member shows in place of a certificate.
 //! - [`connect`]: outgoing connections. Incoming ones are in `admission`. [`pages`] reads by HTTP.
 //! - [`address`]: where a server is. [`preamble`]: how a connection passes through another server.
 //!
-//! Tests: `access.rs`, and `tests/processes/tls.rs` with certificates from `openssl`.
+//! Tests: in the modules, `tests/processes/tokens`, and `tests/processes/tls.rs` with certificates
+//! from `openssl`.
 
 mod access;
 mod address;
 mod any_server;
+mod authority;
 mod certificate;
 mod certified_rights;
 mod config;
 mod connect;
 mod counted;
 mod credentials;
+mod files;
 mod names;
 mod pages;
 mod peer_secret;
@@ -27,11 +31,15 @@ mod peers;
 mod preamble;
 mod protocols;
 mod revocation;
+mod revoked_names;
+mod self_issued;
 mod state;
+mod token;
 mod verifier;
 
 pub use self::access::{AccessRules, CallerLimits, Rights, Role};
 pub use self::address::{Address, AddressError, is_unspecified};
+pub use self::authority::{Authority, Subject, Validity};
 pub use self::certificate::CertificateInfo;
 pub use self::certified_rights::{AUTHORITY_NAME, HOLDERS};
 pub use self::config::{SecurityConfig, SecurityError, TlsMode};
@@ -42,11 +50,13 @@ pub use self::peer_secret::{PeerSecret, SECRET_RECEIVED};
 pub use self::peers::Peers;
 pub use self::preamble::{Preamble, Principal, TUNNEL_OPENED};
 pub use self::protocols::Protocols;
+pub use self::revoked_names::{IRREVOCABLE_NAMES, RevokedNames};
 pub use self::state::Security;
+pub use self::token::{TOKEN_VARIABLE, TokenText, create_token, hide_tokens};
 
 /// The advice for a cluster that runs without TLS.
-pub const PLAINTEXT_REMEDY: &str = "run `flotilla cert create DIR --host HOST`, then start the \
-    servers with --ca-path, --cert-path, --key-path, --access-path and --tls-mode require";
+pub const PLAINTEXT_REMEDY: &str = "give all servers one token from `flotilla token create`; \
+    --tls-mode lets a running cluster change without an outage";
 /// The warning for a server with TLS that has no access file.
-pub const NO_ACCESS_FILE: &str = "no name can be revoked, and a certificate that states no rights \
-    is an admin: start the servers with --access-path";
+pub const NO_ACCESS_FILE: &str =
+    "a certificate that states no rights is an admin: start the servers with --access-path";

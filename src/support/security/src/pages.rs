@@ -9,7 +9,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::Bytes;
 use hyper::client::conn::http1;
 use hyper::header::{CONNECTION, HOST};
-use hyper::{Request, StatusCode};
+use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use tonic::Status;
 use tonic::codegen::StdError;
@@ -48,12 +48,10 @@ impl Security {
     /// Reads an HTTP page of a server. The future is boxed, so that it is compiled once.
     pub fn get<'a>(&'a self, address: &'a str, path: &'a str) -> BoxFuture<'a, io::Result<String>> {
         Box::pin(async move {
-            let host = host_port(address);
-            let exchange = async { fetch(self.open(&host).await?, &host, path).await };
-            let (status, body) =
-                tokio::time::timeout(self.time_limit(GET_TIMEOUT), exchange).await??;
-            let body = String::from_utf8_lossy(&body);
-            match status {
+            let exchange = self.fetch(address, path, PAGE_BYTES_MAX);
+            let page = tokio::time::timeout(self.time_limit(GET_TIMEOUT), exchange).await??;
+            let body = String::from_utf8_lossy(page.body());
+            match page.status() {
                 StatusCode::OK => Ok(body.into_owned()),
                 StatusCode::FORBIDDEN => {
                     let reason = body.lines().next().unwrap_or("").replace(char::is_control, "");
@@ -63,9 +61,27 @@ impl Security {
             }
         })
     }
+
+    /// Like [`Security::get`], but without a time limit, and with any status and its headers.
+    pub fn fetch<'a>(
+        &'a self,
+        address: &'a str,
+        path: &'a str,
+        bytes_max: usize,
+    ) -> BoxFuture<'a, io::Result<Response<Bytes>>> {
+        Box::pin(async move {
+            let host = host_port(address);
+            exchange(self.open(&host).await?, &host, path, bytes_max).await
+        })
+    }
 }
 
-async fn fetch(stream: Box<dyn Stream>, host: &str, path: &str) -> io::Result<(StatusCode, Bytes)> {
+async fn exchange(
+    stream: Box<dyn Stream>,
+    host: &str,
+    path: &str,
+    bytes_max: usize,
+) -> io::Result<Response<Bytes>> {
     let request = Request::get(path).header(HOST, host).header(CONNECTION, "close");
     let request = request.body(String::new()).map_err(io_error)?;
     let (mut sender, connection) =
@@ -73,8 +89,8 @@ async fn fetch(stream: Box<dyn Stream>, host: &str, path: &str) -> io::Result<(S
     let response = sender.send_request(request);
     let reading = async {
         let (head, body) = response.await.map_err(io_error)?.into_parts();
-        let body = Limited::new(body, PAGE_BYTES_MAX).collect().await.map_err(io_error)?;
-        Ok((head.status, body.to_bytes()))
+        let body = Limited::new(body, bytes_max).collect().await.map_err(io_error)?;
+        Ok(Response::from_parts(head, body.to_bytes()))
     };
     // An error of the connection also ends the response.
     join(reading, connection).await.0

@@ -1,6 +1,7 @@
 //! [`Security`]: the current credentials of a process or client.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,13 +11,16 @@ use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::access::{CallerLimits, Rights, Role};
+use crate::address::Address;
 use crate::certificate::CertificateInfo;
 use crate::config::{SecurityConfig, SecurityError, TlsMode, is_unset};
-use crate::credentials::{Credentials, Files, anonymous_client};
+use crate::credentials::{Credentials, anonymous_client};
+use crate::files::Files;
 use crate::peer_secret::PeerSecret;
 use crate::peers::Peers;
 use crate::preamble::Principal;
 use crate::protocols::Protocols;
+use crate::revoked_names::RevokedNames;
 
 /// How connections are secured. The default is plaintext. Clones share their state.
 #[derive(Clone, Default)]
@@ -26,6 +30,9 @@ pub struct Security {
     anonymous: Option<Arc<ClientConfig>>,
     pub(crate) detour: Option<Arc<Detour>>,
     peer_secret: Option<Arc<PeerSecret>>,
+    /// The certificates with these names may not connect, unless they are those of servers.
+    #[doc(hidden)]
+    pub revoked_names: RevokedNames,
     /// Whether connections to stores say that they are those of a restore.
     pub(crate) is_of_restore: bool,
 }
@@ -39,7 +46,7 @@ pub(crate) enum Detour {
 
 /// Whose credentials they are.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Holder {
+pub(crate) enum Holder {
     Client,
     /// It accepts connections, and is a client of the cluster.
     Gateway,
@@ -63,6 +70,8 @@ struct Tls {
     protocols: Protocols,
     revocation_path: Option<PathBuf>,
     peers: RwLock<Peers>,
+    /// The hosts that [`Security::advertise`] has got.
+    advertised: RwLock<Vec<String>>,
     current: RwLock<Credentials>,
     /// The files as [`Security::reload_if_stable`] has last read them.
     last_read: Mutex<Files>,
@@ -153,10 +162,16 @@ impl Security {
         revocation_path: Option<PathBuf>,
     ) -> Result<Security, SecurityError> {
         let files = Files::read(&config, revocation_path.as_deref());
-        let current = RwLock::new(credentials(files.clone(), &config, holder, &protocols)?);
-        let peers = RwLock::default();
-        let last_read = Mutex::new(files);
-        let tls = Tls { config, holder, protocols, revocation_path, peers, current, last_read };
+        let tls = Tls {
+            current: RwLock::new(credentials(files.clone(), &config, holder, &protocols)?),
+            last_read: Mutex::new(files),
+            peers: RwLock::default(),
+            advertised: RwLock::default(),
+            config,
+            holder,
+            protocols,
+            revocation_path,
+        };
         Ok(Security { tls: Some(Arc::new(tls)), ..Security::default() })
     }
 
@@ -174,7 +189,7 @@ impl Security {
         if is_unset(path) {
             return Ok(self);
         }
-        let Some(tls) = self.tls.as_ref().filter(|tls| !is_unset(&tls.config.ca_path)) else {
+        let Some(tls) = self.tls.as_ref().filter(|tls| tls.config.has_authorities()) else {
             let reason = "it needs authorities, without which no caller is checked".to_owned();
             return Err(SecurityError { setting: "crl_path", reason });
         };
@@ -182,13 +197,13 @@ impl Security {
         Security::read_with(tls.config.clone(), tls.holder, protocols, Some(path.to_owned()))
     }
 
-    /// Narrows who may connect to a server, unless its settings name the callers.
+    /// Narrows who may connect to a server, unless its settings give rights to the callers.
     #[doc(hidden)]
     pub fn admit_only(&self, peers: Peers) {
         let Some(tls) = self.tls.as_ref().filter(|tls| tls.holder == Holder::Server) else {
             return;
         };
-        if tls.config.cert_allowed_cn.is_empty() && is_unset(&tls.config.access_path) {
+        if tls.config.cert_allowed_cn.is_empty() && !tls.config.has_rights_of_callers() {
             *tls.peers.write() = peers;
         }
     }
@@ -259,6 +274,17 @@ impl Security {
         tls.map_or(Ok(()), |tls| tls.current.read().check_address(address))
     }
 
+    /// Makes the certificates from a token valid for the host of an address or URL, if it has one.
+    /// That matters where a router translates the address.
+    #[doc(hidden)]
+    pub fn advertise(&self, address: &str) {
+        let (Some(tls), Ok(address)) = (&self.tls, Address::parse_url(address)) else { return };
+        let mut advertised = tls.advertised.write();
+        if address.ip().is_some() && !advertised.contains(&address.host) {
+            advertised.push(address.host);
+        }
+    }
+
     pub fn is_enabled(&self) -> bool {
         self.tls.is_some()
     }
@@ -268,13 +294,16 @@ impl Security {
     }
 
     /// When the first of the own certificate and its authorities expires, in Unix seconds.
+    /// Certificates that a process issues to itself have no such time.
     pub fn expires_at(&self) -> Option<i64> {
-        Some(self.tls.as_ref()?.current.read().expires_at)
+        self.tls.as_ref()?.current.read().expires_at()
     }
 
-    /// Requires and verifies the certificate of the client, if there are authorities.
-    pub fn acceptor(&self) -> Option<TlsAcceptor> {
-        Some(self.tls.as_ref()?.current.read().server.clone().into())
+    /// Accepts a connection that has arrived at the address `local`. It requires and verifies the
+    /// certificate of the client, if there are authorities.
+    pub fn acceptor(&self, local: IpAddr) -> Option<TlsAcceptor> {
+        let tls = self.tls.as_ref()?;
+        Some(tls.current.read().server(&tls.advertised.read(), local).into())
     }
 
     /// The rights of a verified certificate, or why its name may not connect.
@@ -285,11 +314,17 @@ impl Security {
             tls.ok_or_else(|| format!("the name {name:?} is not in the server's cert_allowed_cn"))?;
         tls.peers.read().check(certificate)?;
         let current = tls.current.read();
-        match tls.holder {
+        let rights = match tls.holder {
             Holder::UnverifiedServer => certificate.restrict(Rights::of(Role::Server)),
             Holder::EtcdPort => current.rights_at_etcd_port(certificate),
             Holder::Client | Holder::Gateway | Holder::Server => current.rights(certificate),
+        }?;
+        if rights.role != Role::Server && self.revoked_names.contains(name) {
+            return Err(format!(
+                "the name {name:?} is revoked: use a certificate with another name"
+            ));
         }
+        Ok(rights)
     }
 
     /// Whether a certificate that a handshake has verified still leads to one of the authorities.
@@ -301,7 +336,7 @@ impl Security {
     pub fn admits_every_name(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| {
             let is_for_clients = *tls.peers.read() == Peers::Everybody;
-            tls.holder != Holder::EtcdPort && is_for_clients && is_unset(&tls.config.access_path)
+            tls.holder != Holder::EtcdPort && is_for_clients && !tls.config.has_rights_of_callers()
         })
     }
 
@@ -311,10 +346,18 @@ impl Security {
         self.tls.as_deref().and_then(own).unwrap_or_default()
     }
 
-    /// Returns the common name and the file of this process's certificate.
-    pub fn own_certificate(&self) -> Option<(String, &Path)> {
+    /// Tells the log which certificate this process has, and whom it trusts.
+    pub fn describe(&self) -> Option<String> {
         let tls = self.tls.as_ref()?;
-        Some((tls.current.read().own.name.clone(), &tls.config.cert_path))
+        let current = tls.current.read();
+        let CertificateInfo { name, issuer, .. } = &current.own;
+        let origin = match &tls.config.cert_path {
+            path if is_unset(path) => "the token".to_owned(),
+            path => path.display().to_string(),
+        };
+        let trusted = current.verifier.as_ref().map(|verifier| verifier.names());
+        let trusted = trusted.unwrap_or_default();
+        Some(format!("{name:?} from {origin}, issued by {issuer:?}; trusts {trusted:?}"))
     }
 
     /// The access file; empty if there is none.
@@ -350,7 +393,7 @@ fn credentials(
     holder: Holder,
     protocols: &Protocols,
 ) -> Result<Credentials, SecurityError> {
-    let credentials = Credentials::new(files, protocols)?;
+    let credentials = Credentials::new(files, holder, protocols)?;
     if holder.calls_its_kind() {
         credentials.check_usage()?;
     }

@@ -36,6 +36,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ExtendedKeyUsage;
 use x509_parser::x509::X509Version;
 
+use crate::certificate::CertificateInfo;
 use crate::revocation::Revocations;
 
 #[derive(Debug)]
@@ -86,6 +87,12 @@ impl Verifier {
         let algorithms = provider.signature_verification_algorithms;
         let chains = (!issuers.is_empty()).then(|| Chains::new(issuers, provider)).transpose()?;
         Ok(Verifier { authorities, revocations, algorithms, subjects: all.subjects(), chains })
+    }
+
+    /// The common names of the trusted authorities.
+    pub(crate) fn names(&self) -> Vec<String> {
+        let described = self.authorities.iter().flat_map(|der| CertificateInfo::from_der(der));
+        described.map(|authority| authority.name).collect()
     }
 
     fn chains(&self) -> Result<&Chains, Error> {

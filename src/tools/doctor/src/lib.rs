@@ -9,10 +9,10 @@
 //! 4. The result is a [`Report`], which the caller prints.
 //!
 //! [`for_status_page`] does the same inside a scheduler. [`health()`] applies the rules to fewer
-//! facts, for `status` and the shell's prompt.
+//! facts, for `status` and the shell's prompt. [`PageProxy`] brings the status page to a browser.
 //!
 //! The cluster is behind the traits [`Servers`] and [`Session`], and time behind [`admin::Clock`].
-//! Only [`network`] and [`status_page`] use sockets, threads or the clock of the machine.
+//! Only [`network`], [`status_page`] and [`page_proxy`] use sockets, threads or real time.
 //!
 //! Tests: `rules/tests.rs` for the rules, `tests/` for collection and confirmation in virtual time,
 //! and `tests/processes/doctor.rs` with real processes.
@@ -27,6 +27,7 @@ mod finding;
 mod gateways;
 mod health;
 pub mod network;
+mod page_proxy;
 mod report;
 mod rules;
 mod servers;
@@ -40,6 +41,7 @@ pub use self::facts::Restarts;
 pub use self::finding::quoted;
 pub use self::gateways::Gateway;
 pub use self::health::{Health, health};
+pub use self::page_proxy::PageProxy;
 pub use self::report::{ClusterSize, Report};
 pub use self::rules::{STUCK_AFTER_SECONDS, certificate_expiry};
 pub use self::servers::{Answer, Servers, Session};

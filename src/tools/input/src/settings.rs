@@ -196,8 +196,10 @@ fn flag(setting: &Setting) -> Arg {
         .long(flag_name(setting.name))
         .value_name("VALUE")
         // These flags replace the common options of the same names, which subcommands need.
-        .global(["ca_path", "cert_path", "key_path"].contains(&setting.name))
+        .global(["token_file", "ca_path", "cert_path", "key_path"].contains(&setting.name))
         .help(format!("{}{default}", setting.description));
+    let is_switch = setting.value.as_ref().is_some_and(Value::is_bool);
+    let arg = if is_switch { arg.num_args(0..=1).default_missing_value("true") } else { arg };
     if setting.is_for_tests { arg.help_heading(FOR_TESTS) } else { arg }
 }
 

@@ -77,7 +77,7 @@ func TestStatusMembersAndPages(t *testing.T) {
 
 func TestClientKeepsAGatewayThatListensOnAllInterfaces(t *testing.T) {
 	ctx := begin(t)
-	p := spawn(t, sharedCluster().command("etcd", "--listen=0.0.0.0:0", "--prefix", newPrefix(t))...)
+	p := spawn(t, sharedCluster().command("etcd", "--listen=0.0.0.0:0", "--insecure", "--prefix", newPrefix(t))...)
 	url := "http://" + p.address(t, "gateway listens")
 	client := newClient(t, url)
 	check(client.Sync(ctx))

@@ -4,6 +4,7 @@
 //! idle connection, and accepting pauses. tonic's own loop would try again at once and use all of
 //! the thread's time.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,6 +17,7 @@ use metrics::Metric;
 use parking_lot::Mutex;
 use security::{CallerLimits, CertificateInfo, Preamble, Principal, Rights, Role, Security};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 
 use super::caller::{Caller, CallerInfo};
 use super::handshake::Start;
@@ -64,8 +66,8 @@ impl Acceptor {
         memory: MemoryLimits,
         log: &slog::Logger,
     ) -> Arc<Acceptor> {
-        if let Some((name, path)) = security.own_certificate() {
-            slog::info!(log, "TLS is on"; "common_name" => ?name, "cert_path" => %path.display());
+        if let Some(described) = security.describe() {
+            slog::info!(log, "TLS is on"; "certificate" => described);
         }
         if let Err(error) = security.verify_own_certificate() {
             slog::warn!(log, "others may refuse this server's certificate"; "reason" => %error);
@@ -94,6 +96,8 @@ impl Acceptor {
         tokio::spawn(check_while_alive(Arc::downgrade(&acceptor)));
         if security.is_enabled() {
             tokio::spawn(reload_while_alive(Arc::downgrade(&acceptor)));
+            let revocations = security.revoked_names.subscribe();
+            tokio::spawn(disconnect_revoked(Arc::downgrade(&acceptor), revocations));
         }
         acceptor
     }
@@ -158,6 +162,8 @@ impl Acceptor {
         if let Some(end) = self.security.expires_at() {
             let help = "Unix time at which the certificate or its authority expires.";
             metrics.push(gauge("certificate_expiry_seconds", help, end.try_into().unwrap_or(0)));
+        }
+        if self.security.is_enabled() {
             let failed = self.reload_failed.load(Ordering::Relaxed);
             let help = "1 if changed certificates or access rules cannot be used.";
             metrics.push(gauge("security_reload_failed", help, failed.into()));
@@ -305,7 +311,9 @@ impl Acceptor {
             Some(certificate) => self.security.rights(certificate)?,
             None if self.security.accepts_plaintext() => Rights::of(Role::Server),
             None => {
-                return Err("the server requires TLS: set ca_path, cert_path and key_path".into());
+                let remedy = "programs need a certificate from `flotilla cert create`, and \
+                              commands take FLOTILLA_TOKEN or --token-file";
+                return Err(format!("the server requires TLS: {remedy}"));
             }
         };
         match relayed.cloned() {
@@ -417,6 +425,16 @@ async fn check_while_alive(acceptor: Weak<Acceptor>) {
     }
 }
 
+async fn disconnect_revoked(
+    acceptor: Weak<Acceptor>,
+    mut names: watch::Receiver<BTreeSet<String>>,
+) {
+    while names.changed().await.is_ok() {
+        let Some(acceptor) = acceptor.upgrade() else { return };
+        acceptor.registry.close_where(|caller| acceptor.has_other_rights(caller));
+    }
+}
+
 /// New certificates apply to new connections. A caller whose rights have changed, or whose
 /// authority was removed, is disconnected.
 async fn reload_while_alive(acceptor: Weak<Acceptor>) {
@@ -433,7 +451,8 @@ async fn reload_while_alive(acceptor: Weak<Acceptor>) {
         }
         match &outcome {
             Ok(true) => {
-                slog::info!(acceptor.log, "certificates and access rules were read again");
+                slog::info!(acceptor.log, "certificates and access rules were read again";
+                    "certificate" => acceptor.security.describe());
             }
             Err(error) if last_error.as_ref() != Some(error) => {
                 slog::warn!(acceptor.log, "the earlier certificates or access rules stay in use";

@@ -22,7 +22,8 @@ pub(super) async fn secure(
 ) -> io::Result<(Socket, Option<CertificateInfo>)> {
     let mut first = [0];
     stream.peek(&mut first).await?;
-    let Some(acceptor) = security.acceptor().filter(|_| first == [TLS_HANDSHAKE]) else {
+    let local = stream.local_addr()?.ip();
+    let Some(acceptor) = security.acceptor(local).filter(|_| first == [TLS_HANDSHAKE]) else {
         return Ok((Socket::Plain(stream), None));
     };
     let stream = match acceptor.accept(stream).into_fallible().await {

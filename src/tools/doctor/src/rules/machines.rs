@@ -1,13 +1,11 @@
 //! Rules for the disks, limits and ports of servers.
 
-use std::collections::BTreeSet;
-
 use admin::text;
 use client::StoreRow;
 use proto::flotillapb::StoreView;
 
 use crate::facts::{Facts, longest_uptime_ms};
-use crate::finding::{Finding, Rule, joined, listed, quoted};
+use crate::finding::{Finding, Rule, listed};
 
 /// Below this, servers also warn in their logs.
 const OPEN_FILES_MIN: u64 = 4096;
@@ -103,10 +101,6 @@ pub(super) fn file_limit(facts: &Facts) -> Option<Finding> {
 pub(super) fn plaintext(facts: &Facts) -> Option<Finding> {
     let exposed = || facts.servers().filter(|server| server.is_exposed());
     exposed().next()?;
-    let hosts = facts.servers().filter_map(|server| Some(server.address.rsplit_once(':')?.0));
-    let hosts =
-        hosts.map(|host| if ["0.0.0.0", "[::]"].contains(&host) { "localhost" } else { host });
-    let hosts = joined(hosts.collect::<BTreeSet<_>>(), ",");
     let names = listed(exposed().map(|server| &server.name), ", ");
     Some(Finding {
         rule: Rule::Plaintext,
@@ -115,6 +109,6 @@ pub(super) fn plaintext(facts: &Facts) -> Option<Finding> {
         age_ms: longest_uptime_ms(exposed()),
         why: "whoever reaches these ports can read and delete all data",
         remedy: security::PLAINTEXT_REMEDY.to_owned(),
-        next: format!("cert create certs --host={}", quoted(&hosts)),
+        next: "token create".to_owned(),
     })
 }
