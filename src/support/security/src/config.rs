@@ -5,9 +5,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use settings::{Declared, Table};
 
-use crate::authority::Authority;
-use crate::files::File;
-use crate::token::{self, TokenText};
+use crate::token::TokenText;
 
 settings::declare! {
     /// Without a token and without any path, connections are plaintext.
@@ -86,11 +84,6 @@ impl SecurityConfig {
     /// Whether the rights of callers come from an access file, or from certificates of a token.
     pub(crate) fn has_rights_of_callers(&self) -> bool {
         !is_unset(&self.access_path) || (self.has_token() && is_unset(&self.ca_path))
-    }
-
-    /// The authorities of the tokens, if there are any. The first one issues certificates.
-    pub fn token_authorities(&self) -> Result<Vec<Authority>, SecurityError> {
-        File::of_tokens(self).map_or(Ok(Vec::new()), |file| file.parse(token::authorities))
     }
 
     pub(crate) fn allows(&self, name: &str) -> bool {

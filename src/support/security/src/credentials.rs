@@ -23,10 +23,10 @@ use crate::any_server::AnyServer;
 use crate::certificate::{CertificateInfo, parse_pem};
 use crate::config::{SecurityConfig, SecurityError};
 use crate::files::{File, Files, Own};
+use crate::holder::Holder;
 use crate::protocols::Protocols;
 use crate::revocation::Revocations;
 use crate::self_issued::{ForConnection, SelfIssued};
-use crate::state::Holder;
 use crate::token;
 use crate::verifier::{VERSION_3_REMEDY, Verifier};
 

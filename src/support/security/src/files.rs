@@ -3,9 +3,17 @@
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
+use crate::authority::Authority;
 use crate::certificate::without_mark;
 use crate::config::{SecurityConfig, SecurityError, is_unset};
-use crate::token::TOKEN_VARIABLE;
+use crate::token::{self, TOKEN_VARIABLE};
+
+impl SecurityConfig {
+    /// The authorities of the tokens, if there are any. The first one issues certificates.
+    pub fn token_authorities(&self) -> Result<Vec<Authority>, SecurityError> {
+        File::of_tokens(self).map_or(Ok(Vec::new()), |file| file.parse(token::authorities))
+    }
+}
 
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct File {
@@ -26,7 +34,7 @@ impl File {
     }
 
     /// The file with the tokens, or else their variable.
-    pub(crate) fn of_tokens(config: &SecurityConfig) -> Option<File> {
+    fn of_tokens(config: &SecurityConfig) -> Option<File> {
         let path = &config.token_file;
         if path.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir()) {
             let reason = format!("it is read repeatedly, so use a plain file or {TOKEN_VARIABLE}");

@@ -24,6 +24,7 @@ mod connect;
 mod counted;
 mod credentials;
 mod files;
+mod holder;
 mod names;
 mod pages;
 mod peer_secret;

@@ -18,7 +18,7 @@ use tokio_rustls::rustls::sign::{CertifiedKey, SigningKey};
 
 use crate::access::{Rights, Role};
 use crate::authority::{Authority, Subject, Validity};
-use crate::state::Holder;
+use crate::holder::Holder;
 
 /// A wrong clock must not cut a server off. Apple's systems refuse more than 825 days in all.
 const VALIDITY: Validity = Validity { days_before: 365, days_after: 365 };

@@ -16,6 +16,7 @@ use crate::certificate::CertificateInfo;
 use crate::config::{SecurityConfig, SecurityError, TlsMode, is_unset};
 use crate::credentials::{Credentials, anonymous_client};
 use crate::files::Files;
+use crate::holder::Holder;
 use crate::peer_secret::PeerSecret;
 use crate::peers::Peers;
 use crate::preamble::Principal;
@@ -42,26 +43,6 @@ pub(crate) enum Detour {
     OnBehalfOf(Principal),
     /// They pass through a tunnel of the server at this address.
     Through(String),
-}
-
-/// Whose credentials they are.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Holder {
-    Client,
-    /// It accepts connections, and is a client of the cluster.
-    Gateway,
-    Server,
-    /// A server whose connections are encrypted, but have no verified certificates.
-    UnverifiedServer,
-    /// A port that serves only etcd's API. It also admits names that the access file lacks.
-    EtcdPort,
-}
-
-impl Holder {
-    /// Whether its own certificate is also one of a caller, from the authorities that it trusts.
-    fn calls_its_kind(self) -> bool {
-        matches!(self, Holder::Gateway | Holder::Server)
-    }
 }
 
 struct Tls {
