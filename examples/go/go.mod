@@ -1,6 +1,6 @@
 module example
 
-go 1.19
+go 1.27.0
 
 require github.com/tikv/client-go/v2 v2.0.7
 

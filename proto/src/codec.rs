@@ -62,12 +62,11 @@ pub fn encode(key: &[u8]) -> Bytes {
 
 /// Encodes a key and appends it to `out`.
 pub fn encode_into(key: &[u8], out: &mut impl BufMut) {
-    let mut groups = key.chunks_exact(GROUP);
-    for group in &mut groups {
+    let (groups, rest) = key.as_chunks::<GROUP>();
+    for group in groups {
         out.put_slice(group);
         out.put_u8(FULL);
     }
-    let rest = groups.remainder();
     let padding = GROUP - rest.len();
     out.put_slice(rest);
     out.put_bytes(0, padding);
@@ -108,7 +107,7 @@ pub fn decode_prefix(encoded: &[u8]) -> Result<(Bytes, &[u8]), DecodeError> {
 
 /// The encoded key at the beginning of `bytes`, if there is one.
 pub fn encoded_prefix(bytes: &[u8]) -> Option<&[u8]> {
-    let mut groups = bytes.chunks_exact(ENCODED_GROUP).enumerate();
+    let mut groups = bytes.as_chunks::<ENCODED_GROUP>().0.iter().enumerate();
     let (number, last) = groups.find(|(_, group)| group[GROUP] != FULL)?;
     let length = GROUP.checked_sub(usize::from(FULL - last[GROUP]))?;
     let is_padded = last[length..GROUP].iter().all(|byte| *byte == 0);

@@ -17,7 +17,7 @@ fn main() {
         let sources = sources.expect("librocksdb-sys names its directory");
         cc::Build::new()
             .cpp(true)
-            .std("c++20")
+            .std("c++23")
             .define("NDEBUG", "1")
             .include(format!("{sources}/rocksdb/include"))
             .files(EXTENSIONS)

@@ -6,8 +6,6 @@
 The cluster runs until its stdin is closed, so it also ends if the test process is killed.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess
@@ -15,10 +13,7 @@ import tempfile
 import time
 import weakref
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
+from typing import Self
 
 # Another process may take a free port before the cluster listens on it.
 ATTEMPTS_MAX = 3

@@ -4,8 +4,6 @@ A machine is an address on loopback and a directory. The commands run as they ar
 page lists.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import re

@@ -1,7 +1,5 @@
 """What a case works with: processes, a cluster, and a directory in the bucket that it reaches through a relay."""
 
-from __future__ import annotations
-
 import copy
 import json
 import os

@@ -1,7 +1,5 @@
 """A TCP relay between a command and the test's S3 server. Its faults begin after a number of bytes, not at a time."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import socket

@@ -1,7 +1,5 @@
 """The backup verbs with S3, when the storage, the network or the command fails."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import ssl

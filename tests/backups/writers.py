@@ -1,7 +1,5 @@
 """The load of the drill: one writer for each kind of data, which records every state that it causes."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -1,7 +1,5 @@
 """Parsers for the values of the benchmarks' options."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The steps of the benchmark of backups: clusters, loads, followers and restores."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

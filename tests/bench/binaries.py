@@ -1,7 +1,5 @@
 """Builds go-ycsb, etcd and a client of etcd from their Go modules, and installs JuiceFS. CACHE keeps the results."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

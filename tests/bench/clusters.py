@@ -3,8 +3,6 @@
 This file also has the waits for such clusters. A wait that times out raises `Failure`.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import os
@@ -15,7 +13,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypeVar
 
 sys.path += [str(Path(__file__).resolve().parents[2] / path) for path in ["src/test-cluster", "tests/support"]]
 import polling
@@ -25,8 +22,6 @@ from processes import Failure, last_lines, running
 REPLICAS = 3
 READY_SECONDS_MAX = 60
 SETTLE_SECONDS_MAX = 180
-
-Result = TypeVar("Result")
 
 
 @dataclass(frozen=True)
@@ -42,7 +37,9 @@ def wait_until(what: str, condition: Callable[[], bool]) -> None:
     polling.wait_until(what, condition, seconds=SETTLE_SECONDS_MAX, failure=Failure)
 
 
-def wait_for_start(find: Callable[[], Result | None], servers: Sequence[subprocess.Popen[str]], log: Path) -> Result:
+def wait_for_start[Result](
+    find: Callable[[], Result | None], servers: Sequence[subprocess.Popen[str]], log: Path
+) -> Result:
     """Calls `find` until it has a result, and fails if a server ends before."""
 
     def failure(reason: str) -> Failure:
@@ -102,7 +99,7 @@ def etcd_leader(addresses: Sequence[str]) -> str | None:
                 status = json.load(connection.getresponse())
             if status["leader"] == status["header"]["member_id"]:
                 leader = address
-        except (OSError, http.client.HTTPException, ValueError, KeyError):
+        except OSError, http.client.HTTPException, ValueError, KeyError:
             return None
     return leader
 

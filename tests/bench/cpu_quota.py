@@ -1,7 +1,5 @@
 """Gives processes equal shares of a processor, so that they stand for separate machines. Needs root."""
 
-from __future__ import annotations
-
 import re
 import tempfile
 from collections.abc import Iterator, Sequence

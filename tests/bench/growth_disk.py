@@ -1,7 +1,5 @@
 """The parts `uncached` and `slow-disk` of tests/bench/growth: gets of data that exceed the caches."""
 
-from __future__ import annotations
-
 import argparse
 import ctypes
 import mmap
@@ -116,7 +114,7 @@ def measure_slow_disk(options: argparse.Namespace, system: str) -> Figures:
     source = Path(__file__).resolve().with_name("slow_disk.cc")
     with tempfile.TemporaryDirectory() as directory, open(f"{directory}/state", "w+b") as state:
         library = f"{directory}/slow_disk.so"
-        run_client(["c++", "-std=c++20", "-O2", "-shared", "-fPIC", str(source), "-o", library, "-ldl"])
+        run_client(["c++", "-std=c++23", "-O2", "-shared", "-fPIC", str(source), "-o", library, "-ldl"])
         state.truncate(ctypes.sizeof(SlowDisk))
         disk = SlowDisk.from_buffer(mmap.mmap(state.fileno(), 0))
         variables = {"LD_PRELOAD": library, "SLOW_DISK_STATE": state.name}

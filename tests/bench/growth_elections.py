@@ -1,7 +1,5 @@
 """The part `elections` of tests/bench/growth: stores with many regions fail under load, and come back."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import time
@@ -84,7 +82,7 @@ def under_load(trial: Trial) -> Iterator[None]:
 def count_leaders(addresses: Sequence[str]) -> float:
     try:
         return metric_sum([http_get(address, "/metrics") for address in addresses], "flotilla_regions_led")
-    except (OSError, Failure):
+    except OSError, Failure:
         # A store is still starting.
         return 0
 

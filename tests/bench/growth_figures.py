@@ -1,7 +1,5 @@
 """The arithmetic of tests/bench/growth, its targets and its tables."""
 
-from __future__ import annotations
-
 import operator
 import re
 from collections.abc import Mapping, Sequence

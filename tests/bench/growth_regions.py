@@ -1,7 +1,5 @@
 """The part `regions` of tests/bench/growth: the same records and the same load in more and more regions."""
 
-from __future__ import annotations
-
 import argparse
 import json
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The part `stores` of tests/bench/growth: the same load on more and more stores, which nobody helps to spread it."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """A cluster of tests/bench/growth, with its commands, its metrics and its loads."""
 
-from __future__ import annotations
-
 import argparse
 import http.client
 import re

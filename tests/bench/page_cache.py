@@ -1,7 +1,5 @@
 """Keeps the data files of running servers out of Linux's page cache. Other files stay cached."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import threading

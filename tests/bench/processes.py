@@ -1,7 +1,5 @@
 """Child processes: their lifetime, their output and their processor time."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
@@ -79,7 +77,7 @@ def cpu_seconds(servers: Sequence[int]) -> float:
         try:
             # The second field is the name in parentheses, which may contain spaces.
             fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             fields = []
         if not fields or fields[0] == "Z":
             raise Failure(f"the server with process id {pid} has ended")

@@ -1,7 +1,5 @@
 """The Markdown tables of a run: ratios to etcd, and the figures behind them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from statistics import median
 

@@ -4,8 +4,6 @@ Time and processor time count from the line with which a program starts its oper
 with which it ends them, so they include neither its start nor its connecting.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -5,8 +5,6 @@ FLOTILLA_ENDPOINTS, and then writes new keys under KEY_PREFIX, one at a time and
 for each success, and to stderr for each failure. It adds no time limit to those of the client.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import shutil

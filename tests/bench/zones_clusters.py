@@ -1,7 +1,5 @@
 """New clusters of Flotilla and etcd on three machines of a lab, with default settings and leaders in known places."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import tempfile
@@ -13,7 +11,7 @@ from dataclasses import dataclass
 from enum import Enum
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import binaries
 import polling
@@ -28,8 +26,6 @@ ETCD_API_PORT = 23790
 ETCD_PEER_PORT = 2380
 # Both systems run in plaintext. Earlier releases ignore the variable, and would refuse the flag.
 INSECURE = ["env", "FLOTILLA_INSECURE=true"]
-
-Result = TypeVar("Result")
 
 
 class Placement(Enum):
@@ -86,7 +82,7 @@ class Cluster(ABC):
         if self.retry(self.leaders) != self.placed_leaders:
             say("  warning: a leader has moved, so the figures of this cluster are for another placement")
 
-    def retry(self, step: Callable[[], Result]) -> Result:
+    def retry[Result](self, step: Callable[[], Result]) -> Result:
         """Repeats a step that fails until the servers are ready for it."""
         return polling.retry(step, (LabError,), seconds=READY_SECONDS_MAX, precondition=self.check_servers)
 

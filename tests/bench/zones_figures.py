@@ -1,7 +1,5 @@
 """The arithmetic of tests/bench/zones, and its table. A time is infinite if what it waits for has not happened."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Measures a cluster whose machines all run: round trips, rates and syncs."""
 
-from __future__ import annotations
-
 import json
 import random
 import time

@@ -1,7 +1,5 @@
 """Measures how long a cluster does not serve after its first machine has lost power."""
 
-from __future__ import annotations
-
 import math
 import random
 import sys

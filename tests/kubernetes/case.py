@@ -1,7 +1,5 @@
 """What both cases share: a terminal, the load, and the check after each step."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import time

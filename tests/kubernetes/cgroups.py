@@ -1,7 +1,5 @@
 """The control groups of the lab. They lie below those of the caller, so the caller's limits hold for the lab too."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

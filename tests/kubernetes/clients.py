@@ -4,8 +4,6 @@ A request may fail while a pod is away. What the cluster has acknowledged must s
 after each step.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import http.client

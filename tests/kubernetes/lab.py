@@ -5,8 +5,6 @@ and network devices when the test ends, and no packet can leave. Only the test c
 so only its namespace has a kube-proxy.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

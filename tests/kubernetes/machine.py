@@ -3,8 +3,6 @@
 Machine N has the address 10.1.0.N on the lab's bridge, and its pods have 10.2.N.0/24.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

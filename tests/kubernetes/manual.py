@@ -1,7 +1,5 @@
 """Types the commands of the manual's page on Kubernetes, in a directory that has a copy of the manifests."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

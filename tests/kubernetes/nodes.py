@@ -1,7 +1,5 @@
 """The life of the StatefulSet of nodes, from its start to the loss of all volumes."""
 
-from __future__ import annotations
-
 from case import KUBECTL, Case
 from clients import no_connection_refused
 from lab import attempt, get, is_ready, wait_until

@@ -1,7 +1,5 @@
 """Installs the programs of the lab from conda-forge and Debian, and packs the images of its pods."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

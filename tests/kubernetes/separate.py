@@ -1,7 +1,5 @@
 """Separate schedulers, stores and gateways go from the previous release to this one and back, and are then repaired."""
 
-from __future__ import annotations
-
 from case import KUBECTL, Case
 from clients import no_connection_refused
 from lab import get, is_ready, wait_until

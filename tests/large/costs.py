@@ -1,7 +1,5 @@
 """What processes use of the machine, and the limit of their memory."""
 
-from __future__ import annotations
-
 import os
 import re
 import tempfile

@@ -1,7 +1,5 @@
 """One run of the large test."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

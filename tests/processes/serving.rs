@@ -96,10 +96,10 @@ async fn restart_in_turn(schedulers: usize) {
     load.wait_for_writes(500, &cluster, "the first writes").await;
     Operations::new(&client, &cluster.endpoints).split_until(6).await;
     let ids = cluster.store_ids(&client).await;
-    for number in 0..schedulers {
-        assert_eq!(cluster.schedulers[number].stop(), Some(0));
-        cluster.schedulers[number].start();
-        await_ok(&cluster.schedulers[number], "GET /readyz");
+    for scheduler in &mut cluster.schedulers[..schedulers] {
+        assert_eq!(scheduler.stop(), Some(0));
+        scheduler.start();
+        await_ok(scheduler, "GET /readyz");
     }
     for (number, id) in ids.iter().enumerate() {
         cluster.run(&format!("store safe-to-stop {id} --wait=2m")).ends(0);

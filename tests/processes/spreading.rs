@@ -80,7 +80,7 @@ fn keep_reading(client: &Client, keys: u64) -> JoinSet<()> {
     for first in 0..8 {
         let client = client.clone();
         readers.spawn(async move {
-            for number in first.. {
+            for number in first..u64::MAX {
                 let key = format!("key-{:04}", (number * 617 + first * 131) % keys);
                 client.get(key).await.expect("a read succeeds during splits and moves");
                 // So few requests spread even if other tests fill the machine.

@@ -3,7 +3,7 @@
 
 use super::time::Nanos;
 use rand_chacha::ChaCha8Rng;
-use rand_core::{RngCore, SeedableRng};
+use rand_core::{Rng as _, SeedableRng as _};
 
 /// A random number generator for one stream.
 #[derive(Clone, Debug)]

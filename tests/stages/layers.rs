@@ -8,8 +8,6 @@
 //! state that they use. Such a file is a part of the type's definition, so its import of the type
 //! does not count. All its other imports do.
 
-#![expect(clippy::unwrap_used, reason = "a test: a file that cannot be read is a failure")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};

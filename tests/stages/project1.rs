@@ -1,8 +1,6 @@
 //! Stage 1: a standalone key-value store. The ten tests of TinyKV, under their names, against
 //! the real service over a socket, with the in-memory engine.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -6,7 +6,6 @@
 //!
 //! TinyKV's tests pin record encodings and keep every value in the column family for long values.
 //! Flotilla's encodings differ, so these tests compare decoded records.
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use bytes::Bytes;
 use engine::{Cf, Engine, KeyRange};

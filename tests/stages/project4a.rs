@@ -2,7 +2,6 @@
 //!
 //! TinyKV tests its MvccTxn; its writing half is `txn::Modifies` here, its reading half
 //! `txn::mvcc::MvccReader`.
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![expect(non_snake_case, reason = "TinyKV's names")]
 
 use crate::project4::{Store, b};

@@ -1,6 +1,5 @@
 //! Stage 4c: rollback, status checks, resolving, scans. TinyKV's scenarios by name, as gRPC
 //! requests.
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![expect(non_snake_case, reason = "TinyKV's names")]
 
 use crate::project4::{Store, b};

@@ -4,7 +4,6 @@
 //! what it holds, comments of at most [`COMMENT_COLUMNS_MAX`] columns, one binding in each `let`,
 //! and the field's words. The paths in comments, and the paths and links in the manual, lead
 //! somewhere.
-#![expect(clippy::unwrap_used, reason = "a test: a file that cannot be read is a failure")]
 
 use std::collections::BTreeSet;
 use std::fs;

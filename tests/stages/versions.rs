@@ -2,7 +2,6 @@
 //!
 //! A format's number is an integer constant with the word `FORMAT` in its name. The constants are
 //! read from the sources, so that a new one is noticed too, and none has to be public.
-#![expect(clippy::unwrap_used, reason = "a test: a file that cannot be read is a failure")]
 
 use std::collections::BTreeMap;
 use std::fs;

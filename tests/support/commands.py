@@ -1,7 +1,5 @@
 """Commands that run beside a test."""
 
-from __future__ import annotations
-
 import subprocess
 import tempfile
 from pathlib import Path

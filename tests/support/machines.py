@@ -14,8 +14,6 @@ started it ends. So even a killed caller leaves only files behind.
 The machines share the processors, the clock and the file system: a power-off loses no unsynced data.
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import os
@@ -225,7 +223,7 @@ class Lab:
 
 def compile_switch() -> Path:
     source = Path(__file__).resolve().with_name("switch.cc")
-    return toolchains.cached(source, lambda binary: toolchains.run("c++", "-std=c++20", "-O2", source, "-o", binary))
+    return toolchains.cached(source, lambda binary: toolchains.run("c++", "-std=c++23", "-O2", source, "-o", binary))
 
 
 @contextmanager

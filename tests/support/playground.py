@@ -4,8 +4,6 @@
 the processes, and the commands that tests run.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import tempfile

@@ -1,19 +1,14 @@
 """The wait for a condition. `wait_until` is the polling loop, and `retry` applies it to a step that raises errors."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 # Only a test that fails waits this long.
 SECONDS_MAX = 120
 INTERVAL_SECONDS = 0.2
 
-Result = TypeVar("Result")
 
-
-def wait_until(
+def wait_until[Result](
     what: str,
     condition: Callable[[], Result | None],
     *,
@@ -35,7 +30,7 @@ def wait_until(
     return result
 
 
-def retry(
+def retry[Result](
     step: Callable[[], Result],
     errors: tuple[type[Exception], ...],
     *,

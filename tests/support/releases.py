@@ -1,7 +1,5 @@
 """The list of releases, and their sources in Git's history."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

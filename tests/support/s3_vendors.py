@@ -1,7 +1,5 @@
 """MinIO and Ceph on loopback. MinIO's bucket has versioning and Object Lock, and Ceph has a second one with those."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A SeaweedFS server on loopback, which speaks S3, and the requests with which tests look into any such server."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib

@@ -3,8 +3,6 @@
 A function that lacks a tool raises `unittest.SkipTest`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil
@@ -53,7 +51,6 @@ def python_libraries(requirements: Path) -> Path:
 
 def python_client() -> Path:
     """The PYTHONPATH of TiKV's client."""
-    require("a Python for which the client's last release has a wheel", sys.version_info < (3, 12))
     return python_libraries(EXAMPLES / "python/requirements.txt")
 
 

@@ -1,7 +1,5 @@
 """Calls etcd's API in JSON, which needs no client library."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode, b64encode
 from typing import Any

@@ -1,7 +1,5 @@
 """A cluster that the previous release has made with etcd's flags keeps its members, and the way back."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Clusters on loopback whose servers can each be restarted with another binary."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

@@ -4,8 +4,6 @@ A request may fail while its server restarts. What the cluster has acknowledged 
 again after each step.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Builds the binary of a release from Git's history, once. CACHE keeps it."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -4,8 +4,6 @@ The folder `data` has an archive for each release, with one folder for each clus
 a playground or a node, and `expected.json`, which is what the release itself has read from it.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import tarfile

@@ -1,7 +1,5 @@
 """Clusters go from the previous release to this one and back. After the finish, the previous release is refused."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

@@ -1,6 +1,6 @@
 module flotilla/ycsb
 
-go 1.21
+go 1.27.0
 
 require (
 	github.com/magiconair/properties v1.8.0

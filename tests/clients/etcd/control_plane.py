@@ -1,7 +1,5 @@
 """Kubernetes' API server and controller manager on loopback, and a client of that API."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

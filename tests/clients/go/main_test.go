@@ -1,5 +1,5 @@
 // Tests of a running cluster through client-go. ../run compiles them for two versions of it: that of go.mod, and
-// that of examples/go/go.mod. So they use only what both versions, and Go 1.19, have.
+// that of examples/go/go.mod. So they use only what both versions have.
 package clients
 
 import (

@@ -3,7 +3,7 @@
 use proto::codec;
 use proto::limits::KEY_BYTES_MAX;
 use rand_chacha::ChaCha8Rng;
-use rand_core::{RngCore, SeedableRng};
+use rand_core::{Rng as _, SeedableRng as _};
 
 pub(crate) struct Random(ChaCha8Rng);
 

@@ -28,7 +28,7 @@ impl Counter {
         let progress = Arc::clone(&finished);
         let client = client.clone();
         let task = tokio::spawn(async move {
-            for number in 1.. {
+            for number in 1..u64::MAX {
                 for key in ["a", "z"] {
                     client.put(key, format!("{number}")).await.expect("written");
                 }

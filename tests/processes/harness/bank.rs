@@ -130,7 +130,7 @@ impl Bank {
     /// Makes one transfer after the other.
     async fn run_worker(self, client: Client, worker: u64) {
         let mut rng = SeededRng::new(worker);
-        for number in 0.. {
+        for number in 0..u64::MAX {
             let [from, to] = random_accounts(&mut rng);
             let group = group_prefix(from / ACCOUNTS_PER_GROUP);
             let receipt = Bytes::from(format!("{group}/receipt/{worker}/{number}"));

@@ -13,7 +13,6 @@
 //! ```
 //!
 //! The exit status is 0 if everything passed, 1 if something failed, and 2 for invalid arguments.
-#![expect(clippy::print_stdout, reason = "a command line tool prints")]
 #![expect(clippy::disallowed_methods, reason = "measures the duration of runs")]
 
 use simulator::backups::pairs::Pairs;

@@ -4,7 +4,7 @@ use super::append::{self, Append};
 use super::register::RegisterModel;
 use super::{ClientId, Moment, Operation, Register, Verdict, brute, register, wgl, zone};
 use rand_chacha::ChaCha8Rng;
-use rand_core::{RngCore, SeedableRng};
+use rand_core::{Rng as _, SeedableRng as _};
 
 const BUDGET_STEPS: u64 = 1_000_000;
 

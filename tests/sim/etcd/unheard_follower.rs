@@ -40,7 +40,7 @@ pub(super) async fn phases(world: Rc<World>) {
 }
 
 async fn grant_leases(world: Rc<World>) {
-    for id in 1.. {
+    for id in 1..i64::MAX {
         let grant = Request::Grant { id, ttl: LEASE_SECONDS };
         // The grants only keep the writer busy.
         let _ = world.call(WRITER, async |gateway| gateway.write(grant).await).await;

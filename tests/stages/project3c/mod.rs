@@ -5,7 +5,6 @@
 //! clients, who get the old region cropped to that range; only
 //! [`scheduler::core::Scheduler::reported_region_by_key`] shows the hole. A peer is moved through a
 //! learner and a joint membership.
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod balance;
 mod fixture;

@@ -3,7 +3,7 @@
 //! generator with its buffer.
 
 use rand_chacha::ChaCha8Rng;
-use rand_core::{RngCore as _, SeedableRng as _};
+use rand_core::{Rng as _, SeedableRng as _};
 
 /// A deterministic random number generator of 16 bytes.
 #[derive(Clone, Copy, Debug)]

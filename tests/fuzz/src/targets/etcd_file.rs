@@ -40,7 +40,8 @@ static DATABASE: LazyLock<Vec<u8>> = LazyLock::new(|| {
 
 pub(super) fn check(input: &[u8]) -> bool {
     let mut database = DATABASE.clone();
-    for mut change in input.chunks_exact(CHANGE_BYTES) {
+    for change in input.as_chunks::<CHANGE_BYTES>().0 {
+        let mut change = change.as_slice();
         let page_start = usize::from(change.get_u8()) * PAGE_BYTES;
         let place = (page_start + usize::from(change.get_u16())) % database.len();
         database[place] = change.get_u8();

@@ -10,7 +10,7 @@ use prost::Message;
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 use rand_chacha::ChaCha8Rng;
-use rand_core::RngCore;
+use rand_core::Rng as _;
 
 /// Messages inside of messages; below, they are empty.
 const DEPTH_MAX: u32 = 4;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rand_chacha::ChaCha8Rng;
-use rand_core::{RngCore, SeedableRng};
+use rand_core::{Rng as _, SeedableRng as _};
 
 use crate::flotilla_peer::FlotillaPeer;
 use crate::raft_rs_peer::RaftRsPeer;

@@ -11,7 +11,7 @@ use raft_rs::prelude::{
 };
 use raft_rs::{GetEntriesContext, SnapshotStatus, StateRole, StorageError};
 use rand_chacha::ChaCha8Rng;
-use rand_core::{RngCore, SeedableRng};
+use rand_core::{Rng as _, SeedableRng as _};
 
 use crate::machine::Machine;
 use crate::{Change, Packet, Peer};

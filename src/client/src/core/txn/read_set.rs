@@ -37,8 +37,8 @@ impl ReadSet {
             return;
         }
         let ranges: Vec<_> = self.keys.ranges().collect();
-        for neighbours in ranges.chunks_exact(2) {
-            self.keys.insert(&neighbours[0].end_key, &neighbours[1].start_key);
+        for [left, right] in ranges.as_chunks().0 {
+            self.keys.insert(&left.end_key, &right.start_key);
         }
     }
 

@@ -8,7 +8,7 @@ use raft::{
     NodeId, RawNode, Role, Term, Transition,
 };
 use rand_chacha::ChaCha8Rng;
-use rand_core::{RngCore as _, SeedableRng as _};
+use rand_core::{Rng as _, SeedableRng as _};
 
 use super::oracle::Oracle;
 use crate::group::{Group, Node};

@@ -81,7 +81,7 @@ impl Breaking {
     }
 
     fn spend(&self) -> engine::Result<()> {
-        let spent = self.left.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1));
+        let spent = self.left.try_update(SeqCst, SeqCst, |left| left.checked_sub(1));
         spent.map(|_| ()).map_err(|_| engine::Error::Poisoned("power is gone".to_owned()))
     }
 

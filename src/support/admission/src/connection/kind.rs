@@ -51,7 +51,7 @@ impl ConnectionKind {
         };
         let (header, payload) = frame.split_at_checked(FRAME_HEADER_BYTES)?;
         let [0, 0, length, SETTINGS, ..] = *header else { return Some(ConnectionKind::Client) };
-        let mut settings = payload.get(..length.into())?.chunks_exact(6);
+        let mut settings = payload.get(..length.into())?.as_chunks::<6>().0.iter();
         let window = settings.find_map(|s| s.strip_prefix(&INITIAL_WINDOW_SIZE)?.try_into().ok());
         let window = window.map(u32::from_be_bytes);
         let marked = [ConnectionKind::Forwarded, ConnectionKind::Server, ConnectionKind::Link];

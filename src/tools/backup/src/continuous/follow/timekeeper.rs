@@ -208,8 +208,8 @@ mod tests {
         let mut catalogue = Catalogue::default();
         let mut timekeeper = Timekeeper::new(&Own { ms: 0, ahead_ms: 0 }, period.after);
         timekeeper.record_period(&mut catalogue, period, &gaps, Duration::from_secs(9));
-        let spans = [period.after..=period.up_to];
-        physical_ms(retention::first_kept(&spans, &catalogue.outages, keep_ms)) - NOON
+        let span = period.after..=period.up_to;
+        physical_ms(retention::first_kept(&[span], &catalogue.outages, keep_ms)) - NOON
     }
 
     #[test]
