@@ -8,7 +8,7 @@ use std::{env, fs};
 
 use protox::prost::Message as _;
 
-const FILES: [&str; 18] = [
+const FILES: [&str; 19] = [
     "certificates.proto",
     "changes.proto",
     "coprocessor.proto",
@@ -16,6 +16,7 @@ const FILES: [&str; 18] = [
     "errorpb.proto",
     "etcdserverpb.proto",
     "flotilla.proto",
+    "keys.proto",
     "keyspacepb.proto",
     "kvrpcpb.proto",
     "metapb.proto",

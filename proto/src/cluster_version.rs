@@ -29,13 +29,17 @@ pub enum Feature {
     PeerSecrets,
     /// The record of the settings has revoked names, and all servers refuse them.
     RevokedNames,
+    /// Stores check guarded mutations, and their records may carry the identity of a commit.
+    Guards,
 }
 
 impl Feature {
     /// The first version that has the feature.
     pub const fn since(self) -> Version {
         match self {
-            Feature::PeerSecrets | Feature::RevokedNames => Version::new([0, 2, 0]),
+            Feature::PeerSecrets | Feature::RevokedNames | Feature::Guards => {
+                Version::new([0, 2, 0])
+            }
         }
     }
 }

@@ -4,12 +4,13 @@
 //! - **Generated** from `proto/*.proto`, one module per package. `coprocessor`, `metapb`,
 //!   `errorpb`, `kvrpcpb`, `tikvpb`, `pdpb`, `keyspacepb` and `raft_serverpb` have the names and
 //!   numbers of kvproto, `eraftpb` those of raft-rs 0.7, `etcdserverpb` those of etcd;
-//!   [`flotillapb`] and [`internalpb`] are specific to this project. Every `bytes` field is a
+//!   [`keyspb`], [`flotillapb`] and [`internalpb`] are this project's. Every `bytes` field is a
 //!   [`bytes::Bytes`]. Service stubs exist only with the feature `grpc`.
 //! - **Written by hand**: [`ids`] (typed ids), [`codec`] (memcomparable keys), [`boundary`] (region
 //!   boundaries as callers see them), [`escape`] (keys as text), [`limits`] (limits of requests and
 //!   messages), [`barriers`] (names of barriers of garbage collection), [`history`] (which
-//!   positions a break in history makes invalid) and [`version`] (the version of a release).
+//!   positions a break in history makes invalid), [`counter`] (values that are numbers),
+//!   [`cursor`] (a moment as text) and [`version`] (the version of a release).
 //! - **Shared by servers and tools**: [`cluster_version`] (the gate for new formats), [`upgrade`]
 //!   (the stages of an upgrade), [`previous_release`] (the forms that it sends and stores),
 //!   [`coverage`] (the stores' answers about changed ranges),
@@ -32,7 +33,9 @@ pub mod catch_ups;
 pub mod cluster_id;
 pub mod cluster_version;
 pub mod codec;
+pub mod counter;
 pub mod coverage;
+pub mod cursor;
 pub mod escape;
 pub mod history;
 pub mod ids;
@@ -116,6 +119,10 @@ generated! {
 generated! {
     /// Messages that only servers and the command line exchange.
     internalpb, "internalpb"
+}
+generated! {
+    /// The package `flotilla.v1`: the API for transactional keys.
+    keyspb, "flotilla.v1"
 }
 generated! {
     /// Key spaces, of which this server supports only the default one.

@@ -48,6 +48,7 @@ impl Store {
         loop {
             let done = match command.process(&self.view(), &self.concurrency).unwrap() {
                 Outcome::Wait(wait) => return R::respond(wait.locked_reply),
+                Outcome::Repeat(repeat) => panic!("{repeat:?}, although no mutation has a guard"),
                 Outcome::Done(done) => done,
             };
             validate_latches(&command.latch_keys(), &done.modifies);

@@ -34,6 +34,7 @@
 //!
 //! The crate's `tests/` and the simulator run it over real stores.
 
+use proto::cluster_version::Feature;
 use proto::flotillapb::HistoryBreaks;
 use proto::ids::RegionId;
 use proto::pdpb::ClusterTime;
@@ -335,6 +336,11 @@ impl Leadership {
     pub fn breaks(&self) -> Option<&HistoryBreaks> {
         let Phase::Serving { core, .. } = &self.phase else { return None };
         Some(core.breaks())
+    }
+
+    /// Whether the cluster may use a feature. It is false while this member does not serve.
+    pub fn supports(&self, feature: Feature) -> bool {
+        matches!(&self.phase, Phase::Serving { core, .. } if core.cluster_version().supports(feature))
     }
 
     /// Decides on a longer window of timestamps, even while regions are missing.

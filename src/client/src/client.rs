@@ -1,11 +1,10 @@
-//! [`Client`]: connecting, the calls for regions and stores, and the checks of arguments.
+//! [`Client`]: connecting, and the calls for regions and stores.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use proto::flotillapb::RawCf;
 use proto::ids::{RegionId, StoreId};
-use proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use proto::metapb::{Peer, Region};
 use security::Security;
 
@@ -154,28 +153,4 @@ impl Client {
     pub async fn store(&self, id: StoreId) -> Result<Option<proto::metapb::Store>> {
         self.driver.transport.scheduler.store(id).await.map_err(SchedulerError::into_unreachable)
     }
-}
-
-pub(crate) fn check_key(key: &[u8]) -> Result<()> {
-    let reason = match key.len() {
-        0 => "it must not be empty".to_owned(),
-        bytes if bytes > KEY_BYTES_MAX => format!("{bytes} bytes, the limit is {KEY_BYTES_MAX}"),
-        _ => return Ok(()),
-    };
-    Err(Error::InvalidArgument { field: "key", reason })
-}
-
-pub(crate) fn check_bound(key: &[u8]) -> Result<()> {
-    match key.is_empty() {
-        true => Ok(()),
-        false => check_key(key),
-    }
-}
-
-pub(crate) fn check_value(value: &[u8]) -> Result<()> {
-    if value.len() <= VALUE_BYTES_MAX {
-        return Ok(());
-    }
-    let reason = format!("{} bytes, the limit is {VALUE_BYTES_MAX}", value.len());
-    Err(Error::InvalidArgument { field: "value", reason })
 }

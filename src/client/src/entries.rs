@@ -7,7 +7,8 @@ use bytes::Bytes;
 use proto::flotillapb::{HistoryRequest, RawCf};
 use proto::keys::successor;
 
-use crate::client::{Client, check_bound, check_key, check_value};
+use crate::client::Client;
+use crate::core::arguments::{check_bound, check_key, check_value};
 use crate::core::batch::{self, Batch, PartOutput};
 use crate::core::raw_extension::{RawExtension, SwapTimes};
 use crate::core::scan::{Next, Scan};

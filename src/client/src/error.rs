@@ -12,7 +12,7 @@ pub type Result<T> = std::result::Result<T, Error>;
 /// Why a call failed. Most programs decide by [`Error::kind`]; the text is for people.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// An argument exceeds a limit or is not allowed. Nothing was sent.
+    /// An argument exceeds a limit or is not allowed. Nothing was applied.
     #[error("invalid {field}: {reason}")]
     InvalidArgument {
         /// Name of the argument.
@@ -60,6 +60,14 @@ pub enum Error {
     AlreadyExists {
         /// The existing key.
         key: Bytes,
+    },
+    /// A key does not have the version that a commit requires. Nothing was applied.
+    #[error("the key \"{}\" {}", key.escape_ascii(), state_of(*version))]
+    ConditionFailed {
+        /// The key of the condition.
+        key: Bytes,
+        /// The version that it has; 0 if it is absent.
+        version: u64,
     },
     /// This transaction was part of a deadlock and has been aborted. Nothing was applied; retry
     /// with a new transaction.
@@ -162,6 +170,8 @@ pub enum ErrorKind {
     Conflict,
     /// A key that should be inserted exists already.
     AlreadyExists,
+    /// A key does not have the version that a commit requires.
+    ConditionFailed,
     /// The versions to read were garbage-collected, or lie before a recovery or a restore.
     TooOld,
     /// The write may or may not have been applied. Read before you write again.
@@ -185,6 +195,13 @@ pub enum Class {
     Conflict,
     /// The write may have been applied: read before writing again.
     Undetermined,
+}
+
+fn state_of(version: u64) -> String {
+    match version {
+        0 => "is absent".to_owned(),
+        version => format!("has the version {version}"),
+    }
 }
 
 /// The budget of a step is what its call had left, which has many digits.
@@ -231,6 +248,7 @@ impl Error {
                 ErrorKind::Conflict
             }
             Error::AlreadyExists { .. } => ErrorKind::AlreadyExists,
+            Error::ConditionFailed { .. } => ErrorKind::ConditionFailed,
             Error::TooOld(_) | Error::HistoryBreak(_) => ErrorKind::TooOld,
             Error::Undetermined(_) => ErrorKind::Undetermined,
             Error::Malformed(_) => ErrorKind::Protocol,
@@ -243,7 +261,9 @@ impl Error {
         match self.kind() {
             ErrorKind::Unavailable if matches!(self, Error::Unreachable(_)) => Class::Unreachable,
             ErrorKind::Unavailable => Class::Unavailable,
-            ErrorKind::Conflict | ErrorKind::AlreadyExists => Class::Conflict,
+            ErrorKind::Conflict | ErrorKind::AlreadyExists | ErrorKind::ConditionFailed => {
+                Class::Conflict
+            }
             ErrorKind::Undetermined => Class::Undetermined,
             ErrorKind::InvalidInput
             | ErrorKind::Refused

@@ -14,6 +14,18 @@ pub struct KeyValue {
     pub value: Bytes,
 }
 
+/// A transactional key with its value and version.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Row {
+    /// The key.
+    pub key: Bytes,
+    /// The value.
+    pub value: Bytes,
+    /// The timestamp of the commit that has written the value.
+    pub version: u64,
+}
+
 impl From<Pair> for KeyValue {
     fn from((key, value): Pair) -> KeyValue {
         KeyValue { key, value }

@@ -82,6 +82,8 @@ pub use readers::Barrier;
 pub use scanner::ScanOptions;
 pub use security::{Security, SecurityConfig, SecurityError};
 pub use status::{ClusterStatus, MemberStatus, RegionRow, StoreRow};
+#[doc(hidden)]
+pub use transaction::{Keys, PageOptions, RowPage};
 pub use transaction::{Mode, Snapshot, SpaceOutcome, Transaction, TxnOptions};
 pub use watch::{Watch, WriteSignal};
 

@@ -7,7 +7,8 @@ use proto::kvrpcpb::{
     DeleteRangeRequest, LockInfo, MvccGetByKeyRequest, MvccInfo, ScanLockRequest,
 };
 
-use crate::client::{Client, check_bound, check_key};
+use crate::client::Client;
+use crate::core::arguments::{check_bound, check_key};
 use crate::core::txn::resolve_locks::{
     ResolveLocks, ResolveLocksOptions, ResolveLocksReport, StuckLock,
 };

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::client::{Client, check_bound, check_key, check_value};
+use crate::client::Client;
+use crate::core::arguments::{check_bound, check_key, check_value};
 use crate::core::{Mutation, Pair, Reply, Request};
 use crate::error::{Error, Result};
 

@@ -19,6 +19,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::core::txn::physical_ms;
 use crate::error::Result;
 use crate::scheduler::{Retry, Scheduler};
 
@@ -27,6 +28,8 @@ use crate::scheduler::{Retry, Scheduler};
 const LONG: Duration = Duration::from_millis(400);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const RENEW_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a snapshot counts as a reader after a page of it, for a caller that keeps no reader.
+const LINGER: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReaderKind {
@@ -41,6 +44,8 @@ type ReaderId = (u64, u64);
 struct ReaderList {
     /// The running readers, each with the time at which it began.
     live: BTreeMap<ReaderId, (ReaderKind, Instant)>,
+    /// For each second of timestamps, the oldest reader that lingers, and when it ends.
+    lingering: BTreeMap<u64, (ReaderId, Instant)>,
     last_number: u64,
     has_task: bool,
 }
@@ -53,6 +58,26 @@ struct GcState {
 }
 
 impl ReaderList {
+    /// Keeps a reader of `timestamp`, or of an older one in the same second, until [`LINGER`] ends.
+    fn linger(&mut self, timestamp: u64, began: Instant, now: Instant) {
+        // No other reader has the number 0.
+        let new = (timestamp, 0);
+        let (id, until) =
+            self.lingering.entry(physical_ms(timestamp) / 1_000).or_insert((new, now));
+        *until = now + LINGER;
+        if new <= *id {
+            self.live.remove(id);
+            self.live.insert(new, (ReaderKind::Transaction, began));
+            *id = new;
+        }
+    }
+
+    fn end_lingering(&mut self, now: Instant) {
+        for (_, (id, _)) in self.lingering.extract_if(.., |_, (_, until)| *until <= now) {
+            self.live.remove(&id);
+        }
+    }
+
     /// The timestamp of the oldest long reader that the safe point has not passed.
     fn oldest_long(&self, gc: GcState, now: Instant) -> Option<u64> {
         let mut readable = self.live.range((gc.safe_point, 0)..);
@@ -131,16 +156,31 @@ impl Readers {
         list.last_number += 1;
         let id = (timestamp, list.last_number);
         list.live.insert(id, (kind, began));
+        self.start_task(&mut list);
+        Reader { readers: Arc::clone(self), id }
+    }
+
+    /// Notes that a page was read at a timestamp of this age, and that another one may follow.
+    pub(crate) fn linger(self: &Arc<Self>, timestamp: u64, age: Duration) {
+        if age >= LONG {
+            let now = Instant::now();
+            let mut list = self.list.lock();
+            list.linger(timestamp, now.checked_sub(age).unwrap_or(now), now);
+            self.start_task(&mut list);
+        }
+    }
+
+    fn start_task(self: &Arc<Self>, list: &mut ReaderList) {
         if !std::mem::replace(&mut list.has_task, true) {
             self.runtime.spawn(Arc::clone(self).watch());
         }
-        Reader { readers: Arc::clone(self), id }
     }
 
     /// Keeps the barrier up to date, until there is neither a reader nor a barrier.
     async fn watch(self: Arc<Self>) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
+            self.list.lock().end_lingering(Instant::now());
             let mut held = self.held.lock().await;
             self.update(&mut held).await;
             let mut list = self.list.lock();
@@ -265,5 +305,22 @@ mod tests {
         let gc = GcState { safe_point: 10, life: Duration::from_secs(600) };
         let after = |ms| list.oldest_long(gc, began + Duration::from_millis(ms));
         assert_eq!([399, 400, 299_999, 300_000].map(after), [None, Some(20), Some(20), Some(10)]);
+    }
+
+    #[test]
+    fn a_snapshot_lingers_for_a_minute_after_its_last_page() {
+        let began = Instant::now();
+        let at = |seconds| began + Duration::from_secs(seconds);
+        let gc = GcState { safe_point: 0, life: Duration::from_secs(600) };
+        let mut list = ReaderList::default();
+        list.linger(7, began, at(290));
+        list.linger(5, began, at(295));
+        list.linger(6, began, at(299));
+        assert_eq!(list.live.len(), 1, "they share a second");
+        let held = [299, 300, 358, 359].map(|seconds| {
+            list.end_lingering(at(seconds));
+            list.oldest_long(gc, at(seconds))
+        });
+        assert_eq!(held, [None, Some(5), Some(5), None]);
     }
 }

@@ -10,6 +10,7 @@
 //! refused with an error.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -31,11 +32,19 @@ struct Waiting {
     reply: oneshot::Sender<Result<u64>>,
 }
 
+/// What the last response has told.
+#[derive(Debug, Default)]
+struct Latest {
+    timestamp: AtomicU64,
+    has_guards: AtomicBool,
+}
+
 /// A handle to the stream. Its task ends when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct Tso {
     sender: mpsc::UnboundedSender<Waiting>,
     known_revision: Arc<Mutex<KnownRevision>>,
+    latest: Arc<Latest>,
     /// Why the last attempt to open the stream has failed; `None` if it has succeeded.
     open_failure: Arc<Mutex<Option<String>>>,
 }
@@ -44,11 +53,13 @@ impl Tso {
     /// Starts the task, which connects on the first request. Must be called within a tokio runtime.
     pub(crate) fn start(scheduler: Arc<Scheduler>, clock: Clock) -> Tso {
         let (sender, queue) = mpsc::unbounded_channel();
-        let tso = Tso { sender, known_revision: Arc::default(), open_failure: Arc::default() };
+        let (known_revision, latest, open_failure) = Default::default();
+        let tso = Tso { sender, known_revision, latest, open_failure };
+        let latest = Arc::clone(&tso.latest);
         let known_revision = Arc::clone(&tso.known_revision);
         let open_failure = Arc::clone(&tso.open_failure);
         let waiting = Vec::new();
-        let task = Task { scheduler, queue, waiting, last: 0, known_revision, open_failure, clock };
+        let task = Task { scheduler, queue, waiting, latest, known_revision, open_failure, clock };
         tokio::spawn(task.run());
         tso
     }
@@ -56,6 +67,16 @@ impl Tso {
     /// What the last timestamp has told of the breaks in history.
     pub(crate) fn known_revision(&self) -> KnownRevision {
         *self.known_revision.lock()
+    }
+
+    /// The highest timestamp received so far, or 0.
+    pub(crate) fn latest(&self) -> u64 {
+        self.latest.timestamp.load(Ordering::Relaxed)
+    }
+
+    /// Whether the last response has said that all stores know guarded mutations.
+    pub(crate) fn has_guards(&self) -> bool {
+        self.latest.has_guards.load(Ordering::Relaxed)
     }
 
     /// See [`KnownRevision::doubt`].
@@ -89,8 +110,7 @@ struct Task {
     scheduler: Arc<Scheduler>,
     queue: mpsc::UnboundedReceiver<Waiting>,
     waiting: Vec<Waiting>,
-    /// The highest timestamp received so far.
-    last: u64,
+    latest: Arc<Latest>,
     known_revision: Arc<Mutex<KnownRevision>>,
     open_failure: Arc<Mutex<Option<String>>>,
     clock: Clock,
@@ -112,6 +132,7 @@ impl Task {
             let asked_at = self.clock.now();
             if let Some(response) = self.exchange(open).await {
                 self.known_revision.lock().on_timestamp(response.breaks_revision, asked_at);
+                self.latest.has_guards.store(response.has_guards, Ordering::Relaxed);
                 self.distribute(&response);
             } else {
                 self.scheduler.report_failure(&open.member);
@@ -190,8 +211,7 @@ impl Task {
             return malformed(format!("{timestamp:?} is out of range"));
         }
         let largest = physical << LOGICAL_BITS | logical;
-        let last = self.last;
-        self.last = largest.max(last);
+        let last = self.latest.timestamp.fetch_max(largest, Ordering::Relaxed);
         if largest.checked_sub(count).is_none_or(|below| below < last) {
             return malformed(format!(
                 "a batch of {count} up to {largest} overlaps with the earlier {last}"

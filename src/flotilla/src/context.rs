@@ -243,6 +243,16 @@ impl Context {
         }
     }
 
+    /// The target of a write with `--if-version`, which is a commit of its own.
+    pub(crate) async fn conditional_target(&mut self) -> Result<TxnTarget<'static>, Failure> {
+        self.refuse_with_etcd("--if-version", true)?;
+        if self.txn.is_some() {
+            let reason = "--if-version cannot be used in a transaction, which checks its reads";
+            return Err(Failure::Usage(reason.to_owned()));
+        }
+        Ok(TxnTarget::new(self.database().await?, &self.guard, None))
+    }
+
     /// The open transaction as the target of writes.
     pub(crate) fn open_txn_target(&mut self) -> Result<TxnTarget<'_>, Failure> {
         let transaction = self.txn.as_mut().ok_or_else(transaction::none_open)?.writable()?;

@@ -47,6 +47,8 @@ pub enum KeyError {
     /// Garbage collection may have removed versions that the request needs. Clients get it as
     /// `abort`.
     BelowSafePoint(String),
+    /// Nothing can be added to the value of the key. Clients get it as `abort`.
+    NotACounter(String),
     /// The stored data of the key are corrupt. Clients get it as `abort`; the store raises an
     /// alarm.
     Corrupt(String),
@@ -83,7 +85,7 @@ pub enum KeyError {
     /// The primary key has neither a lock nor a record of the transaction.
     TxnNotFound { start_ts: TimeStamp, primary: Bytes },
 
-    /// The assertion of a mutation does not hold.
+    /// The assertion of a mutation does not hold. Without one, it is the version of its guard.
     AssertionFailed {
         start_ts: TimeStamp,
         key: Bytes,

@@ -105,6 +105,10 @@ pub struct PrewriteReply {
     pub min_commit_ts: TimeStamp,
     /// One-phase commit: the commit timestamp. Zero: not committed.
     pub one_pc_commit_ts: TimeStamp,
+    /// The newest record that a guarded mutation follows. The commit must be above it.
+    pub follows: TimeStamp,
+    /// Another copy of the commit took effect at this timestamp, and nothing was locked. Or zero.
+    pub committed_before: TimeStamp,
 }
 
 /// What a successful pessimistic lock request returns, per key in request order.

@@ -171,6 +171,7 @@ async fn timestamp_batch(
         driver.metrics.timestamp_times.record_duration(elapsed);
         pdpb::TsoResponse {
             breaks_revision: allocation.breaks_revision,
+            has_guards: allocation.has_guards,
             header: Some(pdpb::ResponseHeader { cluster_id, error: None }),
             count: allocation.count,
             timestamp: Some(allocation.largest.into()),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use proto::cluster_version::Feature;
 use raft::Term;
 
 use super::{Driver, Refusal};
@@ -19,6 +20,7 @@ pub(in crate::server) struct Allocation {
     pub(in crate::server) count: u32,
     pub(in crate::server) largest: Timestamp,
     pub(in crate::server) breaks_revision: u64,
+    pub(in crate::server) has_guards: bool,
 }
 
 impl Driver {
@@ -54,9 +56,13 @@ impl Driver {
         let mut tries = 0;
         let mut turn = None;
         while tries < TIMESTAMP_TRIES {
-            let (allocated, breaks_revision) = self.with_time(|leadership, now_ms| {
+            let (allocated, breaks_revision, has_guards) = self.with_time(|leadership, now_ms| {
                 let revision = leadership.breaks().map_or(0, |breaks| breaks.revision);
-                (leadership.timestamp(count, now_ms), revision)
+                (
+                    leadership.timestamp(count, now_ms),
+                    revision,
+                    leadership.supports(Feature::Guards),
+                )
             });
             let (term, allocated) =
                 allocated.ok().filter(|_| !self.is_stopped()).ok_or_else(|| self.refusal())?;
@@ -65,7 +71,9 @@ impl Driver {
                 self.confirm(term).await?;
             }
             match allocated {
-                Ok(largest) => return Ok(Allocation { term, count, largest, breaks_revision }),
+                Ok(largest) => {
+                    return Ok(Allocation { term, count, largest, breaks_revision, has_guards });
+                }
                 Err(TimestampError::Invalid(error)) => return Err(error.into()),
                 // Of several concurrent callers, the first extends the window and the others find
                 // it extended.

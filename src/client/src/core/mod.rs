@@ -16,6 +16,7 @@
 //! every way the protocol allows. `tests/library/moving_regions.rs` runs whole clients while
 //! regions split, merge and move.
 
+pub(crate) mod arguments;
 pub mod backoff;
 pub mod batch;
 #[doc(hidden)]

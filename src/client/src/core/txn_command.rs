@@ -267,7 +267,8 @@ impl Command {
             Command::Prewrite(r) => {
                 let secondaries: usize = r.secondaries.iter().map(|k| k.len() + FIELD_BYTES).sum();
                 let mutations: usize = r.mutations.iter().map(mutation_bytes).sum();
-                secondaries + mutations
+                let reads = r.reads.iter().map(|read| read.start_key.len() + read.end_key.len());
+                secondaries + mutations + reads.sum::<usize>()
             }
             other => {
                 let range = other.range().map_or(0, |(lower, upper)| lower.len() + upper.len());

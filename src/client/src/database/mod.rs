@@ -10,6 +10,7 @@ mod raw;
 mod results;
 mod scan;
 mod watch;
+mod writes;
 
 use std::time::Duration;
 
@@ -20,11 +21,12 @@ pub use self::raw::{Expiry, Raw, RawEntry, Swap};
 pub use self::results::Results;
 pub use self::scan::Scan;
 pub use self::watch::{Commits, RawChange};
+pub use self::writes::Writes;
 use crate::client::Client;
 use crate::core::Settings;
 pub use crate::error::{Error, ErrorKind, Result};
 pub use crate::key_range::KeyRange;
-pub use crate::key_value::KeyValue;
+pub use crate::key_value::{KeyValue, Row};
 use crate::transaction::{Attempts, TxnOptions, note_waiting};
 pub use crate::transaction::{Mode, Snapshot, Transaction};
 
@@ -217,6 +219,36 @@ impl Database {
                 return result;
             }
         }
+    }
+
+    /// Reads the newest value of a key with its version.
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Row>> {
+        self.snapshot().await?.get_row(key).await
+    }
+
+    /// Applies all of `writes` or none, and returns their version, which is the timestamp of the
+    /// commit. Within one region that takes one write. A false condition is an error of the kind
+    /// [`ErrorKind::ConditionFailed`].
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = flotilla_test_cluster::Cluster::start(1)?;
+    /// # let db = client::Database::connect(cluster.endpoints()).await?;
+    /// use client::database::{ErrorKind, Writes};
+    ///
+    /// let mut order = Writes::new();
+    /// order.if_version("order/7", 0).put("order/7", "pears").add("orders", 1);
+    /// let version = db.commit(&order).await?;
+    /// assert_eq!(db.commit(&order).await.unwrap_err().kind(), ErrorKind::ConditionFailed);
+    ///
+    /// let orders = db.get("orders").await?.unwrap();
+    /// assert_eq!((&orders.value[..], orders.version), (&b"1"[..], version));
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn commit(&self, writes: &Writes) -> Result<u64> {
+        self.client().commit(writes.0.clone()).await
     }
 
     /// Begins a transaction that the caller commits, and repeats after a conflict.

@@ -4,7 +4,8 @@ use futures::future::BoxFuture;
 use futures::stream::{self, TryStreamExt};
 
 use super::results::Results;
-use crate::client::{Client, check_bound};
+use crate::client::Client;
+use crate::core::arguments::check_bound;
 use crate::core::{self, Pair};
 use crate::error::Result;
 use crate::key_value::{KeyValue, named};

@@ -88,7 +88,7 @@ impl Member {
         let physical = state.clock as i64 >> 18;
         let logical = state.clock as i64 % (1 << 18);
         let timestamp = Some(Timestamp { physical, logical, ..Default::default() });
-        Ok(TsoResponse { header: header(), count, timestamp, breaks_revision: 0 })
+        Ok(TsoResponse { header: header(), count, timestamp, ..TsoResponse::default() })
     }
 }
 

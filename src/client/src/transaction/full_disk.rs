@@ -7,8 +7,9 @@ use bytes::Bytes;
 use proto::kvrpcpb::{Assertion, AssertionLevel, DiskFullOpt, Mutation, Op, PrewriteRequest};
 
 use super::Transaction;
-use crate::client::{Client, check_key};
+use crate::client::Client;
 use crate::connections::Driver;
+use crate::core::arguments::check_key;
 use crate::core::txn::Command;
 use crate::error::{Error, Result};
 
@@ -61,6 +62,7 @@ impl Client {
         check_key(&key)?;
         // The key must both exist and not exist, which a store checks after the space.
         let impossible = Mutation {
+            guard: None,
             op: Op::Insert as i32,
             assertion: Assertion::Exist as i32,
             key: key.clone(),

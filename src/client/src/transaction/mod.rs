@@ -13,10 +13,12 @@
 
 mod attempts;
 mod full_disk;
+mod guarded;
 mod history;
 mod locks;
 mod options;
 mod reserved;
+mod rows;
 mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,8 +32,9 @@ use proto::kvrpcpb::{DiskFullOpt, Mutation, Op};
 
 use self::history::HistoryCheck;
 use self::locks::{LockAttempt, LockHeartbeat};
-use crate::client::{Client, check_key, check_value};
+use crate::client::Client;
 use crate::connections::Connections;
+use crate::core::arguments::{check_key, check_value};
 use crate::core::txn::acquire::{LOCK_TTL, LockRequest};
 use crate::core::txn::buffer::Buffer;
 use crate::core::txn::commit::{Commit, Plan};
@@ -46,6 +49,7 @@ use crate::scanner::ScanOptions;
 pub(crate) use attempts::{Attempts, note_waiting};
 pub use full_disk::SpaceOutcome;
 pub use options::{Mode, TxnOptions};
+pub use rows::{Keys, PageOptions, RowPage};
 pub use snapshot::Snapshot;
 pub(crate) use snapshot::TransactionScanner;
 

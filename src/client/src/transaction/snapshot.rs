@@ -7,16 +7,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::flotillapb::HistoryBreaks;
 use proto::keys::successor;
-use proto::kvrpcpb::ScanRequest;
+use proto::kvrpcpb::{GetRequest, GetResponse, ScanRequest};
 
 use super::Transaction;
-use crate::client::{Client, check_key};
+use crate::client::Client;
+use crate::core::arguments::check_key;
 use crate::core::breaks::check_snapshot;
 use crate::core::txn::cursor::Cursor;
 use crate::core::txn::{Answer, Command, Execution};
 use crate::core::{Instant, Pair, Reply, Request};
 use crate::error::{Error, Result};
-use crate::key_value::{KeyValue, all_owned, named, owned};
+use crate::key_value::{KeyValue, Row, all_owned, named, owned};
 use crate::readers::{Barrier, Reader, ReaderKind};
 use crate::scanner::ScanOptions;
 
@@ -27,7 +28,7 @@ use crate::scanner::ScanOptions;
 pub struct Snapshot {
     client: Client,
     timestamp: u64,
-    checks_breaks: bool,
+    pub(super) checks_breaks: bool,
     ignores_locks: bool,
     /// No call lasts beyond this time, whatever its budget is.
     pub(super) last_deadline: Option<Instant>,
@@ -124,24 +125,28 @@ impl Snapshot {
 
     pub(super) async fn get_owned(&self, key: Bytes) -> Result<Option<Bytes>> {
         check_key(&key)?;
+        let get = GetRequest { key, version: self.timestamp, ..GetRequest::default() };
+        let answer = self.read_key(get).await?;
+        Ok((!answer.not_found).then_some(answer.value))
+    }
+
+    pub(super) async fn read_key(&self, get: GetRequest) -> Result<GetResponse> {
         let Client { driver, settings } = &self.client;
         let deadline = self.deadline();
         // Most reads meet no lock and need no `Execution`.
-        let request =
-            Request::Txn(Box::new(self.isolated(Command::get(key.clone(), self.timestamp))));
+        let request = Request::Txn(Box::new(self.isolated(Command::Get(get.clone()))));
         if let Some(Reply::Txn(answer)) = driver.run_single(request, settings, deadline).await?
             && let Answer::Get(answer) = *answer
             && answer.error.is_none()
         {
             if let Some(breaks) = self.later_breaks().await? {
-                self.check_key_history(&breaks, &key)?;
+                self.check_key_history(&breaks, &get.key)?;
             }
-            return Ok((!answer.not_found).then_some(answer.value));
+            return Ok(answer);
         }
-        let command = Command::get(key, self.timestamp);
-        let answers = Box::pin(self.read_until(command, deadline)).await?;
+        let answers = Box::pin(self.read_until(Command::Get(get), usize::MAX, deadline)).await?;
         match answers.into_iter().next() {
-            Some((_, Answer::Get(answer))) => Ok((!answer.not_found).then_some(answer.value)),
+            Some((_, Answer::Get(answer))) => Ok(answer),
             other => Err(Error::Malformed(format!("{other:?} is no answer to a read"))),
         }
     }
@@ -193,17 +198,27 @@ impl Snapshot {
     }
 
     async fn read(&self, command: Command) -> Result<Vec<(Command, Answer)>> {
-        self.read_until(command, self.deadline()).await
+        self.read_at_most(command, usize::MAX).await
+    }
+
+    pub(super) async fn read_at_most(
+        &self,
+        command: Command,
+        bytes_max: usize,
+    ) -> Result<Vec<(Command, Answer)>> {
+        self.read_until(command, bytes_max, self.deadline()).await
     }
 
     async fn read_until(
         &self,
         command: Command,
+        bytes_max: usize,
         deadline: Instant,
     ) -> Result<Vec<(Command, Answer)>> {
         let Client { driver, settings } = &self.client;
         let execution =
-            Execution::new([self.isolated(command)], self.timestamp, settings, deadline);
+            Execution::new([self.isolated(command)], self.timestamp, settings, deadline)
+                .reading_at_most(bytes_max);
         let answers = driver.drive(execution, settings, deadline).await.result?;
         if let Some(breaks) = self.later_breaks().await? {
             answers.iter().try_for_each(|(read, _)| self.check_history(&breaks, read))?;
@@ -250,6 +265,8 @@ pub(crate) struct TransactionScanner<'a> {
     options: ScanOptions,
     pub(crate) cursor: Cursor,
     remaining: u64,
+    /// The commit timestamps of the last page from a store.
+    versions: Vec<u64>,
 }
 
 impl<'a> TransactionScanner<'a> {
@@ -262,7 +279,22 @@ impl<'a> TransactionScanner<'a> {
         let cursor = Cursor::new(start, end, snapshot.timestamp());
         let cursor = cursor.reverse(reverse).keys_only(keys_only);
         let remaining = limit.unwrap_or(u64::MAX);
-        TransactionScanner { snapshot, transaction, options: options.clone(), cursor, remaining }
+        let options = options.clone();
+        TransactionScanner { snapshot, transaction, options, cursor, remaining, versions: vec![] }
+    }
+
+    /// Prepares the scan of a snapshot for [`TransactionScanner::next_rows`]. It asks for all rows
+    /// at once, so it must have a limit.
+    pub(super) fn with_versions(mut self) -> TransactionScanner<'a> {
+        self.cursor.needs_versions = true;
+        self.cursor.set_page_pairs(u32::try_from(self.remaining).unwrap_or(u32::MAX));
+        self
+    }
+
+    pub(super) async fn next_rows(&mut self) -> Result<Option<Vec<Row>>> {
+        let Some(pairs) = self.next_page().await? else { return Ok(None) };
+        let row = |((key, value), version): (Pair, &u64)| Row { key, value, version: *version };
+        Ok(Some(pairs.into_iter().zip(&self.versions).map(row).collect()))
     }
 
     pub(crate) fn restart(&mut self, options: &ScanOptions) {
@@ -276,15 +308,17 @@ impl<'a> TransactionScanner<'a> {
         {
             let Command::Scan(asked) = &command else { panic!("a page is a scan") };
             let asked = asked.clone();
-            let Page { request, pairs, is_complete } = match self.snapshot.read(command).await {
-                Ok(answers) => page_of(answers)?,
-                // The response would be too large.
-                Err(Error::Refused(_)) if self.cursor.shrink(&asked) => continue,
-                Err(Error::Refused(reason)) if !asked.key_only => {
-                    self.large_pair(asked, reason).await?
-                }
-                Err(error) => return Err(error),
-            };
+            let Page { request, pairs, versions, is_complete } =
+                match self.snapshot.read(command).await {
+                    Ok(answers) => page_of(answers)?,
+                    // The response would be too large.
+                    Err(Error::Refused(_)) if self.cursor.shrink(&asked) => continue,
+                    Err(Error::Refused(reason)) if !asked.key_only => {
+                        self.large_pair(asked, reason).await?
+                    }
+                    Err(error) => return Err(error),
+                };
+            self.versions = versions;
             let (lower, upper) = self.cursor.advance(&request, &pairs, is_complete);
             let mut pairs = match self.transaction {
                 Some(txn) => {
@@ -309,11 +343,13 @@ impl<'a> TransactionScanner<'a> {
     /// the value with a get.
     async fn large_pair(&self, page: ScanRequest, reason: String) -> Result<Page> {
         let keys = Command::Scan(ScanRequest { key_only: true, limit: 1, ..page });
-        let Page { request, pairs, is_complete } = page_of(self.snapshot.read(keys).await?)?;
-        let Some((key, _)) = pairs.into_iter().next() else { return Err(Error::Refused(reason)) };
+        let page = page_of(self.snapshot.read(keys).await?)?;
+        let Some((key, _)) = page.pairs.first().cloned() else {
+            return Err(Error::Refused(reason));
+        };
         // All reads are at the same timestamp, so the key must exist.
         match self.snapshot.get_owned(key.clone()).await? {
-            Some(value) => Ok(Page { request, pairs: vec![(key, value)], is_complete }),
+            Some(value) => Ok(Page { pairs: vec![(key, value)], ..page }),
             None => Err(Error::Malformed("a key that a scan returned does not exist".to_owned())),
         }
     }
@@ -323,6 +359,8 @@ struct Page {
     /// The request as it was clipped to its region.
     request: ScanRequest,
     pairs: Vec<Pair>,
+    /// The commit timestamp of each pair, if the request needs them.
+    versions: Vec<u64>,
     /// Whether the range of the request is known to have no further pair.
     is_complete: bool,
 }
@@ -330,8 +368,10 @@ struct Page {
 fn page_of(answers: Vec<(Command, Answer)>) -> Result<Page> {
     match answers.into_iter().next() {
         Some((Command::Scan(request), Answer::Scan(answer))) => {
+            let versioned = answer.pairs.iter().filter(|_| request.need_commit_ts);
+            let versions = versioned.map(|pair| pair.commit_ts).collect();
             let pairs = answer.pairs.into_iter().map(|pair| (pair.key, pair.value)).collect();
-            Ok(Page { request, pairs, is_complete: answer.is_complete })
+            Ok(Page { request, pairs, versions, is_complete: answer.is_complete })
         }
         other => Err(Error::Malformed(format!("{other:?} is no answer to a scan"))),
     }

@@ -17,8 +17,9 @@ pub(crate) use self::raw::RawWatch;
 use self::round::Rounds;
 pub use self::signal::WriteSignal;
 use self::wakeups::Wakeups;
-use crate::client::{Client, check_bound};
+use crate::client::Client;
 use crate::core::Instant;
+use crate::core::arguments::check_bound;
 use crate::core::breaks::check_watch;
 use crate::core::txn::watch::{Change, Feed};
 use crate::error::{Error, Result};
@@ -116,6 +117,11 @@ impl Watch {
     /// Whether the last round of reads has left changes that were committed before it.
     pub fn is_behind(&self) -> bool {
         self.feed.is_behind()
+    }
+
+    /// The changes that are in memory, and that [`Watch::next`] has not returned yet.
+    pub fn undelivered(&self) -> impl Iterator<Item = &Change> {
+        self.undelivered.iter()
     }
 
     /// Lets the watch go on past breaks in history. The caller must check [`Client::breaks`].

@@ -252,7 +252,7 @@ impl Shared {
         let logical = (last & ((1 << 18) - 1)) as i64;
         let timestamp = Some(Timestamp { physical, logical, ..Default::default() });
         let breaks_revision = self.breaks.lock().revision;
-        TsoResponse { header: header(), count, timestamp, breaks_revision }
+        TsoResponse { header: header(), count, timestamp, breaks_revision, has_guards: true }
     }
 
     /// The response of a store; `None` if it gets lost with its connection.

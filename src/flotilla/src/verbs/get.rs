@@ -2,9 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
+use serde_json::Map;
+
 use crate::context::Context;
+use crate::escape::show;
 use crate::failure::Failure;
-use crate::output::note;
+use crate::output::{insert_bytes, note};
+use crate::read_source::ReadSource;
 use crate::space::Wanted;
 use crate::timestamp_arg::{self, TimestampArg};
 
@@ -14,6 +19,9 @@ pub(crate) struct Get {
     key: String,
     #[command(flatten)]
     at: ReadTime,
+    /// Read transactional data, and print the version and a tab before the value
+    #[arg(long)]
+    with_version: bool,
 }
 
 /// The option `--at` of verbs that read.
@@ -29,6 +37,9 @@ pub(crate) struct ReadTime {
 /// code 3 if the key does not exist.
 pub(crate) async fn get(context: &mut Context, args: Get) -> Result<(), Failure> {
     let key = context.key(&args.key)?;
+    if args.with_version {
+        return get_with_version(context, key, args.at.at.or(Some(TimestampArg::Now))).await;
+    }
     let value = context.read_source(args.at.at).await?.get(key.clone()).await?;
     let Some(value) = value else { return Err(context.not_found(args.at.at, key).await) };
     if context.output.is_default_for_pipe() {
@@ -39,6 +50,28 @@ pub(crate) async fn get(context: &mut Context, args: Get) -> Result<(), Failure>
     }
     context.note_gateway_data(args.at.at, &key).await;
     Ok(())
+}
+
+async fn get_with_version(
+    context: &mut Context,
+    key: Bytes,
+    at: Option<TimestampArg>,
+) -> Result<(), Failure> {
+    context.refuse_with_etcd("--with-version", true)?;
+    if context.txn.is_some() {
+        return Err(Failure::Usage("--with-version cannot be used in a transaction".to_owned()));
+    }
+    let ReadSource::Snapshot(snapshot) = context.read_source(at).await? else {
+        unreachable!("a read at a time has a snapshot")
+    };
+    let Some(row) = snapshot.get_row(&key).await? else {
+        return Err(context.not_found(at, key).await);
+    };
+    let mut object = Map::new();
+    insert_bytes(&mut object, "key", &row.key);
+    insert_bytes(&mut object, "value", &row.value);
+    object.insert("version".to_owned(), row.version.to_string().into());
+    context.output.value(&object.into(), &format!("{}\t{}", row.version, show(&row.value)))
 }
 
 #[derive(Clone, Debug, clap::Args)]

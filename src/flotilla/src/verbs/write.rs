@@ -3,6 +3,10 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use client::database::Writes;
+use serde_json::json;
+
 use super::ttl;
 use crate::context::Context;
 use crate::failure::Failure;
@@ -17,13 +21,42 @@ pub(crate) struct Put {
     #[arg(allow_negative_numbers = true)]
     value: String,
     /// Time to live: 30s, 10m, 2h; then the key is deleted. Only for raw data
-    #[arg(long, value_parser = crate::parse::duration)]
+    #[arg(long, value_parser = crate::parse::duration, conflicts_with = "if_version")]
     ttl: Option<Duration>,
+    #[command(flatten)]
+    condition: Condition,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+struct Condition {
+    /// Write transactional data, if the key has this version (see `get --with-version`), or with 0
+    /// if it is absent. Prints the new version; exit code 6 if the key has another one
+    #[arg(long, value_name = "VERSION")]
+    if_version: Option<u64>,
+}
+
+/// Commits `writes` if each of their `keys` has a version, and prints the new one.
+async fn write_if_version(
+    context: &mut Context,
+    keys: &[Bytes],
+    version: u64,
+    writes: &mut Writes,
+) -> Result<(), Failure> {
+    for key in keys {
+        writes.if_version(key, version);
+    }
+    let version = context.conditional_target().await?.commit(keys, writes).await?.to_string();
+    context.output.value(&json!({ "version": version }), &version)
 }
 
 pub(crate) async fn put(context: &mut Context, args: Put) -> Result<(), Failure> {
     let key = context.key(&args.key)?;
     let value = context.value(&args.value)?;
+    if let Some(version) = args.condition.if_version {
+        let mut writes = Writes::new();
+        writes.put(&key, value);
+        return write_if_version(context, &[key], version, &mut writes).await;
+    }
     context.refuse_with_etcd("--ttl", args.ttl.is_some())?;
     if context.options.etcd {
         return Ok(context.etcd_keys().await?.put(key, value).await?);
@@ -57,10 +90,19 @@ pub(crate) struct Del {
     /// Keys; it is no error if one does not exist
     #[arg(required = true)]
     pub(super) keys: Vec<String>,
+    #[command(flatten)]
+    condition: Condition,
 }
 
 pub(crate) async fn del(context: &mut Context, args: Del) -> Result<(), Failure> {
     let keys = context.keys(&args.keys)?;
+    if let Some(version) = args.condition.if_version {
+        let mut writes = Writes::new();
+        for key in &keys {
+            writes.delete(key);
+        }
+        return write_if_version(context, &keys, version, &mut writes).await;
+    }
     if context.options.etcd {
         context.etcd_keys().await?.delete(&keys).await?;
     } else {
@@ -87,7 +129,7 @@ pub(crate) async fn append(context: &mut Context, args: Append) -> Result<(), Fa
     let key = context.key(&args.key)?;
     let suffix = context.value(&args.suffix)?;
     let length = context.write_target().await?.append(key, suffix).await?.to_string();
-    context.output.value(&serde_json::json!({ "length": length }), &length)
+    context.output.value(&json!({ "length": length }), &length)
 }
 
 #[derive(Clone, Debug, clap::Args)]

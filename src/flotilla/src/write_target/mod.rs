@@ -6,10 +6,11 @@
 
 mod counter;
 
+use std::slice;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::database::{self, Batch, Mode, Raw, Transaction};
+use client::database::{self, Batch, Mode, Raw, Transaction, Writes};
 use client::{Database, KeyRange, ScanOptions};
 use etcd::Guard;
 use futures::TryStreamExt;
@@ -137,8 +138,7 @@ impl WriteTarget<'_> {
             WriteTarget::Raw(db) => counter::increment(&db, key, step, ttl_seconds).await,
             WriteTarget::Transactional(target) => {
                 refuse_ttl(ttl_seconds > 0)?;
-                let sum = move |old: Option<Bytes>| counter::add(old.as_deref(), step).map(Some);
-                Ok(target.update(key, sum).await?.unwrap_or_default())
+                target.add(key, step).await
             }
         }
     }
@@ -263,6 +263,26 @@ impl<'a> TxnTarget<'a> {
             Some(transaction) => Ok(Box::pin(body(transaction)).await?),
             None => Ok(Box::pin(self.db.transact_with(mode, body)).await?),
         }
+    }
+
+    /// Commits writes of `keys` by themselves, and returns their version.
+    pub(crate) async fn commit(&self, keys: &[Bytes], writes: &Writes) -> Result<u64, Failure> {
+        Box::pin(self.guard.admit_keys(self.db.client(), keys)).await?;
+        Ok(Box::pin(self.db.commit(writes)).await?)
+    }
+
+    /// Adds to a counter, and returns the sum.
+    async fn add(self, key: Bytes, step: i64) -> Result<Bytes, Failure> {
+        if self.open.is_some() {
+            let sum = move |old: Option<Bytes>| counter::add(old.as_deref(), step).map(Some);
+            return Ok(self.update(key, sum).await?.unwrap_or_default());
+        }
+        let version = self.commit(slice::from_ref(&key), Writes::new().add(&key, step)).await?;
+        let sum = async { self.db.snapshot_at(version).await?.get(&key).await };
+        // Any other failure would tell a script that it may repeat the command.
+        let unread = |error| format!("it was added, but the sum could not be read: {error}");
+        let sum = sum.await.map_err(|error| database::Error::Undetermined(unread(error)))?;
+        Ok(sum.unwrap_or_default())
     }
 
     /// Sets the value of a key that must not exist.

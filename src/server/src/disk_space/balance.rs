@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use proto::counter;
 use txn::command::{MutationOp, Prewrite};
 use txn::mvcc::MvccReader;
 use txn::{RegionSnapshot, TimeStamp};
@@ -40,6 +41,10 @@ impl Balance {
             let old_bytes = match op {
                 MutationOp::Put(value) | MutationOp::Insert(value) => {
                     balance.written_bytes += (key.user_len() + value.len()) as u64;
+                    &mut balance.replaced_bytes
+                }
+                MutationOp::Add(_) => {
+                    balance.written_bytes += (key.user_len() + counter::BYTES_MAX) as u64;
                     &mut balance.replaced_bytes
                 }
                 MutationOp::Delete => &mut balance.deleted_bytes,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use metrics::Metric;
 use parking_lot::Mutex;
+use proto::counter;
 use proto::flotillapb::StoreStatusResponse;
 use proto::ids::StoreId;
 use proto::kvrpcpb::DiskFullOpt;
@@ -179,6 +180,9 @@ fn added_bytes(prewrite: &Prewrite) -> usize {
     let sizes = prewrite.mutations.iter().map(|mutation| match &mutation.op {
         MutationOp::Put(value) | MutationOp::Insert(value) => {
             4 * mutation.key.user_len() + prewrite.primary.len() + value.len() + RECORD_BYTES
+        }
+        MutationOp::Add(_) => {
+            4 * mutation.key.user_len() + prewrite.primary.len() + counter::BYTES_MAX + RECORD_BYTES
         }
         MutationOp::Delete | MutationOp::Lock | MutationOp::CheckNotExists => 0,
     });

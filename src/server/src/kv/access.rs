@@ -122,7 +122,8 @@ data_access! { reads: false, |r, rights|
         r.mutations.iter().all(|m| covers_op(rights, r.context.as_ref(), m.op.as_ref())),
     OpenSessionRequest => true,
     PrewriteRequest => covers_locks(rights, &r.primary_lock, &r.mutations)
-        && covers_keys(rights, &r.secondaries),
+        && covers_keys(rights, &r.secondaries)
+        && r.reads.iter().all(|read| rights.covers_range(&read.start_key, &read.end_key)),
     PessimisticLockRequest => covers_locks(rights, &r.primary_lock, &r.mutations),
     // Without keys, the request means all keys within the prefix.
     PessimisticRollbackRequest => covers_keys(rights, &r.keys),

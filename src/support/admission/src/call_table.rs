@@ -72,6 +72,10 @@ calls! {
             SplitRegion => (STORE, Client, ByContext, Data),
             UnsafeDestroyRange => (STORE, Admin, ByContext, Data),
         }
+        "flotilla.v1.Keys" {
+            Read | Commit => (STORE, Restricted, ByLibrary, Data),
+            Watch => (STORE, Restricted, ByLibrary, Data, MayPause),
+        }
         "flotilla.Kv" {
             Write | OpenSession | Append | CompareAndSwap | Changes | WaitForWrite
                 => (STORE, Restricted, ByContext, Data),
@@ -202,6 +206,8 @@ calls! {
         "/metrics" => (Target::Metrics, Restricted, Never, Unguarded),
 
         "/config" => (STORE, Restricted, Never),
+        "/v1/read" | "/v1/commit" => (STORE, Restricted, ByLibrary, Data),
+        "/v1/watch" => (STORE, Restricted, ByLibrary, Data, MayPause),
 
         "/" | "/page.css" | "/page.js" | "/icon.svg" | "/api/v1/findings"
         | "/api/v1/store-addresses" | "/pd/api/v1/members"

@@ -69,6 +69,8 @@ pub enum Forwarding {
     ByContext,
     /// Each command of the stream goes to the store that it names.
     ByCommand,
+    /// The server's client library executes it, and calls the stores of its keys.
+    ByLibrary,
     /// To a scheduler, which answers even if it does not lead.
     AnyScheduler,
     /// To the leading scheduler if there is one. Otherwise any scheduler answers.

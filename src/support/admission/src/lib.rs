@@ -61,8 +61,7 @@ pub use self::metrics_page::metrics_response;
 pub use self::open_files::OpenFiles;
 pub use self::peer_guard::{PeerAccess, PeerGuard};
 pub use self::reflection::with_reflection;
-pub use self::refusals::is_denial;
-pub use self::refusals::is_grpc;
+pub use self::refusals::{http_status, is_denial, is_grpc};
 pub use self::role_port::{OpenPort, Port};
 pub use self::shared_port::{
     Callers, ForeignCalls, Gate, Mount, SharedPort, claim_for_cluster, reads_safe_point,

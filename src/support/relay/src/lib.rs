@@ -2,7 +2,8 @@
 //!
 //! | request | what happens | module |
 //! |---|---|---|
-//! | a raw call without a region | the client library routes and executes it | `plain` |
+//! | a call of the API for transactional keys | the client library executes it | `keys` |
+//! | a raw call without a region | the same | `plain` |
 //! | a raw scan whose client would overlook its region error | the same | `python_scans` |
 //! | a call that names another store | it is passed on to that store | `service` |
 //! | a call whose metadata name a store's address | it is passed on to that store | `service` |
@@ -27,6 +28,7 @@ mod batches;
 mod cluster;
 mod envelope;
 mod gateways;
+mod keys;
 mod plain;
 mod python_scans;
 mod service;

@@ -19,7 +19,7 @@ use tonic::service::Routes;
 use crate::cluster::Cluster;
 use crate::envelope::{AnyRequest, unary_response};
 use crate::upstream::{Failure, RELAYED, Upstream};
-use crate::{batches, gateways, plain, python_scans};
+use crate::{batches, gateways, keys, plain, python_scans};
 
 /// The store of the process in which a relay runs.
 pub struct LocalStore {
@@ -55,6 +55,7 @@ enum Kind {
     /// The request of a unary call for data says where it goes.
     Unary,
     Batches,
+    Keys,
     /// TiKV's clients for Java and Go name a leader that they cannot reach in [`FORWARD_KEY`].
     ForNamedStore,
     ForScheduler,
@@ -92,6 +93,9 @@ impl Relay {
 
     fn kind(&self, request: &Request<Body>) -> Kind {
         let Some(declared) = declaration(request.uri().path()) else { return Kind::Own };
+        if declared.forwarding == Forwarding::ByLibrary {
+            return Kind::Keys;
+        }
         let local = self.local.as_deref();
         if !matches!(declared.forwarding, Forwarding::ByContext | Forwarding::ByCommand) {
             let is_in_node = local.is_some_and(|store| store.is_in_node);
@@ -300,6 +304,10 @@ impl Service<Request<Body>> for Relay {
         Either::Right(match self.kind(&request) {
             Kind::Own => return Either::Left(self.routes.call(request)),
             Kind::Unary => self.clone().unary(request).map(finish).boxed(),
+            Kind::Keys => match caller(request.extensions()) {
+                Ok(caller) => keys::serve(self.cluster.clone(), caller, request).map(Ok).boxed(),
+                Err(status) => std::future::ready(finish(Err(status))).boxed(),
+            },
             Kind::Batches => self.clone().batches(request).map(finish).boxed(),
             Kind::ForNamedStore => self.clone().pass_to_named_store(request).map(finish).boxed(),
             Kind::ForGateway => self.clone().pass_to_gateway(request).map(finish).boxed(),

@@ -106,6 +106,7 @@ pub(super) fn write_of(
 ) -> Result<Write, Error> {
     let kind = WriteKind::of_lock(lock.kind).expect("a pessimistic lock is never committed");
     let mut write = Write::new(kind, lock.start_ts, lock.short_value.clone());
+    write.identity = lock.identity;
     // This record overwrites the rollback record of the transaction that started at `commit_ts`.
     write.has_overlapped_rollback = lock.rollback_ts.contains(&commit_ts);
     if kind == WriteKind::Lock {

@@ -44,9 +44,11 @@ pub use check_txn_status::CheckTxnStatus;
 pub use commit::Commit;
 pub use delete_range::DeleteRange;
 pub use heart_beat::TxnHeartBeat;
-pub use outcome::{Done, LockWait, Next, Outcome, ReleasedLock, WaitTimeout};
+pub use outcome::{Done, LockWait, Next, Outcome, ReleasedLock, Repeat, WaitTimeout};
 pub use pessimistic_lock::{PessimisticLock, Report};
-pub use prewrite::{Mutation, MutationOp, PessimisticAction, Prewrite};
+pub use prewrite::{
+    Checks, Guard, Mutation, MutationOp, PessimisticAction, Prewrite, ReadKeys, ReadRange,
+};
 pub use rollback::{BatchRollback, Cleanup, PessimisticRollback};
 
 pub use crate::reply::{
@@ -166,6 +168,19 @@ impl Command {
     /// Whether the command may be the one that commits its transaction.
     pub const fn may_commit(&self) -> bool {
         matches!(self, Self::Commit(_)) || self.needs_synced_max_ts()
+    }
+
+    /// Whether the command is a prewrite of guarded mutations.
+    pub fn is_guarded(&self) -> bool {
+        matches!(self, Self::Prewrite(prewrite) if prewrite.is_guarded())
+    }
+
+    /// The command for the run after [`Repeat::Validating`].
+    pub fn validating_at(&self, commit_ts: TimeStamp) -> Command {
+        let Self::Prewrite(prewrite) = self else { unreachable!("only a prewrite has reads") };
+        let mut prewrite = prewrite.clone();
+        prewrite.checks.validating_at = Some(commit_ts);
+        Self::Prewrite(prewrite)
     }
 
     /// The caller holds the latches, and has taken `snapshot` after acquiring them.

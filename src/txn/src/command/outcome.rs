@@ -1,4 +1,4 @@
-//! What a command decides: changes to replicate and a reply, or a lock to wait for.
+//! What a command decides: changes to replicate and a reply, a lock to wait for, or another run.
 
 use bytes::Bytes;
 
@@ -15,6 +15,19 @@ pub enum Outcome {
     /// Another transaction's lock blocks the command. Nothing was changed; the command may wait and
     /// run again.
     Wait(LockWait),
+    /// Nothing was changed. The command keeps its latches and memory locks, and runs again on a new
+    /// snapshot.
+    Repeat(Repeat),
+}
+
+/// Why a prewrite runs again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Repeat {
+    /// It would commit above a timestamp that the scheduler may not have given out yet, so a later
+    /// snapshot could miss the commit. `max_ts` must first be raised by a new timestamp.
+    AfterTimestamp,
+    /// It has chosen its commit timestamp, and validates its reads next.
+    Validating { commit_ts: TimeStamp },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

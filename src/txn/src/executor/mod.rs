@@ -14,7 +14,8 @@
 //! ```
 //! A command without changes skips the write. A command that continues with another batch
 //! ([`Next::Continue`]) releases its latches and acquires those of the next batch. The `callback`
-//! of [`Executor::submit`] is returned with the result.
+//! of [`Executor::submit`] is returned with the result. After [`Outcome::Repeat`], a command keeps
+//! its latches and runs again.
 //!
 //! # Invariants
 //! 1. Every command gets exactly one reply. The reply to a change follows its application.
@@ -55,7 +56,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::task::{LockChanges, Stage, Task};
-use crate::command::{Command, Done, Next, Outcome, Reply};
+use crate::command::{Command, Done, Next, Outcome, Repeat, Reply};
 use crate::concurrency::{Concurrency, ConcurrencyManager, Leadership};
 use crate::deadlock;
 use crate::key::Key;
@@ -65,6 +66,10 @@ use crate::latch::Latches;
 use crate::modify::Modifies;
 use crate::time_stamp::TimeStamp;
 use crate::wait::WaitQueue;
+
+/// How often one command may wait for a timestamp above the records that it follows. Twice is
+/// enough, unless a client has written a record at a timestamp that it has made up.
+const TIMESTAMP_WAITS_MAX: u8 = 8;
 
 /// Limits of pending commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -191,6 +196,10 @@ impl<T, E, H> Executor<T, E, H> {
             let result = CommandResult::Unavailable(Unavailable::Overloaded);
             return vec![Effect::Reply { callback, result }];
         }
+        if command.is_guarded() {
+            // This new timestamp spares the commands that wait for the same keys a fetch of one.
+            self.concurrency.update_max_ts(command.start_ts());
+        }
         self.last = CommandId(self.last.0 + 1);
         let id = self.last;
         self.bytes += bytes;
@@ -216,6 +225,7 @@ impl<T, E, H> Executor<T, E, H> {
                 self.finish(id, result, LockChanges::default());
             }
             Outcome::Wait(wait) => self.wait(id, leadership, wait, now),
+            Outcome::Repeat(repeat) => self.repeat(id, leadership, repeat),
             Outcome::Done(Done { modifies, next, released, safe_point, memory_locks: _ }) => {
                 let woken_at = self.running(id).woken_at.clone();
                 let watched =
@@ -248,6 +258,31 @@ impl<T, E, H> Executor<T, E, H> {
         id: CommandId,
         leadership: Leadership,
     ) -> Vec<Effect<T, E, H>> {
+        self.await_timestamp(id, leadership);
+        self.take_effects()
+    }
+
+    fn repeat(&mut self, id: CommandId, leadership: Leadership, repeat: Repeat) {
+        let task = self.running(id);
+        match repeat {
+            Repeat::AfterTimestamp if task.timestamp_waits == TIMESTAMP_WAITS_MAX => {
+                let result = CommandResult::Unavailable(Unavailable::NoTimestamp);
+                self.finish(id, result, LockChanges::default());
+            }
+            Repeat::AfterTimestamp => {
+                task.timestamp_waits += 1;
+                self.await_timestamp(id, leadership);
+            }
+            Repeat::Validating { commit_ts } => {
+                // The commit timestamp holds only under the leadership that has chosen it.
+                task.unconfirmed = Some(leadership);
+                task.command = Arc::new(task.command.validating_at(commit_ts));
+                self.run(id);
+            }
+        }
+    }
+
+    fn await_timestamp(&mut self, id: CommandId, leadership: Leadership) {
         self.running(id).stage = Stage::Syncing;
         let waiting = self.syncing.entry(leadership).or_default();
         let is_first = waiting.is_empty();
@@ -255,7 +290,6 @@ impl<T, E, H> Executor<T, E, H> {
         if is_first {
             self.effects.push(Effect::FetchTimestamp(leadership));
         }
-        self.take_effects()
     }
 
     /// The command could not be processed.

@@ -33,6 +33,8 @@ pub(super) struct Task<T, H> {
     pub(super) wait_until: Option<Duration>,
     /// When the lock that it waits for last went to another transaction.
     pub(super) holder_changed_at: Option<Duration>,
+    /// How often it has waited for a timestamp above the records that it follows.
+    pub(super) timestamp_waits: u8,
 }
 
 /// Every stage from `Running` to `Writing` holds the latches.
@@ -64,6 +66,7 @@ impl<T, H> Task<T, H> {
             woken_at: None,
             wait_until: None,
             holder_changed_at: None,
+            timestamp_waits: 0,
         }
     }
 

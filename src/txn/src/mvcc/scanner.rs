@@ -22,13 +22,14 @@ use crate::key::Key;
 use crate::key_error::KeyError;
 use crate::record::{Lock, Write, WriteKind};
 use crate::region_snapshot::RegionSnapshot;
+use crate::reply::Value;
 use crate::time_stamp::TimeStamp;
 
 /// A row that a scan returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Row {
     /// The value is empty in a key-only scan.
-    Value(Key, Bytes),
+    Value(Key, Value),
     /// The key has a lock that blocks the read.
     Locked(Key, Lock),
     /// The stored data of the key cannot be read.
@@ -104,16 +105,17 @@ impl<'a> ValueScanner<'a> {
     }
 
     /// Returns the visible value of the key.
-    fn take_value(&mut self, key: &Key, is_last: bool) -> Result<Option<Bytes>, Error> {
+    fn take_value(&mut self, key: &Key, is_last: bool) -> Result<Option<Value>, Error> {
         let found = match self.reverse {
             true => self.step_backward(key, is_last)?,
             false => self.step_forward(key)?,
         };
-        match found {
-            Some(write) if self.key_only => Ok((write.kind == WriteKind::Put).then(Bytes::new)),
-            Some(write) => self.value_of(key, &write),
-            None => Ok(None),
-        }
+        let Some((commit_ts, write)) = found else { return Ok(None) };
+        let bytes = match self.key_only {
+            true => (write.kind == WriteKind::Put).then(Bytes::new),
+            false => self.value_of(key, &write)?,
+        };
+        Ok(bytes.map(|bytes| Value { bytes, commit_ts }))
     }
 
     fn value_of(&mut self, key: &Key, write: &Write) -> Result<Option<Bytes>, Error> {
@@ -128,7 +130,7 @@ impl<'a> ValueScanner<'a> {
     }
 
     /// Finds the visible version, from the newest record of the key on.
-    fn step_forward(&mut self, key: &Key) -> Result<Option<Write>, Error> {
+    fn step_forward(&mut self, key: &Key) -> Result<Option<(TimeStamp, Write)>, Error> {
         let ts = self.ts;
         for _ in 0..STEPS_MAX {
             match self.current_ts(key) {
@@ -141,10 +143,10 @@ impl<'a> ValueScanner<'a> {
         }
         let mut found = None;
         let mut steps = 0;
-        while self.current_ts(key).is_some() {
+        while let Some(current) = self.current_ts(key) {
             let write = Write::decode(self.writes.value())?;
             if write.kind.is_version() {
-                found = Some(write);
+                found = Some((current, write));
                 break;
             }
             match skip_target(&write, &mut steps) {
@@ -156,7 +158,11 @@ impl<'a> ValueScanner<'a> {
     }
 
     /// Finds the visible version, from the oldest record of the key on.
-    fn step_backward(&mut self, key: &Key, is_last: bool) -> Result<Option<Write>, Error> {
+    fn step_backward(
+        &mut self,
+        key: &Key,
+        is_last: bool,
+    ) -> Result<Option<(TimeStamp, Write)>, Error> {
         let ts = self.ts;
         let mut found = None;
         for _ in 0..if is_last { 0 } else { STEPS_MAX } {
@@ -164,7 +170,7 @@ impl<'a> ValueScanner<'a> {
                 Some(current) if current <= ts => {
                     let write = Write::decode(self.writes.value())?;
                     if write.kind.is_version() {
-                        found = Some(write);
+                        found = Some((current, write));
                     }
                     self.writes.prev()?;
                 }
@@ -172,7 +178,7 @@ impl<'a> ValueScanner<'a> {
             }
         }
         if self.current_ts(key).is_some_and(|current| current <= ts) {
-            found = self.reader.version_at(key, ts)?.map(|(_, write)| write);
+            found = self.reader.version_at(key, ts)?;
         }
         Ok(found)
     }

@@ -28,6 +28,8 @@ pub struct Scan {
     pub key_only: bool,
     /// Highest key first.
     pub reverse: bool,
+    /// Return the commit timestamp of each value.
+    pub need_commit_ts: bool,
     pub view: ReadView,
 }
 
@@ -81,7 +83,7 @@ impl Scan {
                 return Ok((values, false));
             };
             if let Row::Value(key, value) = &row {
-                bytes += key.encoded().len() + value.len();
+                bytes += key.encoded().len() + value.bytes.len();
             }
             values.push(row);
         }
@@ -122,13 +124,13 @@ impl Scan {
             }
             let is_next = |value: &Row| lock.as_ref().is_none_or(|lock| precedes(value, lock));
             if let Some(value) = values.next_if(is_next) {
-                rows.push(pair(value));
+                rows.push(self.pair(value));
                 continue;
             }
             let Some(lock) = lock.take() else { break };
             values.next_if(|value| value.key() == lock.key());
             if let Some(row) = self.read_if_committed(snapshot, lock)? {
-                rows.push(pair(row));
+                rows.push(self.pair(row));
             }
             needs_lock = true;
         }
@@ -138,22 +140,25 @@ impl Scan {
     /// Replaces the lock of a committed transaction by its value; `None` if it deletes the key.
     fn read_if_committed(&self, snapshot: &RegionSnapshot, row: Row) -> Result<Option<Row>, Error> {
         let Row::Locked(key, lock) = &row else { return Ok(Some(row)) };
-        let Some(write) = self.view.committed_write(lock) else { return Ok(Some(row)) };
+        // A lock does not tell its commit timestamp.
+        let write = self.view.committed_write(lock).filter(|_| !self.need_commit_ts);
+        let Some(write) = write else { return Ok(Some(row)) };
         Ok(match MvccReader::new(snapshot).value_of(key, &write) {
-            Ok(Some(_)) if self.key_only => Some(Row::Value(key.clone(), Bytes::new())),
-            Ok(value) => value.map(|value| Row::Value(key.clone(), value)),
+            Ok(Some(_)) if self.key_only => Some(Row::Value(key.clone(), Bytes::new().into())),
+            Ok(value) => value.map(|value| Row::Value(key.clone(), value.into())),
             Err(error) => Some(Row::Corrupt(key.clone(), error.into_key_error(key)?)),
         })
     }
-}
 
-fn pair(row: Row) -> Pair {
-    match row {
-        Row::Corrupt(key, error) => (key.to_user(), Err(error)),
-        Row::Value(key, value) => (key.to_user(), Ok(value.into())),
-        Row::Locked(key, lock) => {
-            let key = key.to_user();
-            (key.clone(), Err(KeyError::Locked { key, lock: Box::new(lock) }))
+    fn pair(&self, row: Row) -> Pair {
+        match row {
+            Row::Corrupt(key, error) => (key.to_user(), Err(error)),
+            Row::Value(key, value) if self.need_commit_ts => (key.to_user(), Ok(value)),
+            Row::Value(key, value) => (key.to_user(), Ok(value.bytes.into())),
+            Row::Locked(key, lock) => {
+                let key = key.to_user();
+                (key.clone(), Err(KeyError::Locked { key, lock: Box::new(lock) }))
+            }
         }
     }
 }

@@ -4,13 +4,14 @@
 //! format(1)  kind(1)  flags(1)  start_ts(8)  ttl_ms(varint)  primary(bytes)
 //!   [short value: bytes]  [for_update_ts: 8]  [min_commit_ts: 8]  [txn_size: varint]
 //!   [async commit: varint count, that many bytes]  [rollbacks: varint count, timestamps of 8]
+//!   [identity: 16]
 //! ```
 //! Kinds: `P` put, `D` delete, `L` lock only, `S` pessimistic. Flags start at the lowest bit, in
 //! the order of the optional fields above.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{Decoded, Decoder, FORMAT, check_flags, put_bytes, put_varint};
+use super::{Decoded, Decoder, FORMAT, Identity, check_flags, put_bytes, put_varint};
 use crate::error::Error;
 use crate::key::Key;
 use crate::time_stamp::TimeStamp;
@@ -21,7 +22,9 @@ const MIN_COMMIT_TS: u8 = 1 << 2;
 const TXN_SIZE: u8 = 1 << 3;
 const ASYNC_COMMIT: u8 = 1 << 4;
 const ROLLBACKS: u8 = 1 << 5;
-const FLAGS: u8 = SHORT_VALUE | FOR_UPDATE_TS | MIN_COMMIT_TS | TXN_SIZE | ASYNC_COMMIT | ROLLBACKS;
+const IDENTITY: u8 = 1 << 6;
+const FLAGS: u8 =
+    SHORT_VALUE | FOR_UPDATE_TS | MIN_COMMIT_TS | TXN_SIZE | ASYNC_COMMIT | ROLLBACKS | IDENTITY;
 
 /// Longest TTL of a lock. Garbage collection ends transactions much earlier.
 pub const TTL_MS_MAX: u64 = 24 * 60 * 60 * 1000;
@@ -79,7 +82,7 @@ pub struct Lock {
     /// The value of a [`LockKind::Put`], if it is short.
     pub short_value: Option<Bytes>,
     /// Zero: optimistic transaction. Otherwise the latest timestamp at which the transaction has
-    /// read the key for update.
+    /// read the key for update, or the record that its guarded mutation follows.
     pub for_update_ts: TimeStamp,
     /// Lower bound of the commit timestamp; reads below it need not wait. Zero: no bound.
     pub min_commit_ts: TimeStamp,
@@ -93,6 +96,8 @@ pub struct Lock {
     /// this transaction commits at one of them, its record must be marked with an overlapped
     /// rollback.
     pub rollback_ts: Vec<TimeStamp>,
+    /// Only on a primary key. It passes on to the commit record.
+    pub identity: Option<Identity>,
 }
 
 impl Lock {
@@ -119,6 +124,7 @@ impl Lock {
             use_async_commit: false,
             secondaries: Vec::new(),
             rollback_ts: Vec::new(),
+            identity: None,
         }
     }
 
@@ -161,6 +167,7 @@ impl Lock {
         set(self.txn_size != 0, TXN_SIZE);
         set(self.use_async_commit, ASYNC_COMMIT);
         set(!self.rollback_ts.is_empty(), ROLLBACKS);
+        set(self.identity.is_some(), IDENTITY);
         flags
     }
 
@@ -197,6 +204,9 @@ impl Lock {
             for ts in &self.rollback_ts {
                 out.put_u64(ts.get());
             }
+        }
+        if let Some(identity) = &self.identity {
+            out.put_slice(identity);
         }
         out.freeze()
     }
@@ -241,6 +251,9 @@ impl Lock {
             let count = from.count()?;
             lock.rollback_ts = (0..count).map(|_| from.ts()).collect::<Decoded<_>>()?;
         }
+        if flags & IDENTITY != 0 {
+            lock.identity = Some(from.identity()?);
+        }
         from.end()?;
         Ok(lock)
     }
@@ -274,8 +287,10 @@ mod tests {
             (min_commit_ts, txn_size) in (any::<u64>(), any::<u64>()),
             secondaries in option::of(vec(any_bytes(), 0..4)),
             rollbacks in vec(any::<u64>(), 0..3),
+            identity: Option<Identity>,
         ) -> Lock {
             Lock {
+                identity,
                 short_value,
                 for_update_ts: for_update_ts.into(),
                 min_commit_ts: min_commit_ts.into(),
@@ -304,7 +319,7 @@ mod tests {
         }
 
         #[test]
-        fn bytes_decode_to_their_own_encoding_or_to_an_error(mut bytes: Vec<u8>, flags in 0u8..64) {
+        fn bytes_decode_to_their_own_encoding_or_to_an_error(mut bytes: Vec<u8>, flags in 0u8..128) {
             for (at, byte) in [FORMAT, b'P', flags].into_iter().enumerate().take(bytes.len()) {
                 bytes[at] = byte;
             }
@@ -328,12 +343,9 @@ mod tests {
     #[test]
     fn unknown_bytes_are_refused() {
         let record = Lock::new(LockKind::Lock, Bytes::from_static(b"k"), 8.into(), 1).encode();
-        for (at, byte, why) in [
-            (0, 2, "unknown format"),
-            (1, b'X', "unknown kind"),
-            (2, 0x40, "unknown flag"),
-            (2, 0x80, "unknown flag"),
-        ] {
+        for (at, byte, why) in
+            [(0, 2, "unknown format"), (1, b'X', "unknown kind"), (2, 0x80, "unknown flag")]
+        {
             let mut wrong = record.to_vec();
             wrong[at] = byte;
             assert_eq!(

@@ -24,6 +24,9 @@ use crate::time_stamp::TimeStamp;
 /// collecting garbage scan the write records, and would read all the values in them.
 pub const SHORT_VALUE_BYTES_MAX: usize = 255;
 
+/// The hash of a request that may be sent again. It marks the records of its primary key.
+pub type Identity = [u8; 16];
+
 const FORMAT: u8 = 1;
 
 fn put_varint(out: &mut BytesMut, mut value: u64) {
@@ -66,6 +69,12 @@ impl<'a> Decoder<'a> {
         let (ts, rest) = self.rest.split_first_chunk().ok_or("truncated")?;
         self.rest = rest;
         Ok(TimeStamp::new(u64::from_be_bytes(*ts)))
+    }
+
+    fn identity(&mut self) -> Decoded<Identity> {
+        let (identity, rest) = self.rest.split_first_chunk().ok_or("truncated")?;
+        self.rest = rest;
+        Ok(*identity)
     }
 
     /// A timestamp whose flag is set, so it must not be zero.

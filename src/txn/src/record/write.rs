@@ -1,12 +1,12 @@
 //! The write record of a key: a commit at `commit_ts`, or a rollback at `start_ts`.
 //!
 //! ```text
-//! format(1)  kind(1)  flags(1)  start_ts(8)  [put, delete: short value, the rest]
-//!                                            [lock only, rollback: last change (8)]
+//! format(1)  kind(1)  flags(1)  start_ts(8)  [identity: 16]
+//!   [put, delete: short value, the rest]  [lock only, rollback: last change (8)]
 //! ```
 //! Kinds: `P` put, `D` delete, `L` lock only, `R` rollback. Flags from the lowest bit: short value
-//! or last change, protected rollback, overlapped rollback. Earlier versions read the last change
-//! as a short value of a record that is no version, and ignore it.
+//! or last change, protected rollback, overlapped rollback, identity. Earlier versions read the
+//! last change as a short value of a record that is no version, and ignore it.
 //!
 //! A *protected* rollback is never collapsed into a later one. An *overlapped* rollback has no
 //! record of its own, because another transaction committed at the very timestamp at which the
@@ -14,7 +14,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{Decoded, Decoder, FORMAT, LockKind, check_flags};
+use super::{Decoded, Decoder, FORMAT, Identity, LockKind, check_flags};
 use crate::error::Error;
 use crate::time_stamp::TimeStamp;
 
@@ -22,7 +22,8 @@ use crate::time_stamp::TimeStamp;
 const PAYLOAD: u8 = 1;
 const PROTECTED: u8 = 1 << 1;
 const OVERLAPPED_ROLLBACK: u8 = 1 << 2;
-const FLAGS: u8 = PAYLOAD | PROTECTED | OVERLAPPED_ROLLBACK;
+const IDENTITY: u8 = 1 << 3;
+const FLAGS: u8 = PAYLOAD | PROTECTED | OVERLAPPED_ROLLBACK | IDENTITY;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteKind {
@@ -85,6 +86,8 @@ pub struct Write {
     /// On a commit record: the transaction that started at this record's timestamp was rolled back
     /// on this key.
     pub has_overlapped_rollback: bool,
+    /// On the commit record of a primary key: the request that it has carried out.
+    pub identity: Option<Identity>,
 }
 
 impl Write {
@@ -96,6 +99,7 @@ impl Write {
             last_change: None,
             is_protected: false,
             has_overlapped_rollback: false,
+            identity: None,
         }
     }
 
@@ -109,14 +113,17 @@ impl Write {
         set(self.short_value.is_some() || self.last_change.is_some(), PAYLOAD);
         set(self.is_protected, PROTECTED);
         set(self.has_overlapped_rollback, OVERLAPPED_ROLLBACK);
+        set(self.identity.is_some(), IDENTITY);
         flags
     }
 
     pub fn encode(&self) -> Bytes {
         let value = self.short_value.as_deref().unwrap_or_default();
-        let mut out = BytesMut::with_capacity(11 + value.len());
+        let identity = self.identity.as_slice().as_flattened();
+        let mut out = BytesMut::with_capacity(11 + identity.len() + value.len());
         out.put_slice(&[FORMAT, self.kind.code(), self.flags()]);
         out.put_u64(self.start_ts.get());
+        out.put_slice(identity);
         out.put_slice(value);
         if let Some(last_change) = self.last_change {
             out.put_u64(last_change.get());
@@ -136,6 +143,9 @@ impl Write {
         let mut write = Self::new(kind, from.ts()?, None);
         write.is_protected = flags & PROTECTED != 0;
         write.has_overlapped_rollback = flags & OVERLAPPED_ROLLBACK != 0;
+        if flags & IDENTITY != 0 {
+            write.identity = Some(from.identity()?);
+        }
         if flags & PAYLOAD != 0 && !kind.is_version() {
             write.last_change = Some(from.ts()?);
         } else if flags & PAYLOAD != 0 {
@@ -170,10 +180,12 @@ mod tests {
             value in option::of(any::<Vec<u8>>()),
             last_change in option::of(any::<u64>()),
             (is_protected, has_overlapped_rollback) in any::<(bool, bool)>(),
+            identity: Option<Identity>,
         ) -> Write {
             let short_value = value.map(Bytes::from).filter(|_| kind.is_version());
             let last_change = last_change.map(TimeStamp::new).filter(|_| !kind.is_version());
             Write {
+                identity,
                 last_change,
                 is_protected,
                 has_overlapped_rollback,
@@ -195,7 +207,7 @@ mod tests {
         }
 
         #[test]
-        fn bytes_decode_to_their_own_encoding_or_to_an_error(mut bytes: Vec<u8>, flags in 0u8..8) {
+        fn bytes_decode_to_their_own_encoding_or_to_an_error(mut bytes: Vec<u8>, flags in 0u8..16) {
             for (at, byte) in [FORMAT, b'P', flags].into_iter().enumerate().take(bytes.len()) {
                 bytes[at] = byte;
             }
@@ -209,6 +221,8 @@ mod tests {
     fn the_encoding_is_stable() {
         let put = Write::new(WriteKind::Put, 8.into(), Some(Bytes::from_static(b"v")));
         assert_eq!(&put.encode()[..], b"\x01P\x01\0\0\0\0\0\0\0\x08v");
+        let put = Write { identity: Some(*b"0123456789abcdef"), ..put };
+        assert_eq!(&put.encode()[..], b"\x01P\x09\0\0\0\0\0\0\0\x080123456789abcdefv");
         let rollback = Write::rollback(9.into(), true);
         assert_eq!(&rollback.encode()[..], b"\x01R\x02\0\0\0\0\0\0\0\x09");
         let lock =
@@ -222,7 +236,7 @@ mod tests {
         for (at, byte, why) in [
             (0, 0, "unknown format"),
             (1, b'S', "unknown kind"),
-            (2, 0x08, "unknown flag"),
+            (2, 0x10, "unknown flag"),
             (2, 0x80, "unknown flag"),
         ] {
             let mut wrong = record.to_vec();

@@ -158,6 +158,10 @@ impl Store {
         loop {
             match self.decide(&command) {
                 Outcome::Wait(wait) => return wait.locked_reply,
+                Outcome::Repeat(Repeat::Validating { commit_ts }) => {
+                    command = command.validating_at(commit_ts);
+                }
+                Outcome::Repeat(Repeat::AfterTimestamp) => panic!("there is no scheduler"),
                 Outcome::Done(done) => match self.apply(&command, done) {
                     Next::Reply(reply) => {
                         assert!(
@@ -204,7 +208,14 @@ impl Store {
     fn scan(&self, ts: u64, reverse: bool) -> Vec<(String, Result<String, KeyError>)> {
         let range = KeyRange::all();
         let view = ReadView::at(ts.into());
-        match self.read(Read::Scan(Scan { range, limit: 1000, key_only: false, reverse, view })) {
+        match self.read(Read::Scan(Scan {
+            range,
+            limit: 1000,
+            key_only: false,
+            reverse,
+            need_commit_ts: false,
+            view,
+        })) {
             Reply::Scan(Ok(pairs)) => rows(pairs),
             other => panic!("{other:?}"),
         }
@@ -344,6 +355,7 @@ fn mutation(key: &str, op: MutationOp) -> Mutation {
         op,
         assertion: Assertion::None,
         pessimistic_action: PessimisticAction::SkipPessimisticCheck,
+        guard: None,
     }
 }
 
@@ -366,6 +378,7 @@ fn prewrite_of(primary: &str, changes: &[(&str, MutationOp)], start_ts: u64) -> 
         async_commit: None,
         try_one_pc: false,
         check_assertions: false,
+        checks: Checks::default(),
     }
 }
 

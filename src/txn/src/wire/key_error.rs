@@ -52,6 +52,7 @@ pub fn key_error(error: KeyError) -> kvrpcpb::KeyError {
         KeyError::Retryable(why) => result.retryable = format!("TxnLockNotFound: {why}"),
         KeyError::Abort(why) | KeyError::Corrupt(why) => result = abort(Cause::Other, why),
         KeyError::BelowSafePoint(why) => result = abort(Cause::BelowSafePoint, why),
+        KeyError::NotACounter(why) => result = abort(Cause::NotACounter, why),
         KeyError::Conflict {
             start_ts,
             conflict_start_ts,

@@ -8,6 +8,7 @@
 //! Conversions are `match` expressions without a wildcard, so a new variant cannot be forgotten.
 
 mod changes;
+mod guards;
 mod key_error;
 mod locking;
 mod reads;

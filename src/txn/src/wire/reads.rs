@@ -84,8 +84,8 @@ impl Rpc for ScanRequest {
         let end = &self.end_key;
         let range = if self.reverse { range(end, start) } else { range(start, end) };
         let limit = self.limit as usize;
-        Ok(Read::Scan(Scan { range, limit, key_only: self.key_only, reverse: self.reverse, view })
-            .into())
+        let ScanRequest { key_only, reverse, need_commit_ts, .. } = self;
+        Ok(Read::Scan(Scan { range, limit, key_only, reverse, need_commit_ts, view }).into())
     }
 
     fn respond(reply: Reply) -> ScanResponse {

@@ -12,7 +12,7 @@ use super::validation::{
     InvalidRequest, KEYS_MAX, assertion, commit_ts, count, key, optional_ts, start_ts, unknown_op,
     unset, user_key_bytes, write_bytes, write_keys,
 };
-use super::{ParsedRequest, Rpc, key_error, mismatched};
+use super::{ParsedRequest, Rpc, guards, key_error, mismatched};
 use crate::command::{
     BatchRollback, Command, Commit, Mutation, MutationOp, PessimisticAction, Prewrite, Reply,
 };
@@ -42,6 +42,7 @@ impl Rpc for PrewriteRequest {
             let why = format!("{secondary_bytes} bytes; the limit is {SECONDARY_BYTES_MAX}");
             return Err(InvalidRequest::new("secondaries", why));
         }
+        let checks = guards::checks(&self)?;
         // Clients may send the actions of the whole transaction; those without a mutation in this
         // request are ignored.
         let actions =
@@ -65,6 +66,7 @@ impl Rpc for PrewriteRequest {
             async_commit: self.use_async_commit.then_some(self.secondaries),
             try_one_pc: self.try_one_pc,
             check_assertions: level != AssertionLevel::Off,
+            checks,
         })
         .into())
     }
@@ -74,6 +76,8 @@ impl Rpc for PrewriteRequest {
             Reply::Prewrite(Ok(reply)) => PrewriteResponse {
                 min_commit_ts: reply.min_commit_ts.get(),
                 one_pc_commit_ts: reply.one_pc_commit_ts.get(),
+                follows: reply.follows.get(),
+                committed_before: reply.committed_before.get(),
                 ..PrewriteResponse::default()
             },
             Reply::Prewrite(Err(errors)) => PrewriteResponse {
@@ -116,6 +120,7 @@ fn mutation(
         Ok(Op::Put) => MutationOp::Put(request.value),
         Ok(Op::Insert) => MutationOp::Insert(request.value),
         Ok(Op::Del) => MutationOp::Delete,
+        Ok(Op::Add) => MutationOp::Add(guards::amount(&request)?),
         Ok(Op::Lock) => MutationOp::Lock,
         Ok(op @ Op::CheckNotExists) if is_pessimistic => {
             let why =
@@ -143,7 +148,7 @@ fn mutation(
         ));
     }
     let assertion = assertion(request.assertion)?;
-    Ok(Mutation { key, op, assertion, pessimistic_action })
+    Ok(Mutation { key, op, assertion, pessimistic_action, guard: request.guard.map(guards::guard) })
 }
 
 impl Rpc for CommitRequest {

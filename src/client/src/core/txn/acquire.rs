@@ -176,7 +176,8 @@ impl Acquire {
                 }
                 let mut reads = ReadSet::default();
                 self.request.read.iter().for_each(|key| reads.add_key(key));
-                self.validate(Validation::new(reads, self.request.start_ts, self.for_update_ts));
+                let start_ts = self.request.start_ts;
+                self.validate(Validation::new(reads.since(start_ts), start_ts, self.for_update_ts));
             }
         }
     }

@@ -51,6 +51,7 @@ impl KeyWrite {
         };
         Mutation {
             op: op as i32,
+            guard: None,
             key: key.clone(),
             value: self.value.clone().flatten().unwrap_or_default(),
             assertion: assertion as i32,

@@ -19,6 +19,8 @@ pub struct Cursor {
     upper: Bytes,
     reverse: bool,
     keys_only: bool,
+    /// Whether each pair is to come with its commit timestamp.
+    pub(crate) needs_versions: bool,
     version: u64,
     page_pairs: u32,
     scanned: ScannedBytes,
@@ -33,7 +35,18 @@ impl Cursor {
         let keys_only = false;
         let page_pairs = PAGE_PAIRS_FIRST;
         let scanned = ScannedBytes::default();
-        Cursor { lower, upper, reverse, keys_only, version, page_pairs, scanned, finished }
+        let needs_versions = false;
+        Cursor {
+            lower,
+            upper,
+            reverse,
+            keys_only,
+            needs_versions,
+            version,
+            page_pairs,
+            scanned,
+            finished,
+        }
     }
 
     /// Returns keys in descending order.
@@ -73,6 +86,7 @@ impl Cursor {
             version: self.version,
             key_only: self.keys_only,
             reverse: self.reverse,
+            need_commit_ts: self.needs_versions,
             ..ScanRequest::default()
         }))
     }

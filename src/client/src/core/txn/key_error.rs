@@ -78,12 +78,18 @@ pub fn classify_key_error(error: KeyError) -> KeyErrorKind {
         if failed.assertion() == Assertion::NotExist {
             return KeyErrorKind::Fatal(Error::AlreadyExists { key: failed.key });
         }
+        if failed.assertion() == Assertion::None {
+            let version = failed.existing_commit_ts;
+            return KeyErrorKind::Fatal(Error::ConditionFailed { key: failed.key, version });
+        }
         let key = failed.key.escape_ascii();
         Error::Refused(format!("an assertion about the key \"{key}\" does not hold"))
     } else if cause == Cause::PermissionDenied {
         Error::Refused(abort)
     } else if cause == Cause::BelowSafePoint {
         Error::TooOld(abort)
+    } else if cause == Cause::NotACounter {
+        Error::invalid("add", abort)
     } else if !abort.is_empty() {
         Error::RolledBack(abort)
     } else if !retryable.is_empty() {

@@ -10,7 +10,8 @@
 //!   committed.
 //! - A state machine ([`Machine`]) returns the tasks to start and takes their results.
 //!
-//! The module [`commit`] describes two-phase commit step by step; read it first.
+//! The module [`commit`] describes two-phase commit step by step; read it first. [`guarded`]
+//! builds on it for commits with conditions, which may be sent again.
 //!
 //! Invariants:
 //! 1. Every command is idempotent, so a command without a response is retried until the deadline.
@@ -29,6 +30,7 @@ pub mod buffer;
 pub mod commit;
 pub mod cursor;
 pub mod execution;
+pub mod guarded;
 pub mod heart_beat;
 pub mod key_error;
 pub mod machine;

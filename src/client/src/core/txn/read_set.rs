@@ -1,10 +1,9 @@
 //! The keys and ranges that a transaction has read, whether it has found values there or not.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use proto::flotillapb::HistoryBreaks;
 use proto::key_set::KeySet;
+use proto::kvrpcpb::{KeyRange, ReadRange};
 
 use crate::core::breaks::check_snapshot;
 use crate::error::Result;
@@ -57,9 +56,10 @@ impl ReadSet {
         self.keys.remove_lone_key(key);
     }
 
-    /// The end of each range by its start.
-    pub(super) fn into_ranges(self) -> BTreeMap<Bytes, Bytes> {
-        self.keys.ranges().map(|range| (range.start_key, range.end_key)).collect()
+    /// The ranges, which were read at the timestamp `after`.
+    pub(super) fn since(&self, after: u64) -> Vec<ReadRange> {
+        let read = |KeyRange { start_key, end_key }| ReadRange { start_key, end_key, after };
+        self.keys.ranges().map(read).collect()
     }
 
     /// Fails if a break may have changed what these keys had at `start_ts`.
@@ -78,10 +78,10 @@ mod tests {
         for (start, end) in added {
             reads.add_range(start.as_bytes(), end.as_bytes());
         }
-        let show = |(start, end): (Bytes, Bytes)| {
-            format!("{}-{}", start.escape_ascii(), end.escape_ascii())
+        let show = |ReadRange { start_key, end_key, .. }| {
+            format!("{}-{}", start_key.escape_ascii(), end_key.escape_ascii())
         };
-        reads.into_ranges().into_iter().map(show).collect()
+        reads.since(0).into_iter().map(show).collect()
     }
 
     #[test]
@@ -107,11 +107,11 @@ mod tests {
         let keys = (0..3 * RANGES_MAX).map(|number| Bytes::from(format!("{number:06}")));
         let mut reads = ReadSet::default();
         keys.clone().for_each(|key| reads.add_key(&key));
-        let ranges = reads.into_ranges();
+        let ranges = reads.since(0);
         assert!(ranges.len() <= RANGES_MAX);
         for key in keys {
-            let (_, end) = ranges.range(..=key.clone()).next_back().unwrap();
-            assert!(key < *end);
+            let behind = ranges.partition_point(|range| range.start_key <= key);
+            assert!(key < ranges[behind - 1].end_key);
         }
     }
 }

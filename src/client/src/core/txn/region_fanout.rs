@@ -182,7 +182,7 @@ pub(super) fn split_in_half(command: &Command) -> Vec<Command> {
             context,
             key,
             version: whole.version,
-            need_commit_ts: false,
+            need_commit_ts: whole.need_commit_ts,
         })];
     }
     let (left, right) = whole.keys.split_at(whole.keys.len() / 2);
@@ -334,7 +334,11 @@ fn split_prewrite(
     let bytes: usize = whole.mutations.iter().map(mutation_bytes).sum();
     let mut owners =
         whole.mutations.iter().map(|m| regions.locate(&encode(&m.key)).map(|route| route.id()));
-    let is_large = (PART_BYTES_AIM..=ONE_PC_BYTES_MAX).contains(&bytes) && items.len() <= KEYS_MAX;
+    let is_large = match whole.mutations.first().is_some_and(|first| first.guard.is_some()) {
+        // If the store only locks the keys, each lock has a copy of the primary key.
+        true => bytes + items.len() * whole.primary_lock.len() <= ONE_PC_BYTES_MAX,
+        false => (PART_BYTES_AIM..=ONE_PC_BYTES_MAX).contains(&bytes) && items.len() <= KEYS_MAX,
+    };
     let first = if whole.try_one_pc && is_large { owners.next().flatten() } else { None };
     let parts = match first.filter(|_| owners.all(|owner| owner == first)) {
         Some(region) => vec![(region, items)],
@@ -345,6 +349,9 @@ fn split_prewrite(
         *keys_in.entry(*region).or_default() += items.len() as u64;
     }
     let is_single = parts.len() == 1;
+    if !is_single {
+        rest.reads.clear();
+    }
     let part = |(region, items): (RegionId, Vec<(Mutation, Option<i32>)>)| {
         let has_primary = items.iter().any(|(m, _)| m.key == whole.primary_lock);
         let secondaries = if has_primary { whole.secondaries.clone() } else { Vec::new() };

@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use proto::flotillapb::{ChangesRequest, ChangesResponse};
+use proto::kvrpcpb::ReadRange;
 
 use super::execution::Execution;
-use super::read_set::ReadSet;
 use crate::core::state::Settings;
 use crate::core::time::Instant;
 use crate::core::txn_command::{Answer, Command};
@@ -25,13 +25,21 @@ use crate::error::{Conflict, Error, Result};
 pub(super) struct Validation {
     start_ts: u64,
     pub(super) commit_ts: u64,
-    /// The end of each unchecked range by its start.
-    unchecked: BTreeMap<Bytes, Bytes>,
+    /// The end of each unchecked range by the timestamp of its read and its start.
+    unchecked: BTreeMap<(u64, Bytes), Bytes>,
 }
 
 impl Validation {
-    pub(super) fn new(reads: ReadSet, start_ts: u64, commit_ts: u64) -> Validation {
-        Validation { start_ts, commit_ts, unchecked: reads.into_ranges() }
+    pub(super) fn new(reads: Vec<ReadRange>, start_ts: u64, commit_ts: u64) -> Validation {
+        let mut unchecked: BTreeMap<(u64, Bytes), Bytes> = BTreeMap::new();
+        for ReadRange { start_key, end_key, after } in reads {
+            // A commit may have read a range and listed another at the same timestamp.
+            let end = unchecked.entry((after, start_key)).or_insert(end_key.clone());
+            if end_key.is_empty() || (!end.is_empty() && end_key > *end) {
+                *end = end_key;
+            }
+        }
+        Validation { start_ts, commit_ts, unchecked }
     }
 
     /// Reads the next page of each unchecked range. Returns `None` if there is no such range.
@@ -39,12 +47,12 @@ impl Validation {
         if self.unchecked.is_empty() {
             return None;
         }
-        let page = |(start, end): (&Bytes, &Bytes)| {
+        let page = |((after, start), end): (&(u64, Bytes), &Bytes)| {
             Command::Changes(ChangesRequest {
                 context: None,
                 start_key: start.clone(),
                 end_key: end.clone(),
-                after: self.start_ts,
+                after: *after,
                 up_to: self.commit_ts,
             })
         };
@@ -78,9 +86,10 @@ impl Validation {
         if page.resolved != self.commit_ts || !has_advanced {
             return Err(Error::Malformed("a page of changes outside of its request".to_owned()));
         }
-        let end = self.unchecked.remove(&request.start_key).expect("a page begins its range");
+        let end = self.unchecked.remove(&(request.after, request.start_key));
+        let end = end.expect("a page begins its range");
         if !checked_end.is_empty() && (end.is_empty() || checked_end < end) {
-            self.unchecked.insert(checked_end, end);
+            self.unchecked.insert((request.after, checked_end), end);
         }
         Ok(())
     }

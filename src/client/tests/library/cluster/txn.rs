@@ -13,8 +13,8 @@ use proto::kvrpcpb::Context;
 use proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
 use proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
 use txn::TimeStamp;
-use txn::command::{Next, Outcome};
-use txn::concurrency::ConcurrencyManager;
+use txn::command::{Next, Outcome, Repeat};
+use txn::concurrency::{Concurrency, ConcurrencyManager};
 use txn::deadlock::{self, Detector};
 use txn::wire::{ParsedRequest, Rpc};
 
@@ -125,12 +125,21 @@ impl Cluster {
                 command.process(&view(&self.engine), &self.locking.concurrency).map_err(error)?;
             let done = match outcome {
                 Outcome::Wait(wait) => return Ok(R::respond(self.wait(wait))),
+                Outcome::Repeat(Repeat::Validating { commit_ts }) => {
+                    command = command.validating_at(commit_ts);
+                    continue;
+                }
+                Outcome::Repeat(Repeat::AfterTimestamp) => {
+                    let timestamp = self.timestamp().into();
+                    self.locking.concurrency.update_max_ts(timestamp);
+                    continue;
+                }
                 Outcome::Done(done) => done,
             };
             self.engine.write(&done.modifies.to_batch()).expect("memory does not fail");
             self.engine.sync().expect("memory does not fail");
             for key in &done.memory_locks {
-                txn::concurrency::Concurrency::remove_memory_lock(&self.locking.concurrency, key);
+                self.locking.concurrency.remove_memory_lock(key);
             }
             match done.next {
                 Next::Reply(reply) => return Ok(R::respond(reply)),

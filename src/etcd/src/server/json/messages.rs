@@ -1,6 +1,6 @@
 //! Translates messages and errors between JSON and gRPC.
 
-use axum::http::StatusCode;
+use admission::http_status;
 use bytes::{Buf, Bytes, BytesMut};
 use futures::{Stream, TryStreamExt, stream};
 use http_body_util::BodyExt;
@@ -8,9 +8,9 @@ use prost::Message;
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
 use serde::de::IgnoredAny;
 use serde_json::{Deserializer, Serializer, json};
+use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::{DecodeBuf, Decoder};
-use tonic::{Code, Status};
 
 use crate::server::encoding::message_start;
 
@@ -110,23 +110,4 @@ pub(super) fn error_of(status: &Status, is_stream: bool) -> Bytes {
         "http_status": http.canonical_reason(),
     });
     format!("{}\n", json!({ "error": error })).into()
-}
-
-pub(super) fn http_status(code: Code) -> StatusCode {
-    match code {
-        Code::Ok => StatusCode::OK,
-        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
-            StatusCode::BAD_REQUEST
-        }
-        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
-        Code::PermissionDenied => StatusCode::FORBIDDEN,
-        Code::NotFound => StatusCode::NOT_FOUND,
-        Code::Cancelled => StatusCode::REQUEST_TIMEOUT,
-        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
-        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
-        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
-        Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
-    }
 }

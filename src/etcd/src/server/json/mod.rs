@@ -17,7 +17,7 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use tonic::body::Body;
 use tonic::{Status, Streaming};
 
-use self::messages::{JsonDecoder, error_of, http_status, request_of, requests_of};
+use self::messages::{JsonDecoder, error_of, request_of, requests_of};
 use self::routes::{ROUTES, Route};
 
 /// A header of HTTP with this prefix becomes metadata of the call.
@@ -113,7 +113,7 @@ async fn as_json(route: &Route, mut answer: Response<Body>) -> Result<Response<B
 
 pub(super) fn refusal(status: &Status, is_stream: bool) -> Response<Body> {
     let mut response = response_with(Body::new(Full::new(error_of(status, is_stream))));
-    *response.status_mut() = http_status(status.code());
+    *response.status_mut() = admission::http_status(status.code());
     response
 }
 

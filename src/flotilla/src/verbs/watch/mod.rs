@@ -14,8 +14,9 @@ use std::time::Duration;
 
 use client::database::{ErrorKind, RawChange, Results};
 use client::{Database, KeyRange};
+use proto::cursor::Cursor;
 
-use self::sink::{Cursor, Event, Sink};
+use self::sink::{Event, Sink};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;

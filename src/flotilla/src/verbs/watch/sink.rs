@@ -1,7 +1,6 @@
 //! Where the changes of a watch go: to stdout, or to a command.
 
 use std::ffi::OsString;
-use std::fmt;
 use std::io::{self, BufWriter, Write};
 use std::num::NonZero;
 use std::os::unix::process::ExitStatusExt;
@@ -10,6 +9,7 @@ use std::process::Stdio;
 use bytes::Bytes;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use proto::cursor::Cursor;
 use serde_json::{Map, json};
 use tokio::io::AsyncWriteExt;
 
@@ -18,26 +18,6 @@ use crate::failure::Failure;
 use crate::options::OutputFormat;
 use crate::output::{Output, insert_bytes, note};
 use crate::timestamp_arg;
-
-/// Where a watch resumes. The timestamps of another cluster would mean nothing.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Cursor {
-    pub(super) timestamp: u64,
-    pub(super) cluster_id: u64,
-}
-
-impl Cursor {
-    pub(super) fn parse(typed: &str) -> Option<Cursor> {
-        let (timestamp, cluster_id) = typed.trim().split_once('@')?;
-        Some(Cursor { timestamp: timestamp.parse().ok()?, cluster_id: cluster_id.parse().ok()? })
-    }
-}
-
-impl fmt::Display for Cursor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}@{}", self.timestamp, self.cluster_id)
-    }
-}
 
 pub(super) struct Event<'a> {
     pub(super) key: &'a Bytes,

@@ -26,7 +26,7 @@ fn check<B>(request: &http::Request<B>, declared: Declaration) -> Result<(), Sta
 
 /// A refusal of gRPC has the HTTP status 200, which the reader of a page would take for success.
 fn refuse<B>(request: &http::Request<B>, refusal: Status) -> http::Response<Body> {
-    if request.method() == http::Method::POST {
+    if is_grpc(request.headers()) {
         return refusal.into_http();
     }
     plain_response(http::StatusCode::FORBIDDEN, refusal.message())

@@ -60,7 +60,7 @@ pub(crate) struct Method {
     pub(crate) may_pause: bool,
     /// See [`Mark::Bursts`].
     pub(crate) has_bursts: bool,
-    /// Whether it is a call of etcd's API in JSON.
+    /// Whether it is a call in JSON, of etcd's API or of that for transactional keys.
     pub(crate) is_json: bool,
     /// Index of the request's type.
     input: Option<usize>,
@@ -85,14 +85,15 @@ impl Method {
         let has = |mark| declared.is_some_and(|declared| declared.has(mark));
         let forwarding = declared.map(|declared| declared.forwarding);
         let has_batches = forwarding == Some(Forwarding::ByCommand);
+        let is_for_keys = forwarding == Some(Forwarding::ByLibrary);
         Method {
             framing: if has_batches { Framing::Batches } else { framing },
             is_raft: has(Mark::Link),
-            is_for_data: has_batches || forwarding == Some(Forwarding::ByContext),
+            is_for_data: has_batches || is_for_keys || forwarding == Some(Forwarding::ByContext),
             has_batches,
             may_pause: has(Mark::MayPause),
             has_bursts: has(Mark::Bursts),
-            is_json: etcd_json_route(path).is_some(),
+            is_json: etcd_json_route(path).is_some() || (is_for_keys && framing == Framing::Opaque),
             input: None,
             types: &[],
         }

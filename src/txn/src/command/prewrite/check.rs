@@ -20,7 +20,7 @@ use crate::mvcc::{MvccReader, TxnRecord};
 use crate::record::{Lock, Write, WriteKind};
 use crate::time_stamp::TimeStamp;
 
-type CheckResult<T> = Result<Result<T, KeyError>, Error>;
+pub(super) type CheckResult<T> = Result<Result<T, KeyError>, Error>;
 
 impl Prewrite {
     pub(super) fn check(
@@ -29,6 +29,11 @@ impl Prewrite {
         mutation: &Mutation,
         concurrency: &dyn Concurrency,
     ) -> CheckResult<KeyCheck> {
+        if let Some(guard) = mutation.guard {
+            // The guard is a read, so later commits must be above it.
+            concurrency.update_max_ts(self.start_ts);
+            return self.check_guarded(reader, mutation, guard);
+        }
         let should_not_exist =
             matches!(mutation.op, MutationOp::Insert(_) | MutationOp::CheckNotExists);
         let has_assertion = self.check_assertions && mutation.assertion != Assertion::None;
@@ -98,7 +103,8 @@ impl Prewrite {
             ))));
         }
         let min_commit_ts = lock.use_async_commit.then_some(lock.min_commit_ts);
-        Ok(Ok(KeyCheck::Locked { min_commit_ts: min_commit_ts.unwrap_or_default() }))
+        let min_commit_ts = min_commit_ts.unwrap_or_default();
+        Ok(Ok(KeyCheck::Locked { min_commit_ts, follows: TimeStamp::ZERO }))
     }
 
     fn locked_error(&self, mutation: &Mutation, lock: Lock) -> KeyError {
@@ -233,7 +239,7 @@ impl Prewrite {
         })
     }
 
-    fn conflict(
+    pub(super) fn conflict(
         &self,
         key: &Key,
         commit_ts: TimeStamp,
@@ -282,6 +288,7 @@ fn is_same_change(
             write.kind == WriteKind::Put
                 && reader.value_of(&mutation.key, write)?.as_ref() == Some(value)
         }
+        MutationOp::Add(_) => unreachable!("an add has a guard"),
         MutationOp::Delete => write.kind == WriteKind::Delete,
         MutationOp::Lock | MutationOp::CheckNotExists => write.kind == WriteKind::Lock,
     })

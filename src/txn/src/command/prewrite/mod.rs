@@ -16,15 +16,21 @@
 //! **Repeated requests.** A key that the transaction has already locked stays as it is. If a key is
 //! already committed, the reply is its commit timestamp: the commit implies that all keys had been
 //! locked. A request that adds a key to a committed transaction fails.
+//!
+//! **Guards.** Flotilla's own commits state what they require of each key ([`guard`]), and one of
+//! them in one phase validates its other reads here ([`reads`]).
 
 mod check;
+mod guard;
+mod reads;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use engine::KeyRange;
 
 use super::commit::{commit_lock, write_of};
-use super::outcome::{Done, Outcome};
+use super::outcome::{Done, Next, Outcome, Repeat};
 use super::pessimistic_lock::already_committed;
 use super::write_size::check_lock_bytes;
 use crate::concurrency::Concurrency;
@@ -33,7 +39,7 @@ use crate::key::Key;
 use crate::key_error::{Assertion, KeyError};
 use crate::modify::Modifies;
 use crate::mvcc::MvccReader;
-use crate::record::{Lock, LockKind, SHORT_VALUE_BYTES_MAX, lock_ttl};
+use crate::record::{Identity, Lock, LockKind, SHORT_VALUE_BYTES_MAX, lock_ttl};
 use crate::region_snapshot::RegionSnapshot;
 use crate::reply::{PrewriteReply, Reply};
 use crate::time_stamp::TimeStamp;
@@ -60,6 +66,41 @@ pub struct Prewrite {
     /// Commit in one phase if possible: the request has all keys of the transaction.
     pub try_one_pc: bool,
     pub check_assertions: bool,
+    pub checks: Checks,
+}
+
+/// What a prewrite of guarded mutations checks besides their keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Checks {
+    /// The identity of the commit, and a timestamp below the commits of all its copies.
+    pub identity: Option<(Identity, TimeStamp)>,
+    /// What a commit in one phase must find unchanged.
+    pub reads: Vec<ReadRange>,
+    /// The commit timestamp, once the first run has chosen it.
+    pub validating_at: Option<TimeStamp>,
+}
+
+/// Keys that must have no version above `after`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReadRange {
+    pub keys: ReadKeys,
+    pub after: TimeStamp,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReadKeys {
+    One(Key),
+    /// A range of encoded keys.
+    Range(KeyRange),
+}
+
+/// What a mutation requires of its key. The default requires nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Guard {
+    /// The key must have no version above this timestamp.
+    pub unchanged_since: Option<TimeStamp>,
+    /// The commit timestamp that its value must have, or zero if it must have no value.
+    pub version: Option<TimeStamp>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +110,8 @@ pub struct Mutation {
     pub assertion: Assertion,
     /// What a pessimistic transaction requires of the key.
     pub pessimistic_action: PessimisticAction,
+    /// Either all mutations of a prewrite have one, or none.
+    pub guard: Option<Guard>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,6 +120,8 @@ pub enum MutationOp {
     /// Put that fails if the key has a value.
     Insert(Bytes),
     Delete,
+    /// Put the sum of this amount and the newest value. It needs a guard.
+    Add(i64),
     /// Lock the key without changing it.
     Lock,
     /// Fail if the key has a value; do not lock it.
@@ -103,13 +148,34 @@ enum KeyCheck {
     /// The key can be locked. `pessimistic` is the transaction's own pessimistic lock, to be
     /// replaced.
     Free { pessimistic: Option<Lock> },
+    /// The guard holds, and the key can be locked above `follows`. `sum` is the result of an add.
+    Follows { follows: TimeStamp, sum: Option<Bytes> },
     /// The transaction has prewritten the key already. `min_commit_ts` is zero unless it did so as
-    /// an async commit.
-    Locked { min_commit_ts: TimeStamp },
+    /// an async commit, and `follows` unless it did so with a guard.
+    Locked { min_commit_ts: TimeStamp, follows: TimeStamp },
     /// The transaction has committed the key already.
     Committed { commit_ts: TimeStamp },
     /// The mutation was only a check.
     Passed,
+}
+
+/// The locks that an earlier copy of the request has written.
+#[derive(Clone, Copy, Default)]
+struct OwnLocks {
+    exist: bool,
+    has_two_phase_lock: bool,
+    /// The greatest of those of async-commit locks.
+    min_commit_ts: TimeStamp,
+    follows: TimeStamp,
+}
+
+impl OwnLocks {
+    fn add(&mut self, min_commit_ts: TimeStamp, follows: TimeStamp) {
+        self.exist = true;
+        self.has_two_phase_lock |= min_commit_ts.is_zero();
+        self.min_commit_ts = self.min_commit_ts.max(min_commit_ts);
+        self.follows = self.follows.max(follows);
+    }
 }
 
 struct NewLock<'a> {
@@ -136,9 +202,11 @@ impl Prewrite {
         concurrency: &dyn Concurrency,
     ) -> Result<Outcome, Error> {
         let mut reader = MvccReader::for_keys(snapshot, self.mutations.len());
+        if let Some(reply) = self.find_copy(&mut reader)? {
+            return Ok(reply.into());
+        }
         let mut new_locks = Vec::new();
-        let mut own_min_commit_ts = Some(TimeStamp::ZERO);
-        let mut has_own_lock = false;
+        let mut own = OwnLocks::default();
         let mut locked = Vec::new();
         let mut reply_bytes = 0;
         let mut committed = None;
@@ -149,13 +217,11 @@ impl Prewrite {
                 Ok(KeyCheck::Free { pessimistic }) => {
                     new_locks.push(self.new_lock(mutation, pessimistic, now))
                 }
-                Ok(KeyCheck::Passed) => {}
-                Ok(KeyCheck::Locked { min_commit_ts }) => {
-                    has_own_lock = true;
-                    own_min_commit_ts = own_min_commit_ts
-                        .filter(|_| !min_commit_ts.is_zero())
-                        .map(|ts| ts.max(min_commit_ts));
+                Ok(KeyCheck::Follows { follows, sum }) => {
+                    new_locks.push(self.guarded_lock(mutation, follows, sum, now))
                 }
+                Ok(KeyCheck::Passed) => {}
+                Ok(KeyCheck::Locked { min_commit_ts, follows }) => own.add(min_commit_ts, follows),
                 Ok(KeyCheck::Committed { commit_ts }) => committed = Some(commit_ts),
                 Err(KeyError::Locked { key, lock }) => {
                     snapshot.grow_reply(&mut reply_bytes, lock.reply_bytes(&mutation.key))?;
@@ -184,13 +250,43 @@ impl Prewrite {
         if !locked.is_empty() {
             return Ok(Reply::Prewrite(Err(locked)).into());
         }
+        self.write(snapshot, &mut reader, new_locks, own, concurrency)
+    }
+
+    /// Commits or locks the keys, all of which have passed their checks.
+    fn write(
+        &self,
+        snapshot: &RegionSnapshot,
+        reader: &mut MvccReader<'_>,
+        new_locks: Vec<NewLock<'_>>,
+        own: OwnLocks,
+        concurrency: &dyn Concurrency,
+    ) -> Result<Outcome, Error> {
+        let followed = new_locks.iter().filter(|_| self.is_guarded());
+        let follows = followed.map(|new| new.lock.for_update_ts).fold(own.follows, Ord::max);
+        let one_pc = self.try_one_pc && !own.exist;
         // Async commit continues only if all existing locks are async-commit locks.
-        let one_pc = self.try_one_pc && !has_own_lock;
-        let async_floor = own_min_commit_ts.filter(|_| self.async_commit.is_some());
-        if one_pc {
-            return self.commit_in_one_phase(&mut reader, new_locks, concurrency);
+        let is_async = self.async_commit.is_some() && !own.has_two_phase_lock;
+        if (one_pc || is_async) && follows > concurrency.max_ts() {
+            return Ok(Outcome::Repeat(Repeat::AfterTimestamp));
         }
-        Ok(self.lock_keys(new_locks, async_floor, concurrency))
+        let mut outcome = if !one_pc {
+            self.lock_keys(new_locks, is_async.then_some(own.min_commit_ts), concurrency)
+        } else if self.checks.reads.is_empty() {
+            self.commit_in_one_phase(reader, new_locks, concurrency)?
+        } else {
+            self.commit_with_reads(snapshot, new_locks, concurrency)?
+        };
+        if let Outcome::Done(Done { next: Next::Reply(Reply::Prewrite(Ok(reply))), .. }) =
+            &mut outcome
+        {
+            reply.follows = follows;
+        }
+        Ok(outcome)
+    }
+
+    pub(super) fn is_guarded(&self) -> bool {
+        self.mutations.first().is_some_and(|mutation| mutation.guard.is_some())
     }
 
     fn last_of_each_key(&self) -> impl Iterator<Item = &Mutation> {
@@ -212,6 +308,24 @@ impl Prewrite {
         Reply::Prewrite(Ok(reply)).into()
     }
 
+    fn guarded_lock<'a>(
+        &self,
+        mutation: &'a Mutation,
+        follows: TimeStamp,
+        sum: Option<Bytes>,
+        now: TimeStamp,
+    ) -> NewLock<'a> {
+        let mut new = self.new_lock(mutation, None, now);
+        new.lock.for_update_ts = follows;
+        if sum.is_some() {
+            new.lock.short_value = sum;
+        }
+        if mutation.key.is_of(&self.primary) {
+            new.lock.identity = self.checks.identity.map(|(identity, _)| identity);
+        }
+        new
+    }
+
     fn new_lock<'a>(
         &self,
         mutation: &'a Mutation,
@@ -222,6 +336,7 @@ impl Prewrite {
             MutationOp::Put(value) | MutationOp::Insert(value) => {
                 (LockKind::Put, Some(value.clone()))
             }
+            MutationOp::Add(_) => (LockKind::Put, None),
             MutationOp::Delete => (LockKind::Delete, None),
             MutationOp::Lock | MutationOp::CheckNotExists => (LockKind::Lock, None),
         };
@@ -289,9 +404,19 @@ impl Prewrite {
         else {
             return Ok(self.lock_keys(locks, None, concurrency));
         };
+        self.write_commit(reader, &locks, commit_ts)
+    }
+
+    /// Writes commit records in place of `locks`, which exist only in memory.
+    fn write_commit(
+        &self,
+        reader: &mut MvccReader<'_>,
+        locks: &[NewLock<'_>],
+        commit_ts: TimeStamp,
+    ) -> Result<Outcome, Error> {
         let mut modifies = Modifies::new();
         let mut released = Vec::new();
-        for NewLock { key, lock, long_value, replaces_pessimistic } in &locks {
+        for NewLock { key, lock, long_value, replaces_pessimistic } in locks {
             if let Some(value) = long_value {
                 modifies.put_value(key, self.start_ts, value.clone());
             }

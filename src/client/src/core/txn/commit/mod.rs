@@ -34,7 +34,8 @@
 //! the prewrite, as a lower bound of the commit timestamp. So commits are ordered as they were
 //! acknowledged, and a transaction that begins after this one was acknowledged sees it. If
 //! nothing has happened since the start timestamp was received, that is the bound. Neither is
-//! possible with reads to validate, because the store would choose the commit timestamp.
+//! possible with reads to validate, because the store would choose the commit timestamp. Only a
+//! [guarded](super::guarded) commit in one phase can leave the validation to its store.
 //!
 //! # The layers below
 //! Steps 1 and 3 each hand one command to an [`Execution`], which resolves the locks of other
@@ -53,7 +54,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use proto::kvrpcpb::prewrite_request::PessimisticAction;
 use proto::kvrpcpb::{
-    Assertion, AssertionLevel, Context, DiskFullOpt, Mutation, Op, PrewriteRequest,
+    Assertion, AssertionLevel, Context, DiskFullOpt, Identity, Mutation, Op, PrewriteRequest,
+    ReadRange,
 };
 
 use super::execution::{Execution, Outcome};
@@ -68,6 +70,9 @@ use crate::error::{Class, Error, Result};
 /// Limits for async commit: the primary lock contains all other keys.
 const ASYNC_KEYS_MAX: usize = 256;
 const ASYNC_KEY_BYTES_MAX: usize = 4 << 10;
+/// Limits for the reads that a store validates while it holds latches.
+const ONE_PC_READS_MAX: usize = 1_000;
+const ONE_PC_READ_BYTES_MAX: usize = 256 << 10;
 
 /// The input of a commit.
 #[derive(Clone, Debug)]
@@ -107,7 +112,10 @@ pub struct Commit {
     deadline: Instant,
     disk_full_opt: DiskFullOpt,
     /// The keys that must be unchanged at the commit timestamp, although they are not locked.
-    reads: ReadSet,
+    reads: Vec<ReadRange>,
+    identity: Option<Identity>,
+    /// The newest record that a guarded mutation follows. The commit must be above it.
+    follows: u64,
     stage: Stage,
 }
 
@@ -151,10 +159,8 @@ impl Commit {
         settings: &Settings,
         deadline: Instant,
     ) -> Commit {
-        let keys = plan.mutations.len();
-        let key_bytes: usize = plan.mutations.iter().map(|m| m.key.len()).sum();
         let writes_nothing = !plan.mutations.iter().any(writes_lock);
-        plan.async_commit &= keys <= ASYNC_KEYS_MAX && key_bytes <= ASYNC_KEY_BYTES_MAX;
+        plan.async_commit &= has_few_keys(&plan);
         // An async commit counts as committed when all its locks exist. An existence check writes
         // no lock, so other clients could not see that it has failed.
         plan.async_commit &= plan.mutations.iter().all(writes_lock);
@@ -169,16 +175,43 @@ impl Commit {
             plan.one_pc = false;
         }
         let mut commit = Commit {
+            reads: reads.since(plan.start_ts),
             plan,
             settings: *settings,
             deadline,
             disk_full_opt,
-            reads,
+            identity: None,
+            follows: 0,
             stage: Stage::Bound(None),
         };
         if !commit.plan.async_commit && !commit.plan.one_pc {
             commit.prewrite(0);
         }
+        commit
+    }
+
+    /// Commits guarded mutations. Their start timestamp is new, so it also is the lower bound.
+    pub(super) fn guarded(
+        mut plan: Plan,
+        reads: Vec<ReadRange>,
+        identity: Option<Identity>,
+        settings: &Settings,
+        deadline: Instant,
+    ) -> Commit {
+        let read_bytes: usize = reads.iter().map(|r| r.start_key.len() + r.end_key.len()).sum();
+        plan.async_commit &= reads.is_empty() && has_few_keys(&plan);
+        plan.one_pc &= reads.len() <= ONE_PC_READS_MAX && read_bytes <= ONE_PC_READ_BYTES_MAX;
+        let mut commit = Commit {
+            plan,
+            settings: *settings,
+            deadline,
+            disk_full_opt: DiskFullOpt::NotAllowedOnFull,
+            reads,
+            identity,
+            follows: 0,
+            stage: Stage::Bound(None),
+        };
+        commit.prewrite(0);
         commit
     }
 
@@ -233,6 +266,8 @@ impl Commit {
             secondaries,
             try_one_pc: plan.one_pc,
             assertion_level: assertion_level as i32,
+            identity: self.identity.clone(),
+            reads: if plan.one_pc { self.reads.clone() } else { Vec::new() },
             ..PrewriteRequest::default()
         };
         let commands = [Command::Prewrite(request)];
@@ -283,6 +318,12 @@ impl Commit {
             let (Command::Prewrite(request), Answer::Prewrite(answer)) = (command, answer) else {
                 panic!("{command:?} is no prewrite");
             };
+            if answer.committed_before > 0 {
+                let rollback = Command::rollback(self.secondaries(), self.plan.start_ts);
+                let background = Vec::from_iter((answers.len() > 1).then_some(rollback));
+                return self.end(Ok(answer.committed_before), background);
+            }
+            self.follows = self.follows.max(answer.follows);
             one_pc_ts = one_pc_ts.max(answer.one_pc_commit_ts);
             min_commit_ts = min_commit_ts.max(answer.min_commit_ts);
             // A plain prewrite returns a timestamp only if the transaction is committed already: by
@@ -307,6 +348,11 @@ impl Commit {
     }
 
     fn on_commit_ts(&mut self, commit_ts: u64) {
+        // A commit in one phase may have taken the timestamp that the scheduler gives out next.
+        if commit_ts <= self.follows {
+            self.stage = Stage::Timestamp(None);
+            return;
+        }
         self.validate(Validation::new(self.reads.clone(), self.plan.start_ts, commit_ts));
     }
 
@@ -367,6 +413,12 @@ impl Commit {
     fn end(&mut self, result: Result<u64>, background: Vec<Command>) {
         self.stage = Stage::Done(Box::new(CommitOutcome { result, background }));
     }
+}
+
+/// Whether the lock of the primary can list all other keys.
+fn has_few_keys(plan: &Plan) -> bool {
+    let key_bytes: usize = plan.mutations.iter().map(|m| m.key.len()).sum();
+    plan.mutations.len() <= ASYNC_KEYS_MAX && key_bytes <= ASYNC_KEY_BYTES_MAX
 }
 
 /// Whether the prewrite of the mutation writes a lock; an existence check does not.

@@ -17,7 +17,7 @@ use std::mem::take;
 use std::time::Duration;
 
 use bytes::Bytes;
-use proto::kvrpcpb::{KeyError, KvPair, LockInfo};
+use proto::kvrpcpb::{BatchGetRequest, KeyError, KvPair, LockInfo};
 
 use super::key_error::{KeyErrorKind, classify_key_error, still_locked};
 use super::machine::{Machine, Next, TaskId, TaskOutput, earlier};
@@ -97,6 +97,9 @@ pub struct Execution {
     failure: Option<Error>,
     undetermined: Option<Error>,
     too_early: Option<u64>,
+    /// The size of the values that were read, and its limit.
+    read_bytes: usize,
+    read_bytes_max: usize,
 }
 
 impl Execution {
@@ -128,7 +131,14 @@ impl Execution {
             failure: None,
             undetermined: None,
             too_early: None,
+            read_bytes: 0,
+            read_bytes_max: usize::MAX,
         }
+    }
+
+    /// Fails with [`Error::TooLarge`] as soon as the values of a batched read exceed this size.
+    pub(crate) fn reading_at_most(self, read_bytes_max: usize) -> Execution {
+        Execution { read_bytes_max, ..self }
     }
 
     /// Runs reads at `read_ts` for the transaction `start_ts`, past the locks of its prewrite.
@@ -149,10 +159,23 @@ impl Execution {
     }
 
     fn on_answer(&mut self, command: Command, answer: Answer) {
+        self.read_bytes += match &answer {
+            Answer::Get(answer) => answer.value.len(),
+            Answer::BatchGet(answer) => answer.pairs.iter().map(|pair| pair.value.len()).sum(),
+            _ => 0,
+        };
+        if self.read_bytes > self.read_bytes_max {
+            let limit = self.read_bytes_max;
+            return self.fail(Error::TooLarge { unit: "bytes", size: self.read_bytes, limit });
+        }
         match classify_answer(command.clone(), answer) {
             CommandResult::Success(answer) => self.done.push((command, *answer)),
             // The version that this transaction committed may have been garbage-collected.
             CommandResult::Failed(error @ Error::TooOld(_)) => self.fail_externally(error),
+            // The value may be a number again when a delayed copy of the add arrives.
+            CommandResult::Failed(error @ Error::InvalidArgument { .. }) => {
+                self.fail_externally(error)
+            }
             CommandResult::Failed(error) => self.fail(error),
             CommandResult::CommitTooEarly(min_commit_ts) => {
                 self.too_early = Some(min_commit_ts);
@@ -466,7 +489,9 @@ fn classify_batch_get(
         return CommandResult::Failed(Error::Malformed(what));
     }
     let part = |keys: Vec<&Bytes>| {
-        Command::batch_get(keys.into_iter().cloned().collect(), request.version)
+        let keys = keys.into_iter().cloned().collect();
+        let BatchGetRequest { version, need_commit_ts, .. } = *request;
+        Command::BatchGet(BatchGetRequest { context: None, keys, version, need_commit_ts })
     };
     let answered = (!free.is_empty()).then(|| Box::new((part(free), Answer::BatchGet(answer))));
     CommandResult::Locked(locks, Box::new(part(locked)), answered)

@@ -1,0 +1,26 @@
+//! A moment of one cluster, as users see it: `TIMESTAMP@CLUSTER`.
+
+use std::fmt;
+
+/// Names a snapshot, or where a watch resumes. The timestamps of another cluster mean nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Cursor {
+    /// The timestamp.
+    pub timestamp: u64,
+    /// The cluster that has given it out.
+    pub cluster_id: u64,
+}
+
+impl Cursor {
+    /// Reads the form that [`fmt::Display`] writes.
+    pub fn parse(typed: &str) -> Option<Cursor> {
+        let (timestamp, cluster_id) = typed.trim().split_once('@')?;
+        Some(Cursor { timestamp: timestamp.parse().ok()?, cluster_id: cluster_id.parse().ok()? })
+    }
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}@{}", self.timestamp, self.cluster_id)
+    }
+}

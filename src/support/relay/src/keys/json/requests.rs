@@ -1,0 +1,257 @@
+//! Reads requests in JSON. Unknown fields are refused, because a commit with a misspelt
+//! `conditions` would write unconditionally.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::str::FromStr;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use client::core::txn::guarded::KEYS_MAX;
+use http_body_util::BodyExt;
+use proto::keyspb::{self, mutation::Kind};
+use proto::limits::WRITE_BYTES_MAX;
+use serde::Deserialize;
+use serde::de::{self, DeserializeOwned, Deserializer, SeqAccess, Visitor};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::{Method, Request, header};
+
+use super::JSON;
+
+/// The largest commit fits, in base64 and with the names of its fields.
+const BODY_BYTES_MAX: usize = 2 * WRITE_BYTES_MAX;
+
+type Parsed<T> = Result<T, Status>;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a range, such as {\"key\": \"a\"}")]
+struct Range {
+    key: Option<String>,
+    key_b64: Option<String>,
+    prefix: Option<String>,
+    prefix_b64: Option<String>,
+    start: Option<String>,
+    start_b64: Option<String>,
+    end: Option<String>,
+    end_b64: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "an object")]
+struct Read {
+    ranges: List<Range>,
+    at: String,
+    limit: u32,
+    reverse: bool,
+    keys_only: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a condition with a key and a version")]
+struct Condition {
+    key: Option<String>,
+    key_b64: Option<String>,
+    version: Number<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "lowercase")]
+enum Mutation {
+    Put {
+        key: Option<String>,
+        key_b64: Option<String>,
+        value: Option<String>,
+        value_b64: Option<String>,
+    },
+    Delete(Range),
+    Add {
+        key: Option<String>,
+        key_b64: Option<String>,
+        amount: Number<i64>,
+    },
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "an object")]
+struct Commit {
+    at: String,
+    reads: List<Range>,
+    conditions: List<Condition>,
+    mutations: List<Mutation>,
+    id: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object")]
+struct Watch {
+    range: Range,
+    #[serde(default)]
+    after: String,
+}
+
+pub(in crate::keys) async fn body_of(request: Request<Body>) -> Parsed<Vec<u8>> {
+    // A form of a web page cannot have this content type.
+    let content_type = request.headers().get(header::CONTENT_TYPE).and_then(|it| it.to_str().ok());
+    let media_type = content_type.and_then(|text| text.split(';').next()).unwrap_or_default();
+    if request.method() != Method::POST || !media_type.trim().eq_ignore_ascii_case(JSON) {
+        let reason = format!("send a POST with the content type {JSON}, as `curl --json` does");
+        return Err(Status::invalid_argument(reason));
+    }
+    let mut body = request.into_body();
+    let mut text = Vec::new();
+    while let Some(frame) = body.frame().await.transpose()? {
+        text.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
+        if text.len() > BODY_BYTES_MAX {
+            let reason = format!("a request in JSON has at most {} MiB", BODY_BYTES_MAX >> 20);
+            return Err(Status::invalid_argument(reason));
+        }
+    }
+    Ok(text)
+}
+
+fn parse<T: DeserializeOwned>(text: &[u8]) -> Parsed<T> {
+    // Editors on Windows begin a file with a byte order mark.
+    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
+    serde_json::from_slice(text).map_err(|error| {
+        let mut reason = format!("the request is not valid: {error}");
+        reason.truncate(reason.floor_char_boundary(1 << 10));
+        Status::invalid_argument(reason)
+    })
+}
+
+pub(in crate::keys) fn read_request(text: &[u8]) -> Parsed<keyspb::ReadRequest> {
+    let Read { ranges, at, limit, reverse, keys_only } = parse(text)?;
+    Ok(keyspb::ReadRequest { ranges: ranges.convert(range)?, at, limit, reverse, keys_only })
+}
+
+pub(in crate::keys) fn commit_request(text: &[u8]) -> Parsed<keyspb::CommitRequest> {
+    let Commit { at, reads, conditions, mutations, id } = parse(text)?;
+    let condition = |Condition { key, key_b64, version }| {
+        Ok(keyspb::Condition { key: required("key", key, key_b64)?, version: version.0 })
+    };
+    Ok(keyspb::CommitRequest {
+        at,
+        reads: reads.convert(range)?,
+        conditions: conditions.convert(condition)?,
+        mutations: mutations.convert(mutation)?,
+        id,
+    })
+}
+
+pub(in crate::keys) fn watch_request(text: &[u8]) -> Parsed<keyspb::WatchRequest> {
+    let Watch { range: watched, after } = parse(text)?;
+    Ok(keyspb::WatchRequest { range: Some(range(watched)?), after })
+}
+
+fn range(range: Range) -> Parsed<keyspb::Range> {
+    Ok(keyspb::Range {
+        key: optional("key", range.key, range.key_b64)?,
+        prefix: optional("prefix", range.prefix, range.prefix_b64)?,
+        start: optional("start", range.start, range.start_b64)?,
+        end: optional("end", range.end, range.end_b64)?,
+    })
+}
+
+fn mutation(mutation: Mutation) -> Parsed<keyspb::Mutation> {
+    let kind = match mutation {
+        Mutation::Put { key, key_b64, value, value_b64 } => Kind::Put(keyspb::Put {
+            key: required("key", key, key_b64)?,
+            value: required("value", value, value_b64)?,
+        }),
+        Mutation::Delete(deleted) => Kind::Delete(range(deleted)?),
+        Mutation::Add { key, key_b64, amount } => {
+            Kind::Add(keyspb::Add { key: required("key", key, key_b64)?, amount: amount.0 })
+        }
+    };
+    Ok(keyspb::Mutation { kind: Some(kind) })
+}
+
+fn optional(name: &str, text: Option<String>, base64: Option<String>) -> Parsed<Option<Bytes>> {
+    let invalid = |reason| Status::invalid_argument(format!("{name}_b64: {reason}"));
+    match (text, base64) {
+        (text, None) => Ok(text.map(Bytes::from)),
+        (None, Some(base64)) => match BASE64_STANDARD.decode(base64) {
+            Ok(bytes) => Ok(Some(bytes.into())),
+            Err(error) => Err(invalid(format!("it is not base64: {error}"))),
+        },
+        (Some(_), Some(_)) => Err(invalid(format!("it cannot stand beside {name}"))),
+    }
+}
+
+fn required(name: &str, text: Option<String>, base64: Option<String>) -> Parsed<Bytes> {
+    let missing = || Status::invalid_argument(format!("the field {name} or {name}_b64 is missing"));
+    optional(name, text, base64)?.ok_or_else(missing)
+}
+
+/// A list that is refused while it is read, if it is too long. An element of three bytes takes
+/// hundreds in memory.
+struct List<T>(Vec<T>);
+
+impl<T> List<T> {
+    fn convert<U>(self, convert: impl Fn(T) -> Parsed<U>) -> Parsed<Vec<U>> {
+        self.0.into_iter().map(convert).collect()
+    }
+}
+
+impl<T> Default for List<T> {
+    fn default() -> List<T> {
+        List(Vec::new())
+    }
+}
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for List<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<List<T>, D::Error> {
+        deserializer.deserialize_seq(List::default())
+    }
+}
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for List<T> {
+    type Value = List<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut elements: A) -> Result<List<T>, A::Error> {
+        while let Some(element) = elements.next_element()? {
+            if self.0.len() == KEYS_MAX {
+                return Err(de::Error::custom(format!("a list has at most {KEYS_MAX} elements")));
+            }
+            self.0.push(element);
+        }
+        Ok(self)
+    }
+}
+
+/// An integer, which may be written as text.
+struct Number<T>(T);
+
+struct NumberVisitor<T>(PhantomData<T>);
+
+impl<'de, T: FromStr> Deserialize<'de> for Number<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Number<T>, D::Error> {
+        deserializer.deserialize_any(NumberVisitor(PhantomData))
+    }
+}
+
+impl<T: FromStr> Visitor<'_> for NumberVisitor<T> {
+    type Value = Number<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an integer of 64 bits, as a number or as text")
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Number<T>, E> {
+        text.parse().map(Number).map_err(|_| E::invalid_value(de::Unexpected::Str(text), &self))
+    }
+
+    fn visit_u64<E: de::Error>(self, number: u64) -> Result<Number<T>, E> {
+        self.visit_str(&number.to_string())
+    }
+
+    fn visit_i64<E: de::Error>(self, number: i64) -> Result<Number<T>, E> {
+        self.visit_str(&number.to_string())
+    }
+}

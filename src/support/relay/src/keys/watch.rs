@@ -1,0 +1,92 @@
+//! `Watch`: the library's watch as a stream of messages of bounded size.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use admission::LastingMemory;
+use client::{Change, Client, Watch};
+use futures::stream::{self, BoxStream, StreamExt};
+use proto::keyspb::{Row, WatchRequest, WatchResponse};
+use tokio::time::{Instant, timeout_at};
+use tonic::Status;
+
+use super::calls::{Call, cursor, key_range};
+use super::failure;
+
+/// A caller that hears nothing for much longer knows that its connection is dead.
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+/// A message ends with the change that exceeds this size.
+const MESSAGE_BYTES: usize = 1 << 20;
+/// About this much is read at once, but always a whole commit.
+const ROUND_BYTES: usize = 8 << 20;
+/// The tasks and the state of an idle watch.
+const IDLE_BYTES: usize = 16 << 10;
+
+pub(super) type Messages = BoxStream<'static, Result<WatchResponse, Status>>;
+
+struct Sender {
+    client: Client,
+    watch: Watch,
+    /// The changes up to the watch's cursor that no message has had yet.
+    unsent: VecDeque<Change>,
+    /// When a message is sent although nothing has changed.
+    due: Instant,
+    memory: LastingMemory,
+}
+
+pub(super) async fn start(call: &Call, request: WatchRequest) -> Result<Messages, Status> {
+    let range = key_range(request.range.unwrap_or_default())?;
+    let client = call.client().await?;
+    let after = call.snapshot(&client, &request.after).await?;
+    let mut watch = client.watch(range, after);
+    watch.set_memory_limit(ROUND_BYTES);
+    let memory = call.caller.lasting_memory();
+    let first = WatchResponse { changes: Vec::new(), at: cursor(&client, after) };
+    let due = Instant::now() + IDLE_INTERVAL;
+    let mut sender = Box::new(Sender { client, watch, unsent: VecDeque::new(), due, memory });
+    sender.count_memory()?;
+    let rest = stream::try_unfold(sender, |mut sender| async move {
+        Ok(Some((Box::pin(sender.next_message()).await?, sender)))
+    });
+    Ok(stream::iter([Ok(first)]).chain(rest).boxed())
+}
+
+impl Sender {
+    async fn next_message(&mut self) -> Result<WatchResponse, Status> {
+        self.count_memory()?;
+        while self.unsent.is_empty() {
+            let Ok(changes) = timeout_at(self.due, self.watch.next()).await else { break };
+            self.unsent = changes.map_err(|error| failure::status(&error))?.into();
+            self.count_memory()?;
+        }
+        self.due = Instant::now() + IDLE_INTERVAL;
+        let mut changes = Vec::new();
+        let mut bytes = 0;
+        while bytes < MESSAGE_BYTES
+            && let Some(change) = self.unsent.pop_front()
+        {
+            bytes += size_of_change(&change);
+            changes.push(Row { key: change.key, value: change.value, version: change.commit_ts });
+        }
+        let sent_up_to = match (changes.last(), self.unsent.front()) {
+            (Some(last), Some(next)) => (last.version < next.commit_ts).then_some(last.version),
+            _ => Some(self.watch.cursor()),
+        };
+        let at = sent_up_to.map(|timestamp| cursor(&self.client, timestamp)).unwrap_or_default();
+        Ok(WatchResponse { changes, at })
+    }
+
+    fn count_memory(&mut self) -> Result<(), Status> {
+        let bytes = self.unsent.iter().chain(self.watch.undelivered()).map(size_of_change);
+        if self.memory.try_resize(IDLE_BYTES + bytes.sum::<usize>()) {
+            return Ok(());
+        }
+        Err(Status::resource_exhausted(
+            "the caller's watches have used up its share of the server's memory: resume later",
+        ))
+    }
+}
+
+fn size_of_change(change: &Change) -> usize {
+    size_of::<Change>() + change.key.len() + change.value.as_ref().map_or(0, |value| value.len())
+}
