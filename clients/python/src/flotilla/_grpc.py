@@ -45,8 +45,8 @@ class Stub:
     def __init__(self, channel: Any) -> None:
         self.channel = channel
         path = "/flotilla.v1.Keys/"
-        self._read = channel.unary_unary(path + "Read", pb.ReadRequest.SerializeToString, pb.ReadResponse.FromString)
-        self._commit = channel.unary_unary(
+        self.read = channel.unary_unary(path + "Read", pb.ReadRequest.SerializeToString, pb.ReadResponse.FromString)
+        self.commit = channel.unary_unary(
             path + "Commit", pb.CommitRequest.SerializeToString, pb.CommitResponse.FromString
         )
         self.watch = channel.unary_stream(
@@ -54,7 +54,7 @@ class Stub:
         )
 
     def send(self, call: Call) -> Any:
-        method = self._read if isinstance(call.request, pb.ReadRequest) else self._commit
+        method = self.read if isinstance(call.request, pb.ReadRequest) else self.commit
         return method(call.request, timeout=call.seconds)
 
 
