@@ -24,6 +24,7 @@ mod gc;
 mod harness;
 mod identity;
 mod key_spaces;
+mod keys;
 mod limits;
 mod load_formats;
 mod lost_majority;

@@ -87,7 +87,7 @@ fn write_record(write: &MvccWrite, info: &MvccInfo) -> Record {
         Op::Del => "delete",
         Op::Lock => "lock",
         Op::Rollback => "rollback",
-        Op::Insert | Op::PessimisticLock | Op::CheckNotExists => "unknown",
+        Op::Insert | Op::PessimisticLock | Op::CheckNotExists | Op::Add => "unknown",
     };
     let value = (write.r#type() == Op::Put)
         .then(|| value(&write.short_value, write.start_ts, &info.values));
@@ -110,7 +110,7 @@ fn lock_record(lock: &MvccLock, values: &[MvccValue], now: u64) -> Record {
         Op::Put => "locked: put",
         Op::Del => "locked: delete",
         Op::PessimisticLock => "locked: pessimistic",
-        Op::Lock | Op::Rollback | Op::Insert | Op::CheckNotExists => "locked",
+        Op::Lock | Op::Rollback | Op::Insert | Op::CheckNotExists | Op::Add => "locked",
     };
     let value = (lock.r#type() == Op::Put).then(|| value(&lock.short_value, lock.start_ts, values));
     let until = show_after(lock.start_ts, lock.ttl);

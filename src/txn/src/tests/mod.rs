@@ -8,6 +8,7 @@ mod async_commit;
 mod changes;
 mod cost;
 mod garbage;
+mod guards;
 mod history;
 mod large_requests;
 mod many_keys;

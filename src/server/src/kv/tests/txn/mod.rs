@@ -25,7 +25,7 @@ fn at(ms: u64) -> u64 {
 fn put(key: &str, value: &str) -> Mutation {
     let key = bytes(key);
     let value = bytes(value);
-    Mutation { op: Op::Put as i32, key, value, assertion: 0 }
+    Mutation { op: Op::Put as i32, key, value, assertion: 0, guard: None }
 }
 
 fn prewrite(start_version: u64, mutations: Vec<Mutation>) -> PrewriteRequest {

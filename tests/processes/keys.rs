@@ -1,0 +1,274 @@
+//! The API for transactional keys, in gRPC and JSON, and its calls in Rust and on the command line.
+//! `tests/clients/api` runs it under faults, with the clients of other languages.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+
+use bytes::Bytes;
+use client::Database;
+use client::database::{ErrorKind, Writes};
+use futures::future::join_all;
+use proto::keyspb::keys_client::KeysClient;
+use proto::keyspb::mutation::Kind;
+use proto::keyspb::{
+    Add, CommitRequest, Condition, Mutation, Put, Range, ReadRequest, ReadResponse, WatchRequest,
+};
+use serde_json::{Value, json};
+use tonic::Code;
+use tonic::transport::Channel;
+
+use crate::harness::{Cluster, Commands, patient};
+
+type Stub = KeysClient<Channel>;
+
+async fn stub(address: &str) -> Stub {
+    let stub = KeysClient::connect(format!("http://{address}")).await.expect("connected");
+    stub.max_decoding_message_size(16 << 20)
+}
+
+fn key(key: &str) -> Range {
+    Range { key: Some(key.to_owned().into()), ..Range::default() }
+}
+
+fn prefix(prefix: &'static str) -> Range {
+    Range { prefix: Some(prefix.into()), ..Range::default() }
+}
+
+fn put(key: &str, value: impl Into<Bytes>) -> Mutation {
+    Mutation { kind: Some(Kind::Put(Put { key: key.to_owned().into(), value: value.into() })) }
+}
+
+fn add(key: &'static str, amount: i64) -> Mutation {
+    Mutation { kind: Some(Kind::Add(Add { key: key.into(), amount })) }
+}
+
+fn delete(range: Range) -> Mutation {
+    Mutation { kind: Some(Kind::Delete(range)) }
+}
+
+fn blind(mutations: impl IntoIterator<Item = Mutation>) -> CommitRequest {
+    CommitRequest { mutations: mutations.into_iter().collect(), ..CommitRequest::default() }
+}
+
+async fn read(stub: &mut Stub, ranges: impl IntoIterator<Item = Range>) -> ReadResponse {
+    let request = ReadRequest { ranges: ranges.into_iter().collect(), ..ReadRequest::default() };
+    stub.read(request).await.expect("a page").into_inner()
+}
+
+async fn contents(stub: &mut Stub) -> Vec<String> {
+    let rows = read(stub, [prefix("")]).await.rows;
+    let show = |row: proto::keyspb::Row| {
+        format!("{}={}", row.key.escape_ascii(), row.value().escape_ascii())
+    };
+    rows.into_iter().map(show).collect()
+}
+
+/// Returns the status of HTTP, and the reader of the body.
+fn post(address: &str, path: &str, content_type: &str, body: &str) -> (u16, impl BufRead + use<>) {
+    let mut socket = TcpStream::connect(address).expect("connected");
+    let head = format!("Content-Type: {content_type}\r\nContent-Length: {}", body.len());
+    write!(socket, "POST {path} HTTP/1.0\r\n{head}\r\n\r\n{body}").expect("sent");
+    let mut reader = BufReader::new(socket);
+    let head = reader.by_ref().lines().map(|line| line.expect("a header"));
+    let head: Vec<String> = head.take_while(|line| !line.is_empty()).collect();
+    (head[0][9..12].parse().expect("a status"), reader)
+}
+
+fn next_line(reader: &mut impl BufRead) -> Value {
+    serde_json::from_str(&reader.lines().next().expect("a line").expect("text")).expect("JSON")
+}
+
+fn call(address: &str, path: &str, body: &Value) -> (u16, Value) {
+    let (status, mut reader) = post(address, path, "application/json", &body.to_string());
+    (status, next_line(&mut reader))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mutations_apply_in_order_at_every_address_and_servers_stop_beside_watches() {
+    let mut cluster = Cluster::start_separate(3).await;
+    cluster.run("region split --txn m --wait").ends(0);
+    let mut watches = Vec::new();
+    for process in cluster.processes() {
+        let stub = &mut stub(process.address()).await;
+        stub.commit(blind([put("a", "1"), put("n", "5"), put("z", "1")])).await.unwrap();
+        let all = delete(prefix(""));
+        let mutations = [put("b", "1"), all, add("n", 2), add("n", 1), put("y", "4"), add("y", 1)];
+        let version = stub.commit(blind(mutations)).await.unwrap().into_inner().version;
+        assert_eq!(contents(stub).await, ["n=3", "y=5"]);
+        let rows = read(stub, [key("y"), key("a"), key("n"), prefix("y")]).await.rows;
+        assert_eq!(Vec::from_iter(rows.iter().map(|row| row.version)), [version; 3]);
+        let watch = WatchRequest { range: Some(prefix("")), after: String::new() };
+        watches.push(stub.watch(watch).await.unwrap().into_inner());
+    }
+    assert_eq!(cluster.stores[0].stop(), Some(0));
+    assert_eq!(cluster.schedulers[0].stop(), Some(0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copies_of_a_commit_at_all_nodes_take_effect_once() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.run("region split --txn m --wait").ends(0);
+    let addresses = Vec::from_iter(cluster.processes().map(|node| node.address().to_owned()));
+    let mut stubs = join_all(addresses.iter().map(|address| stub(address))).await;
+    for round in 0..24 {
+        let at = read(&mut stubs[0], []).await.at;
+        let other = if round % 2 == 0 { "b" } else { "z" };
+        let mut request = blind([add("a", 1), add(other, 1)]);
+        // The second copy finds its own reads changed, or its condition false.
+        match round % 3 {
+            0 => request.reads = vec![prefix(other)],
+            1 => {
+                let order = format!("{other}/order");
+                stubs[0].commit(blind([delete(key(&order))])).await.unwrap();
+                request.mutations.push(put(&order, ""));
+                request.conditions = vec![Condition { key: order.into(), version: 0 }];
+            }
+            _ => {}
+        }
+        request.at = if round % 3 == 1 { read(&mut stubs[0], []).await.at } else { at };
+        request.id = format!("id-{round}");
+        let copies = join_all(stubs.iter_mut().map(|stub| stub.commit(request.clone()))).await;
+        let late = stubs[1].commit(request).await.unwrap().into_inner();
+        for copy in copies {
+            assert_eq!(copy.unwrap().into_inner(), late, "round {round}");
+        }
+    }
+    let rows = contents(&mut stubs[2]).await;
+    assert_eq!(rows, ["a=24", "b=12", "b/order=", "z=12", "z/order="]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_failure_is_a_status_that_names_its_cause() {
+    let cluster = Cluster::start(1).await;
+    let stub = &mut stub(&cluster.endpoints[0]).await;
+    let at = read(stub, []).await.at;
+    stub.commit(blind([put("text", "many")])).await.unwrap();
+    let (_, cluster_id) = at.split_once('@').unwrap();
+    let reading = |at: &str| CommitRequest {
+        at: at.to_owned(),
+        reads: vec![prefix("t")],
+        ..blind([put("k", "v")])
+    };
+    let conditions = vec![Condition { key: "text".into(), version: 0 }];
+    let too_many = (0..10_001).map(|number| put(&number.to_string(), ""));
+    for (request, code, reason) in [
+        (reading(&at), Code::Aborted, "\"text\" has changed"),
+        (CommitRequest { conditions, ..blind([put("k", "v")]) }, Code::FailedPrecondition, "text"),
+        (reading("5@1"), Code::OutOfRange, "another cluster"),
+        (reading(&format!("{}@{cluster_id}", u64::MAX)), Code::InvalidArgument, "ahead"),
+        (reading("yesterday"), Code::InvalidArgument, "TIMESTAMP@CLUSTER"),
+        (reading(""), Code::InvalidArgument, "needs it"),
+        (blind([]), Code::InvalidArgument, "at least one"),
+        (blind([put("", "v")]), Code::InvalidArgument, "must not be empty"),
+        (blind([delete(Range::default())]), Code::InvalidArgument, "a range has"),
+        (blind([put("k", "v"), add("text", 1)]), Code::InvalidArgument, "not a decimal integer"),
+        (blind(too_many), Code::InvalidArgument, "the limit is 10000"),
+    ] {
+        let status = stub.commit(request).await.unwrap_err();
+        assert!(status.code() == code && status.message().contains(reason), "{reason}: {status}");
+        let key = status.metadata().get_bin("flotilla-key-bin").map(|key| key.to_bytes().unwrap());
+        let names_key = matches!(code, Code::Aborted | Code::FailedPrecondition);
+        assert_eq!(key, names_key.then(|| "text".into()));
+    }
+    assert_eq!(contents(stub).await, ["text=many"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pages_and_messages_are_bounded_and_lose_no_row() {
+    let cluster = Cluster::start(1).await;
+    cluster.run("region split --txn k07 --wait").ends(0);
+    let stub = &mut stub(&cluster.endpoints[0]).await;
+    let after = read(stub, []).await.at;
+    let keys = Vec::from_iter((0..14).map(|number| format!("k{number:02}")));
+    let value = Bytes::from(vec![b'v'; 400 << 10]);
+    let written = stub.commit(blind(keys.iter().map(|key| put(key, value.clone())))).await;
+    let at = written.unwrap().into_inner().at;
+    stub.commit(blind([delete(prefix(""))])).await.unwrap();
+
+    let single_keys = Vec::from_iter(keys.iter().map(|name| key(name)));
+    for (mut ranges, reverse, limit) in
+        [(single_keys, false, 0), (vec![prefix("k")], false, 0), (vec![prefix("")], true, 2)]
+    {
+        let mut found = Vec::new();
+        while !ranges.is_empty() {
+            let request = ReadRequest { ranges, at: at.clone(), limit, reverse, keys_only: false };
+            let page = stub.read(request).await.unwrap().into_inner();
+            assert!(page.rows.len() <= if limit == 0 { 3 } else { 2 });
+            found.extend(page.rows.into_iter().map(|row| row.key));
+            ranges = page.rest;
+        }
+        if reverse {
+            found.reverse();
+        }
+        assert_eq!(found, keys);
+    }
+
+    let watch = WatchRequest { range: Some(prefix("k")), after: after.clone() };
+    let mut watch = stub.watch(watch).await.unwrap().into_inner();
+    let mut messages = Vec::new();
+    for _ in 0..6 {
+        let message = watch.message().await.unwrap().unwrap();
+        messages.push((message.changes.len(), message.at));
+    }
+    let partial = (3, String::new());
+    assert_eq!(messages[0], (0, after));
+    assert_eq!(messages[1..5], [partial.clone(), partial.clone(), partial.clone(), partial]);
+    assert!(messages[5].0 >= 2 && !messages[5].1.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn json_has_text_and_base64_and_refuses_what_it_does_not_know() {
+    let cluster = Cluster::start(1).await;
+    let address = &cluster.endpoints[0];
+    let (_, mut watch) = post(address, "/v1/watch", "application/json", r#"{"range":{"key":"n"}}"#);
+    assert_eq!(next_line(&mut watch)["changes"], json!([]));
+
+    let put = json!({"put": {"key": "é", "value_b64": "/w=="}});
+    let mutations = json!([put, {"add": {"key": "n", "amount": -2}}]);
+    let (status, commit) = call(address, "/v1/commit", &json!({ "mutations": mutations }));
+    assert_eq!(status, 200, "{commit}");
+    let counter = json!({"key": "n", "value": "-2", "version": commit["version"]});
+    assert_eq!(next_line(&mut watch)["changes"], json!([counter]));
+    let read = json!({"ranges": [{"prefix": ""}], "at": commit["at"], "limit": 1, "reverse": true});
+    let row = json!({"key": "é", "value_b64": "/w==", "version": commit["version"]});
+    let page = json!({"rows": [row], "rest": [{"start": "", "end": "é"}], "at": commit["at"]});
+    assert_eq!(call(address, "/v1/read", &read), (200, page));
+
+    let stale = json!({"conditions": [{"key": "n", "version": "1"}], "mutations": mutations});
+    let (status, error) = call(address, "/v1/commit", &stale);
+    assert_eq!((status, &error["code"], &error["key"]), (400, &json!("failed_precondition"), &json!("n")));
+    for (request, reason) in [
+        (json!({"condition": [], "mutations": mutations}), "unknown field `condition`"),
+        (json!({"conditions": [{"key": "n"}], "mutations": mutations}), "missing field `version`"),
+        (json!({"mutations": [{"put": {"key": "k"}}]}), "value or value_b64 is missing"),
+        (json!({"mutations": [{"add": {"key": "n", "amount": 1.5}}]}), "an integer of 64 bits"),
+        (json!({"mutations": [{"delete": {}}]}), "a range has"),
+        (json!({"mutations": [{"delete": {"key_b64": "?"}}]}), "not base64"),
+    ] {
+        let (status, error) = call(address, "/v1/commit", &request);
+        assert!(status == 400 && error["message"].as_str().unwrap().contains(reason), "{error}");
+    }
+    let (status, mut body) = post(address, "/v1/commit", "text/plain", &stale.to_string());
+    assert!(status == 400 && next_line(&mut body).to_string().contains("curl --json"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rust_and_the_command_line_have_versions_conditions_and_adds() {
+    let cluster = Cluster::start(3).await;
+    let db = Database::from(cluster.client(patient()).await);
+    let mut add = Writes::new();
+    add.add("n", 1);
+    let mut versions = join_all((0..50).map(|_| db.commit(&add))).await;
+    let last = versions.drain(..).map(Result::unwrap).max().unwrap();
+    let row = db.get("n").await.unwrap().unwrap();
+    assert_eq!((&row.value[..], row.version), (&b"50"[..], last));
+    let refusal = db.commit(add.if_version("n", last - 1)).await.unwrap_err();
+    assert_eq!(refusal.kind(), ErrorKind::ConditionFailed);
+
+    cluster.run("get n --with-version").is(0, &format!("{last}\t50\n"));
+    cluster.run("put n 7 --if-version 0").is(6, "").says(&format!("has the version {last}"));
+    let version = cluster.run(&format!("put n 7 --if-version {last}")).ends(0).text();
+    cluster.run(&format!("del n --if-version {last}")).ends(6);
+    cluster.run(&format!("del n --if-version {}", version.trim())).ends(0);
+    cluster.run("get n --with-version").ends(3);
+}
