@@ -72,11 +72,14 @@ class Access(Case):
             ("put", {"key": outside, "value": b""}),
             ("delete_range", {"range": {"start": b"shop/"}}),
             ("transact", {"steps": [step("put", key=key, value=b"") for key in (inside, outside)]}),
-            ("watch", {"range": {"prefix": outside}}),
         ]:
             with self.subTest(op):
-                self.assert_error(shop.attempt(op, **fields), "Refused")
+                self.assert_refused(shop, op, **fields)
         self.assertEqual(self.holder("all").call("get_many", keys=[inside, outside])["rows"], [])
+        # A watch may have its first batch, which is empty, before it is refused.
+        answer = shop.attempt("watch", range={"prefix": outside})
+        version = self.holder("all").call("put", key=outside, value=b"secret")["version"]
+        self.assert_error(answer or shop.attempt("changes", until=version), "Refused")
 
     def test_a_reader_reads_and_watches_but_cannot_write(self):
         reader, key = self.holder("reader"), self.prefix
@@ -84,11 +87,15 @@ class Access(Case):
         version = self.holder("all").call("put", key=key, value=b"1")["version"]
         self.assertEqual(reader.changes(version), [(key, b"1", int(version))])
         self.assertEqual(reader.call("transact", steps=[step("get", key=key)])["results"], [[key.hex(), b"1".hex()]])
-        self.assert_error(reader.attempt("add", key=key, amount=1), "Refused")
+        self.assert_refused(reader, "add", key=key, amount=1)
         self.assertEqual(reader.value(key), b"1")
 
     def test_both_sides_check_the_certificate(self):
-        drivers = [self.holder("all", timeout=0.5, **{side: "foreign"}) for side in ("authority", "issuer")]
+        # gRPC would log each failed handshake.
+        drivers = [
+            self.holder("all", timeout=0.5, GRPC_VERBOSITY="NONE", **{side: "foreign"})
+            for side in ("authority", "issuer")
+        ]
         for driver in [*drivers, self.driver([closed_node().endpoint], timeout=0.5)]:
             self.assertIn(driver.attempt("put", key=self.prefix, value=b"").get("error"), ["Unavailable", "Refused"])
         self.assertIsNone(self.holder("all").value(self.prefix))

@@ -74,11 +74,11 @@ class Copies(Case):
         old = self.driver().call("put", key=self.prefix, value=b"")["at"]
         db = self.behind_proxy([])
         db.call("transact", steps=[step("get", key=self.prefix)])
-        self.assertEqual((self.proxy.reads, self.proxy.commits), (1, []))
+        self.assertEqual((len(self.proxy.reads), self.proxy.commits), (1, []))
         # The `at` of this scan is not current, so the commit must not use it.
         db.scan({"prefix": self.prefix}, at=old)
         db.call("put", key=self.prefix, value=b"")
-        self.assertEqual(self.proxy.reads, 2)
+        self.assertEqual(len(self.proxy.reads), 2)
         self.assertGreater(timestamp(self.proxy.commits[0].at), timestamp(old))
 
     def test_a_watch_that_breaks_inside_a_commit_delivers_it_once(self):

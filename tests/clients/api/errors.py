@@ -43,7 +43,7 @@ class Errors(Case):
             [put, step("put", key=other.ljust(8193, b"k"), value=b"")],
         ]:
             with self.subTest(steps=str(steps)[:400]):
-                self.assert_error(self.db.attempt("transact", steps=steps), "Refused")
+                self.assert_refused(self.db, "transact", steps=steps)
         self.assertIsNone(self.db.value(other))
         self.assert_error(self.db.attempt("scan", range={"prefix": self.prefix}, at="yesterday"), "Refused")
 
@@ -53,15 +53,20 @@ class Errors(Case):
         version = self.db.call("put", key=key, value=value)["version"]
         self.assertTrue(self.db.value(key) == value)
         self.assertTrue(self.db.changes(version) == [(key, value, int(version))])
+
+    def test_a_scan_may_end_at_the_largest_key(self):
+        key = self.prefix.ljust(8192, b"k")
+        self.db.fill({key: b"", self.prefix + b"z": b""})
         # The range that was consumed ends after the key, so its end is longer than any key.
         scan = step("scan", range={"prefix": self.prefix}, limit=1, keys_only=True)
         self.db.call("transact", steps=[scan, step("delete", key=key)])
+        self.assertIsNone(self.db.value(key))
 
     def test_a_commit_that_is_too_large_is_refused(self):
         for count, size in [(1, 6 * MIB + 1), (3, 3 * MIB), (4, 5 * MIB), (10_001, 0)]:
             with self.subTest(count=count, size=size):
                 steps = [step("put", key=self.prefix + b"%d" % n, value=b"v" * size) for n in range(count)]
-                self.assert_error(self.db.attempt("transact", steps=steps), "Refused")
+                self.assert_refused(self.db, "transact", steps=steps)
         self.assertEqual(self.db.scan({"prefix": self.prefix}, keys_only=True), [])
 
     def test_reads_of_large_values_span_pages(self):

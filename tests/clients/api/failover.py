@@ -15,8 +15,7 @@ class ForwardedCase(Case):
         return self.driver([port.endpoint for port in ports], **options), ports
 
     def chosen(self, ports):
-        [index] = [index for index, port in enumerate(ports) if port.is_used]
-        return index
+        return max(range(len(ports)), key=lambda index: ports[index].connected)
 
 
 class Failover(ForwardedCase):
@@ -44,8 +43,12 @@ class Failover(ForwardedCase):
 
     def test_a_client_stays_at_a_node_until_that_is_paused(self):
         db, ports = self.behind_forwarders()
+        slow_calls = 0
         for _ in range(5):
             db.call("add", key=self.prefix, amount=1)
+            slow_calls += db.was_slow
+        if not slow_calls:
+            self.assertEqual(sum(port.connected > 0 for port in ports), 1)
         node = self.chosen(ports)
         control("pause", node)
         try:

@@ -3,6 +3,7 @@
 import contextlib
 import socket
 import threading
+import time
 
 
 def in_background(function, *arguments):
@@ -24,7 +25,8 @@ class Forwarder:
         self.listener = socket.create_server(("127.0.0.1", 0))
         self.endpoint = f"127.0.0.1:{self.listener.getsockname()[1]}"
         self.connections = set()
-        self.is_used = False
+        # When the first byte of the newest connection came, or 0.
+        self.connected = 0
         # While this is cleared, neither data nor the end of a connection gets through.
         self.flowing = threading.Event()
         self.flowing.set()
@@ -39,7 +41,7 @@ class Forwarder:
         self.connections.add(client)
         with client, contextlib.suppress(OSError):
             host, port = self.route(client.recv(2, socket.MSG_PEEK | socket.MSG_WAITALL)).rsplit(":", 1)
-            self.is_used = True
+            self.connected = time.monotonic()
             with socket.create_connection((host, port)) as server:
                 responses = in_background(self.copy, server, client)
                 self.copy(client, server)

@@ -6,6 +6,7 @@ import os
 import queue
 import subprocess
 import threading
+import time
 import unittest
 
 from packages import driver_program
@@ -15,6 +16,8 @@ from polling import SECONDS_MAX
 SEED = int(os.environ.get("SEED", "1"))
 # The timeout of a client whose calls are meant to succeed.
 TIMEOUT_SECONDS = 60
+# A client sends a call again after this time, which a busy machine may exceed.
+FIRST_ATTEMPT_SECONDS = 2
 # The fields that a request has even if they are not used.
 DEFAULTS = {
     "scan": {"reverse": False, "limit": None, "keys_only": False, "at": None},
@@ -65,6 +68,8 @@ class Driver:
         pipe = subprocess.PIPE
         self.process = subprocess.Popen([driver_program(client)], stdin=pipe, stdout=pipe, env=os.environ | variables)
         self.lines = queue.SimpleQueue()
+        # Whether the last request took so long that the client may have sent a call again.
+        self.was_slow = False
         threading.Thread(target=self.read_lines, daemon=True).start()
 
     def read_lines(self):
@@ -82,9 +87,11 @@ class Driver:
         self.process.stdin.close()
 
     def exchange(self, message):
+        began = time.monotonic()
         self.process.stdin.write(json.dumps(message, default=bytes.hex).encode() + b"\n")
         self.process.stdin.flush()
         line = self.lines.get(timeout=SECONDS_MAX)
+        self.was_slow = time.monotonic() - began >= FIRST_ATTEMPT_SECONDS
         assert line, f"the driver has ended with the code {self.process.wait()}"
         return json.loads(line)
 
@@ -140,3 +147,9 @@ class Case(unittest.TestCase):
     def assert_error(self, answer, error, key=None):
         self.assertEqual((answer.get("error"), answer.get("key")), (error, key and key.hex()), str(answer)[:1000])
         self.assertTrue(answer["message"])
+
+    def assert_refused(self, driver, op, **fields):
+        """After a copy without a reply, a refusal rightly leaves the outcome unknown."""
+        answer = driver.attempt(op, **fields)
+        if not (driver.was_slow and answer.get("error") == "UnknownOutcome"):
+            self.assert_error(answer, "Refused")

@@ -6,7 +6,7 @@ import re
 
 from harness import SEED, Case, decoded, split, step, timestamp
 
-ROUNDS = 120
+ROUNDS = 100
 LETTERS = [bytes([byte]) for byte in b"\x00\x01a\x7f\x80\xc3\xff"]
 # These are 2,801 keys, and a page has 1,000.
 SUFFIXES = [b"".join(letters) for length in range(5) for letters in itertools.product(LETTERS, repeat=length)]

@@ -69,7 +69,8 @@ class Proxy(Forwarder):
         self.nodes = nodes
         self.faults = iter(faults)
         self.commits = []
-        self.reads = 0
+        # A read that is sent again counts once.
+        self.reads = set()
         # This many watches are broken after a message that ends inside a commit.
         self.watches_to_break = 0
         self.lock = threading.Lock()
@@ -85,7 +86,7 @@ class Proxy(Forwarder):
 
     def handle(self, method, body, send):
         if method.lower() == "read":
-            self.reads += 1
+            self.reads.add(body)
             reply = send(0)
         else:
             commit = Commit(body, lambda offset: send(offset % len(self.nodes)))
