@@ -1,10 +1,12 @@
 # pip install -r requirements.txt
 # flotilla playground --ephemeral --exec 'python3 example.py'
 
+import asyncio
 import os
 
 from tikv_client import RawClient, TransactionClient
 
+asyncio.set_event_loop(asyncio.new_event_loop())  # Each thread that calls the client needs one.
 endpoints = os.environ["FLOTILLA_ENDPOINTS"].split(",")
 
 raw = RawClient.connect(endpoints)

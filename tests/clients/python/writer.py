@@ -1,5 +1,6 @@
 """Writes through TiKV's Python client, as tests/bench/zones_clients.py describes."""
 
+import asyncio
 import itertools
 import os
 import sys
@@ -22,6 +23,7 @@ def connect(kind: str, endpoints: list[str]) -> Callable[[bytes, bytes], None]:
     return commit
 
 
+asyncio.set_event_loop(asyncio.new_event_loop())
 write = connect(sys.argv[1], os.environ["FLOTILLA_ENDPOINTS"].split(","))
 for number in itertools.count():
     try:
