@@ -79,6 +79,10 @@ install: build ## copies the binary to PREFIX=/usr/local
 package: build ## a Debian package and an archive, in target/package
 	FLOTILLA_BIN=$(FLOTILLA) scripts/package target/package
 
+.PHONY: dist
+dist: build ## those, and the clients for Python and TypeScript, in target/dist
+	FLOTILLA_BIN=$(FLOTILLA) scripts/dist target/dist
+
 # It also takes REGIONS=n and REGION_MAX_SIZE=1MiB.
 .PHONY: playground
 playground: build ## a cluster of child processes: NODES=3, or STORES=3 SCHEDULERS=1; PORT=n DATA=dir
@@ -112,6 +116,7 @@ main-tests:
 remaining-tests: build
 	$(MAKE) $(TWO_JOBS) test-tools peers-build
 	$(MAKE) $(TWO_JOBS) go-and-java test-clients-examples test-clients-rust test-interop-raft-rs
+	$(MAKE) $(TWO_JOBS) test-clients-api
 	$(MAKE) $(TWO_JOBS) forwarded-port-if-possible
 	$(MAKE) $(TWO_JOBS) tests-without-cargo checks-in-background
 	$(MAKE) $(TWO_JOBS) test-clients-etcd SCOPE=--short
@@ -134,6 +139,7 @@ system-tools:
 test-tools: system-tools
 	@CACHE=$(CACHE) tests/clients/examples/run --prepare
 	@CACHE=$(CACHE) tests/clients/run --prepare
+	@CACHE=$(CACHE) tests/clients/api/run --prepare
 	@CACHE=$(CACHE) tests/packaging/run --prepare
 	@CACHE=$(CACHE) tests/clients/etcd/run --prepare
 peers-build: published-client-build
@@ -170,7 +176,7 @@ planted-compile: deps
 	tests/planted/run --compile-in $(CACHE)/planted
 
 .PHONY: lint
-lint: deps ## format, clippy and rustdoc; Python, shell, Go, Java, JavaScript and C++
+lint: deps ## format, clippy and rustdoc; Python, shell, Go, Java, TypeScript and C++
 	cargo fmt --all --check
 	scripts/check-manifests
 	CACHE=$(CACHE) scripts/lint
@@ -232,8 +238,11 @@ test-processes: deps ## the binary as real processes, killed, paused and restart
 test-fuzz: deps ## parsers and services, with the kept inputs and some generated ones
 	$(CARGO_TEST) --test generated
 
-.PHONY: test-clients test-clients-rust test-clients-go test-clients-java test-clients-examples test-clients-juicefs test-clients-etcd
-test-clients: test-clients-rust go-and-java test-clients-examples test-clients-juicefs test-clients-etcd ## real clients; one of them: test-clients-rust|go|java|examples|juicefs|etcd
+.PHONY: test-clients test-clients-api test-clients-rust test-clients-go test-clients-java test-clients-examples test-clients-juicefs test-clients-etcd
+test-clients: test-clients-api test-clients-rust go-and-java test-clients-examples test-clients-juicefs test-clients-etcd ## real clients; one of them: test-clients-api|rust|go|java|examples|juicefs|etcd
+# Flotilla's clients for Python, Go and TypeScript, from their packages.
+test-clients-api: build
+	$(TEST_ENV) tests/clients/api/run
 # The published tikv-client crate against a playground.
 test-clients-rust: build
 	cd tests/clients/rust && $(TEST_ENV) $(PEER_CARGO) test

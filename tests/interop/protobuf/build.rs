@@ -30,7 +30,8 @@ fn main() {
     for file in &descriptors.file {
         // Only the messages: the getters, in a file of their own, do not compile for nested ones.
         let package = file.package();
-        modules.insert(format!("pub mod {package} {{ include!(\"protos/{package}.rs\"); }}\n"));
+        let module = package.replace('.', "_");
+        modules.insert(format!("pub mod {module} {{ include!(\"protos/{package}.rs\"); }}\n"));
         for message in &file.message_type {
             list(package, "", message, &mut pairs);
         }
@@ -46,12 +47,17 @@ fn list(package: &str, path: &str, message: &DescriptorProto, pairs: &mut Vec<St
         return;
     }
     let name = message.name();
-    // The product's module has a name of its own for this package.
-    let first = if package == "flotilla" { "flotillapb" } else { package };
+    // The product's module has a name of its own for these packages.
+    let first = match package {
+        "flotilla" => "flotillapb",
+        "flotilla.v1" => "keyspb",
+        other => other,
+    };
+    let second = package.replace('.', "_");
     let rust_type = format!("{path}{}", name.to_upper_camel_case());
     let full_name = format!("{package}.{path}{name}");
     pairs.push(format!(
-        "Pair::new::<proto::{first}::{rust_type}, second::{package}::{rust_type}>({full_name:?}),\n"
+        "Pair::new::<proto::{first}::{rust_type}, second::{second}::{rust_type}>({full_name:?}),\n"
     ));
     let inner = format!("{path}{}::", name.to_snake_case());
     for message in &message.nested_type {
