@@ -1,0 +1,260 @@
+//! What nodes have sent and replied, and its comparison with all versions that stores have applied.
+//!
+//! # What is checked
+//! 1. At most one attempt of a request has taken effect, at one timestamp above its start.
+//! 2. Each copy that succeeded has reported that timestamp.
+//! 3. A request has not taken effect if one of its copies was refused for good, and the reason of
+//!    the refusal is true. No attempt of a copy that failed has taken effect.
+//! 4. A timestamp that is requested after a reply is at or above the commit of that reply.
+//! 5. A scan has returned the newest values at its snapshot, with their versions.
+//!
+//! [`super::replay`] checks what the requests did.
+
+use std::collections::BTreeMap;
+
+use client::core::txn::guarded::Request;
+use client::{Error, ErrorKind, KeyRange};
+use proto::kvrpcpb::KvPair;
+
+use super::replay::{self, Applied};
+use crate::checkers::replay::{Change, Versions};
+use crate::failure::Failure;
+
+const ONCE: &str = "a request takes effect at most once";
+const REPLIES: &str = "a reply tells the outcome of its request";
+const ORDER: &str = "a new timestamp is at or above every acknowledged commit";
+const SCANS: &str = "a scan returns the versions of its snapshot";
+
+/// What a run has done.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Equal for equal runs.
+    pub hash: u64,
+    pub committed: u64,
+    /// Requests that were committed with reads or conditions.
+    pub checked: u64,
+    /// Copies that reported the commit of another copy.
+    pub found_commits: u64,
+    pub conflicts: u64,
+    pub false_conditions: u64,
+    /// Copies that took effect without reporting it.
+    pub unreported: u64,
+    pub scanned_rows: u64,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Reply {
+    Committed(u64),
+    /// No copy of the request takes effect.
+    Refused(Error),
+    /// This copy has not taken effect.
+    Failed(Error),
+    /// The outcome is undetermined, or the node has crashed.
+    Unknown,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CopyId {
+    request: usize,
+    copy: usize,
+}
+
+#[derive(Debug)]
+struct SentCopy {
+    /// The start timestamps of its attempts.
+    attempts: Vec<u64>,
+    reply: Reply,
+}
+
+#[derive(Debug)]
+struct Sent {
+    request: Request,
+    is_ordinary: bool,
+    copies: Vec<SentCopy>,
+}
+
+#[derive(Debug)]
+pub(super) struct Scan {
+    pub(super) range: KeyRange,
+    pub(super) at: u64,
+    pub(super) rows: Vec<KvPair>,
+}
+
+#[derive(Default)]
+pub(super) struct History {
+    requests: Vec<Sent>,
+    pub(super) scans: Vec<Scan>,
+    /// The highest version that a node has reported.
+    pub(super) acknowledged: u64,
+    /// The first violation that was found while the run goes on.
+    pub(super) violation: Option<Failure>,
+}
+
+impl History {
+    pub(super) fn request_count(&self) -> usize {
+        self.requests.len()
+    }
+
+    /// Returns the number of the request.
+    pub(super) fn add_request(&mut self, request: Request, is_ordinary: bool) -> usize {
+        self.requests.push(Sent { request, is_ordinary, copies: Vec::new() });
+        self.requests.len() - 1
+    }
+
+    /// Also returns the request, and whether it is an ordinary transaction.
+    pub(super) fn add_copy(&mut self, request: usize) -> (CopyId, Request, bool) {
+        let sent = &mut self.requests[request];
+        sent.copies.push(SentCopy { attempts: Vec::new(), reply: Reply::Unknown });
+        (CopyId { request, copy: sent.copies.len() - 1 }, sent.request.clone(), sent.is_ordinary)
+    }
+
+    pub(super) fn add_attempt(&mut self, id: CopyId, start_ts: u64) {
+        self.requests[id.request].copies[id.copy].attempts.push(start_ts);
+    }
+
+    pub(super) fn end_copy(&mut self, id: CopyId, result: client::Result<u64>) -> Reply {
+        let sent = &mut self.requests[id.request];
+        let reply = match result {
+            Ok(version) => {
+                self.acknowledged = self.acknowledged.max(version);
+                Reply::Committed(version)
+            }
+            Err(Error::Undetermined(_)) => Reply::Unknown,
+            Err(error) if sent.is_ordinary => Reply::Failed(error),
+            Err(error @ (Error::Conflict(_) | Error::ConditionFailed { .. })) => {
+                Reply::Refused(error)
+            }
+            Err(error) => Reply::Failed(error),
+        };
+        sent.copies[id.copy].reply = reply.clone();
+        reply
+    }
+
+    /// `acknowledged` is the highest version that was reported before the timestamp was requested.
+    pub(super) fn check_timestamp(&mut self, timestamp: u64, acknowledged: u64) {
+        if timestamp < acknowledged {
+            let what = format!("{timestamp} was requested after the commit at {acknowledged}");
+            self.violation.get_or_insert(Failure::new(ORDER, what));
+        }
+    }
+
+    pub(super) fn check(&self, versions: &Versions) -> Result<Counts, Failure> {
+        let commits = commits(versions)?;
+        let mut counts = Counts::default();
+        let mut applied = Vec::new();
+        for sent in &self.requests {
+            let attempts = sent.copies.iter().flat_map(|copy| &copy.attempts);
+            let committed = attempts.filter_map(|start_ts| commits.get_key_value(start_ts));
+            let commit = match Vec::from_iter(committed)[..] {
+                [] => None,
+                [(&start_ts, &commit_ts)] => Some((start_ts, commit_ts)),
+                ref all => return Err(Failure::new(ONCE, format!("{all:?} are of {sent:?}"))),
+            };
+            for copy in &sent.copies {
+                if !copy.is_true(&sent.request, commit, versions) {
+                    let what = format!("{copy:?}, but the commit is {commit:?}, of {sent:?}");
+                    return Err(Failure::new(REPLIES, what));
+                }
+                copy.count(commit, &mut counts);
+            }
+            if let Some((start_ts, commit_ts)) = commit {
+                let request = &sent.request;
+                counts.committed += 1;
+                counts.checked += u64::from(request.reads.len() + request.conditions.len() > 0);
+                applied.push(Applied { request, start_ts, commit_ts });
+            }
+        }
+        replay::check(applied, versions)?;
+        for scan in &self.scans {
+            scan.check(versions)?;
+            counts.scanned_rows += scan.rows.len() as u64;
+        }
+        Ok(counts)
+    }
+}
+
+/// The commit timestamp of each attempt that has taken effect, by its start timestamp.
+fn commits(versions: &Versions) -> Result<BTreeMap<u64, u64>, Failure> {
+    let mut commits = BTreeMap::new();
+    for (&commit_ts, version) in versions.values().flatten() {
+        let start_ts = version.start_ts;
+        let first = *commits.entry(start_ts).or_insert(commit_ts);
+        if first != commit_ts || commit_ts <= start_ts {
+            let what = format!("the attempt {start_ts} has records at {first} and {commit_ts}");
+            return Err(Failure::new(ONCE, what));
+        }
+    }
+    Ok(commits)
+}
+
+impl SentCopy {
+    fn has_committed(&self, commit: Option<(u64, u64)>) -> bool {
+        commit.is_some_and(|(start_ts, _)| self.attempts.contains(&start_ts))
+    }
+
+    /// `commit` has the start and commit timestamps of the attempt that has taken effect.
+    fn is_true(&self, request: &Request, commit: Option<(u64, u64)>, versions: &Versions) -> bool {
+        match &self.reply {
+            Reply::Committed(version) => commit.is_some_and(|(_, actual)| actual == *version),
+            Reply::Refused(error) => commit.is_none() && has_reason(request, error, versions),
+            Reply::Failed(error) => {
+                let is_expected = !matches!(error.kind(), ErrorKind::Refused | ErrorKind::Protocol);
+                is_expected && !self.has_committed(commit)
+            }
+            Reply::Unknown => true,
+        }
+    }
+
+    fn count(&self, commit: Option<(u64, u64)>, counts: &mut Counts) {
+        let is_own = self.has_committed(commit);
+        match self.reply {
+            Reply::Committed(_) => counts.found_commits += u64::from(!is_own),
+            Reply::Refused(Error::Conflict(_)) => counts.conflicts += 1,
+            Reply::Refused(_) => counts.false_conditions += 1,
+            Reply::Failed(_) | Reply::Unknown => counts.unreported += u64::from(is_own),
+        }
+    }
+}
+
+/// Whether the version that a refusal names exists, and is one that the request does not allow.
+fn has_reason(request: &Request, refusal: &Error, versions: &Versions) -> bool {
+    let change = |key, commit_ts| Some(&versions.get(key)?.get(commit_ts)?.change);
+    match refusal {
+        Error::Conflict(conflict) => {
+            let is_read = request.reads.iter().any(|range| range.contains(&conflict.key));
+            let must_be_absent = request.conditions.contains(&(conflict.key.clone(), 0));
+            let change = change(&conflict.key, &conflict.other_commit_ts);
+            (is_read || (must_be_absent && request.identity.is_some()))
+                && Some(conflict.other_commit_ts) > request.at
+                && change.is_some_and(|change| *change != Change::Lock)
+        }
+        Error::ConditionFailed { key, version } => {
+            request.conditions.iter().any(|(named, wanted)| named == key && wanted != version)
+                && (*version == 0 || matches!(change(key, version), Some(Change::Put(_))))
+        }
+        _ => false,
+    }
+}
+
+impl Scan {
+    fn check(&self, versions: &Versions) -> Result<(), Failure> {
+        let mut expected = Vec::new();
+        for (key, history) in versions.iter().filter(|(key, _)| self.range.contains(key)) {
+            let mut visible = history.range(..=self.at).map(|(ts, version)| (*ts, &version.change));
+            if let Some((commit_ts, Change::Put(value))) =
+                visible.rfind(|(_, change)| **change != Change::Lock)
+            {
+                expected.push(KvPair {
+                    error: None,
+                    key: key.clone(),
+                    value: value.clone(),
+                    commit_ts,
+                });
+            }
+        }
+        match self.rows == expected {
+            true => Ok(()),
+            false => Err(Failure::new(SCANS, format!("{self:?} should have {expected:?}"))),
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! A simulated cluster, and the futures of clients and nodes that run between its events.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::core::Settings;
+
+use super::history::History;
+use super::requests;
+use crate::cluster::{Cluster, Setup};
+use crate::config::{DiskConfig, SimConfig, store_config};
+use crate::executor::{Executor, WORLD};
+use crate::failure::Failure;
+use crate::layout::Layout;
+use crate::library::{Driver, Port};
+use crate::rng::{Rng, Stream};
+use crate::time::Nanos;
+use crate::trace::Timeline;
+
+pub(super) const NODES: usize = 3;
+/// The virtual time within which a run must end.
+const TIME_MAX: Nanos = Nanos::secs(120);
+
+pub(super) struct World {
+    pub(super) cluster: RefCell<Cluster>,
+    pub(super) config: SimConfig,
+    pub(super) rng: RefCell<Rng>,
+    /// The number of a node is that of its process here.
+    pub(super) executor: Executor,
+    /// The driver of each node.
+    pub(super) drivers: RefCell<Vec<Arc<Driver>>>,
+    pub(super) settings: Settings,
+    /// All keys that requests name, ascending.
+    pub(super) keys: Vec<Bytes>,
+    pub(super) history: RefCell<History>,
+    pub(super) has_faults: Cell<bool>,
+    /// Each task of a node holds a clone.
+    node_tasks: Rc<()>,
+    port: Port,
+}
+
+impl World {
+    pub(super) fn new(seed: u64) -> Rc<World> {
+        let mut rng = Rng::new(seed, Stream::Guarded);
+        let config = SimConfig::draw_for_guarded_commits(seed, &mut rng);
+        let replication = (config.stores, config.replicas);
+        let mut layout = Layout::new(replication, (config.regions, config.groups), 0);
+        let keys = requests::keys(layout.letters(), config.txn.keys);
+        layout.transactional = keys.clone();
+        let mut cluster = Cluster::new(Setup {
+            seed,
+            config: config.clone(),
+            layout,
+            store_config: store_config(seed, &config),
+            timeline: Timeline::none(),
+            record: false,
+        });
+        // The network and the disks are healthy until the faults begin.
+        cluster.network.heal();
+        cluster.disk = DiskConfig::HEALTHY;
+        let budget = Duration::from_millis(*rng.pick(&[700, 3000, 10_000]));
+        let world = World {
+            cluster: RefCell::new(cluster),
+            config,
+            rng: RefCell::new(rng),
+            executor: Executor::default(),
+            drivers: RefCell::default(),
+            settings: Settings { budget, ..Settings::default() },
+            keys,
+            history: RefCell::default(),
+            has_faults: Cell::new(false),
+            node_tasks: Rc::default(),
+            port: Port::default(),
+        };
+        world.drivers.replace((0..NODES).map(|_| world.new_driver()).collect());
+        Rc::new(world)
+    }
+
+    pub(super) fn new_driver(&self) -> Arc<Driver> {
+        self.port.driver(&self.executor.clock, self.between(0, 1 << 32))
+    }
+
+    /// Runs the cluster until `script` has ended.
+    pub(super) fn run(&self, script: impl Future<Output = ()> + 'static) -> Result<(), Failure> {
+        let has_ended = Rc::new(Cell::new(false));
+        let ends = Rc::clone(&has_ended);
+        self.executor.spawn(WORLD, async move {
+            script.await;
+            ends.set(true);
+        });
+        let mut outcome = Ok(());
+        while outcome.is_ok() && !has_ended.get() {
+            outcome = self.step();
+        }
+        // The tasks refer to the world, so they would never be freed.
+        (0..NODES).chain([WORLD]).for_each(|process| self.executor.kill(process));
+        outcome
+    }
+
+    /// Handles the next event of the cluster or the next timer, and runs the futures that it wakes.
+    fn step(&self) -> Result<(), Failure> {
+        let mut cluster = self.cluster.borrow_mut();
+        for (id, request) in self.port.take_requests() {
+            cluster.send_for_program(id, request);
+        }
+        cluster.step(self.executor.next_timer().map_or(TIME_MAX, Nanos::from))?;
+        cluster.check_stores()?;
+        let now = cluster.now();
+        if now >= TIME_MAX {
+            let what = format!("the guarded commits have not ended; {}", cluster.describe());
+            return Err(Failure::new("I14 liveness", what));
+        }
+        for (id, result) in cluster.take_program_results() {
+            self.port.answer(id, result);
+        }
+        drop(cluster);
+        self.executor.advance_to(Duration::from_nanos(now.0));
+        self.history.borrow_mut().violation.take().map_or(Ok(()), Err)
+    }
+
+    /// Runs a task until it ends or its node crashes.
+    pub(super) fn spawn_on(&self, node: usize, task: impl Future<Output = ()> + 'static) {
+        let running = Rc::clone(&self.node_tasks);
+        self.executor.spawn(node, async move {
+            task.await;
+            drop(running);
+        });
+    }
+
+    pub(super) fn are_nodes_idle(&self) -> bool {
+        Rc::strong_count(&self.node_tasks) == 1
+    }
+
+    pub(super) fn chance(&self, per_mille: u64) -> bool {
+        self.rng.borrow_mut().chance(per_mille)
+    }
+
+    pub(super) fn between(&self, low: u64, high: u64) -> u64 {
+        self.rng.borrow_mut().between(low, high)
+    }
+
+    /// A time up to one of these limits, so that short and long times are both common.
+    pub(super) fn time_up_to(&self, limits_ms: &[u64]) -> Duration {
+        let limit_ms = *self.rng.borrow_mut().pick(limits_ms);
+        Duration::from_micros(self.between(0, limit_ms * 1000))
+    }
+
+    pub(super) async fn sleep(&self, time: Duration) {
+        self.executor.clock.sleep(time).await;
+    }
+}
