@@ -121,7 +121,9 @@ fn transactional_messages() {
         op: kvrpcpb::Op::CheckNotExists as i32,
         key: b("k"),
         value: b("v"),
-        assertion: kvrpcpb::Assertion::NotExist as i32, guard: None };
+        assertion: kvrpcpb::Assertion::NotExist as i32,
+        guard: None,
+    };
     let mutation_wire = [number(1, 6), field(2, "k"), field(3, "v"), number(4, 2)].concat();
     same(
         &[

@@ -236,7 +236,10 @@ async fn json_has_text_and_base64_and_refuses_what_it_does_not_know() {
 
     let stale = json!({"conditions": [{"key": "n", "version": "1"}], "mutations": mutations});
     let (status, error) = call(address, "/v1/commit", &stale);
-    assert_eq!((status, &error["code"], &error["key"]), (400, &json!("failed_precondition"), &json!("n")));
+    assert_eq!(
+        (status, &error["code"], &error["key"]),
+        (400, &json!("failed_precondition"), &json!("n"))
+    );
     for (request, reason) in [
         (json!({"condition": [], "mutations": mutations}), "unknown field `condition`"),
         (json!({"conditions": [{"key": "n"}], "mutations": mutations}), "missing field `version`"),

@@ -88,7 +88,9 @@ impl ReplicaSnapshot {
             limit: options.limit.map_or(usize::MAX, |limit| limit as usize),
             key_only: options.keys_only,
             reverse: options.reverse,
-            view: self.view.clone(), need_commit_ts: false });
+            view: self.view.clone(),
+            need_commit_ts: false,
+        });
         let Reply::Scan(rows) = scan.read(&self.data).map_err(|error| error.to_string())? else {
             unreachable!("a scan gets the reply of a scan");
         };

@@ -15,7 +15,12 @@ fn min_commit_ts_is_above_every_read() {
     let reply = store.prewrite(async_prewrite(&["a", "b"], 10)).unwrap();
     assert_eq!(
         reply,
-        PrewriteReply { min_commit_ts: 51.into(), one_pc_commit_ts: TimeStamp::ZERO, committed_before: TimeStamp::ZERO, follows: TimeStamp::ZERO }
+        PrewriteReply {
+            min_commit_ts: 51.into(),
+            one_pc_commit_ts: TimeStamp::ZERO,
+            committed_before: TimeStamp::ZERO,
+            follows: TimeStamp::ZERO
+        }
     );
     let primary = store.lock("a").unwrap();
     assert_eq!((primary.min_commit_ts, primary.secondaries), (51.into(), vec![bytes("b")]));
@@ -84,7 +89,9 @@ fn memory_locks_exist_until_the_write_is_applied() {
             limit: 9,
             key_only: true,
             reverse: true,
-            view: ReadView::at(100.into()), need_commit_ts: false }),
+            view: ReadView::at(100.into()),
+            need_commit_ts: false,
+        }),
         Read::ScanLock(ScanLock { range: KeyRange::all(), max_ts: 100.into(), limit: 9 }),
     ] {
         let reply = format!(
@@ -105,7 +112,12 @@ fn one_phase_commits_at_once_and_a_repeated_request_returns_the_commit() {
     let reply = store.prewrite(request.clone()).unwrap();
     assert_eq!(
         reply,
-        PrewriteReply { one_pc_commit_ts: 41.into(), min_commit_ts: TimeStamp::ZERO, committed_before: TimeStamp::ZERO, follows: TimeStamp::ZERO }
+        PrewriteReply {
+            one_pc_commit_ts: 41.into(),
+            min_commit_ts: TimeStamp::ZERO,
+            committed_before: TimeStamp::ZERO,
+            follows: TimeStamp::ZERO
+        }
     );
     assert!(store.locks(u64::MAX).is_empty());
     assert_eq!(values(store.scan(41, false)).len(), 2);

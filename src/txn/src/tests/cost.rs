@@ -31,7 +31,14 @@ impl Store {
     fn first_rows(&self, limit: usize, reverse: bool) -> Vec<String> {
         let range = KeyRange::all();
         let view = ReadView::at(1_000_000.into());
-        let scan = Read::Scan(Scan { range, limit, key_only: false, reverse, view, need_commit_ts: false });
+        let scan = Read::Scan(Scan {
+            range,
+            limit,
+            key_only: false,
+            reverse,
+            view,
+            need_commit_ts: false,
+        });
         let Reply::Scan(Ok(pairs)) = self.read(scan) else { panic!("the scan has failed") };
         let name = |(key, value): crate::reply::Pair| text(&key) + value.map_or("!", |_| "");
         pairs.into_iter().map(name).collect()

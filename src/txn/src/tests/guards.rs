@@ -128,7 +128,11 @@ fn a_key_that_was_read_must_be_unchanged_and_its_snapshot_kept() {
     let store = Store::new();
     store.write(&[("k", MutationOp::Delete)], 3, 4);
     let since = |at: u64| {
-        with_guard(&[("k", put("2"))], 10, Guard { unchanged_since: Some(at.into()), version: None })
+        with_guard(
+            &[("k", put("2"))],
+            10,
+            Guard { unchanged_since: Some(at.into()), version: None },
+        )
     };
     assert!(matches!(store.refusal_of(since(3)), KeyError::Conflict { .. }));
     store.safe_point.set(5.into());
@@ -145,7 +149,9 @@ fn a_rolled_back_prewrite_stays_out_after_later_rollbacks() {
     store.rollback(&["a", "b"], 20).unwrap();
     let secondary = Prewrite { mutations: request.mutations[1..].to_vec(), ..request };
     let reason = ConflictReason::SelfRolledBack;
-    assert!(matches!(store.refusal_of(secondary), KeyError::Conflict { reason: r, .. } if r == reason));
+    assert!(
+        matches!(store.refusal_of(secondary), KeyError::Conflict { reason: r, .. } if r == reason)
+    );
 }
 
 #[test]
@@ -228,7 +234,10 @@ fn reads_that_the_store_cannot_check_at_once_leave_only_locks() {
     split.range.lower = k("b").encoded().clone();
     for store in [locked, crowded, split] {
         assert_eq!(store.commit_ts_of(after_reading(a_to_c(), "x", 10)), 0);
-        assert_eq!(store.lock("x").map(|lock| WriteKind::of_lock(lock.kind)), Some(Some(WriteKind::Put)));
+        assert_eq!(
+            store.lock("x").map(|lock| WriteKind::of_lock(lock.kind)),
+            Some(Some(WriteKind::Put))
+        );
     }
 }
 

@@ -160,7 +160,8 @@ fn a_reader_sees_through_locks_that_it_knows_to_be_committed_or_ignores() {
         for reverse in [false, true] {
             let range = KeyRange::starting_at(Bytes::new());
             let view = view.clone();
-            let scan = Scan { range, limit: 3, key_only: false, reverse, view, need_commit_ts: false };
+            let scan =
+                Scan { range, limit: 3, key_only: false, reverse, view, need_commit_ts: false };
             assert_eq!(store.read(Read::Scan(scan)), Reply::Scan(Ok(rows.clone())));
             rows.reverse();
         }
@@ -179,7 +180,14 @@ fn scans_stay_in_their_range_and_limit() {
     let scan = |lower: &str, upper: &str, limit, reverse| {
         let range = KeyRange::new(k(lower).encoded().clone(), k(upper).encoded().clone());
         let view = ReadView::at(30.into());
-        match store.read(Read::Scan(Scan { range, limit, key_only: true, reverse, view, need_commit_ts: false })) {
+        match store.read(Read::Scan(Scan {
+            range,
+            limit,
+            key_only: true,
+            reverse,
+            view,
+            need_commit_ts: false,
+        })) {
             Reply::Scan(Ok(pairs)) => pairs.iter().map(|(key, _)| text(key)).collect::<String>(),
             other => panic!("{other:?}"),
         }
