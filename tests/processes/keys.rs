@@ -174,6 +174,19 @@ async fn each_failure_is_a_status_that_names_its_cause() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_commit_cannot_destroy_the_data_of_etcds_api() {
+    let cluster = Cluster::start(1).await;
+    cluster.run("put k v --etcd").ends(0);
+    let stub = &mut stub(&cluster.endpoints[0]).await;
+    for mutation in [delete(prefix("")), put("etcd/k", "v")] {
+        let status = stub.commit(blind([mutation])).await.unwrap_err();
+        assert!(status.message().contains("are the data of etcd's API"), "{status}");
+    }
+    stub.commit(blind([put("etcd", "v"), delete(prefix("etcd0"))])).await.unwrap();
+    cluster.run("get k --etcd").is(0, "v\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pages_and_messages_are_bounded_and_lose_no_row() {
     let cluster = Cluster::start(1).await;
     cluster.run("region split --txn k07 --wait").ends(0);

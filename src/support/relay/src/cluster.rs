@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admission::{Caller, TunnelTargets};
+use bytes::Bytes;
 use client::scheduler::REQUEST_TIMEOUT;
 use client::{Client, RawCf, Settings};
 use futures::future::BoxFuture;
@@ -36,6 +37,8 @@ pub(crate) struct Cluster {
     stores: Mutex<KnownStores>,
     /// The registrations, and when they were read.
     gateways: Mutex<Option<(Vec<GatewayRegistration>, Instant)>>,
+    /// The prefixes of all registrations, and when they were last asked for.
+    gateway_prefixes: Mutex<Option<(Vec<Bytes>, Instant)>>,
     /// The address of the gateway that was reached last, which is tried first.
     pub(crate) last_gateway: Mutex<String>,
 }
@@ -63,6 +66,7 @@ impl Cluster {
             connecting: tokio::sync::Mutex::default(),
             stores: Mutex::default(),
             gateways: Mutex::default(),
+            gateway_prefixes: Mutex::default(),
             last_gateway: Mutex::default(),
         }
     }
@@ -197,6 +201,21 @@ impl Cluster {
             Some((gateways, read_at)) if read_at.elapsed() < ADDRESSES_AGE_MAX => Ok(gateways),
             _ => Box::pin(self.read_gateways()).await,
         }
+    }
+
+    /// The prefixes under which gateways keep their data, whether they run or not. One call at a
+    /// time reads them again, while the others use the old ones.
+    pub(crate) async fn gateway_prefixes(&self) -> client::Result<Vec<Bytes>> {
+        if let Some((prefixes, asked_at)) = &mut *self.gateway_prefixes.lock() {
+            if asked_at.elapsed() < ADDRESSES_AGE_MAX {
+                return Ok(prefixes.clone());
+            }
+            *asked_at = Instant::now();
+        }
+        let gateways = Box::pin(self.read_gateways()).await?;
+        let prefixes = Vec::from_iter(gateways.into_iter().map(|gateway| gateway.prefix));
+        *self.gateway_prefixes.lock() = Some((prefixes.clone(), Instant::now()));
+        Ok(prefixes)
     }
 
     pub(crate) fn forget_gateways(&self) {

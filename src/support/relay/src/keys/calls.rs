@@ -107,9 +107,28 @@ impl Call {
             writes: mutations.into_iter().map(write_of).collect::<Result<_, _>>()?,
             identity,
         };
+        let prefixes = self.cluster.gateway_prefixes().await;
+        for prefix in prefixes.map_err(|error| self.failure(&error))? {
+            refuse_gateway_data(&request.writes, &prefix)?;
+        }
         let version = client.commit(request).await.map_err(|error| self.failure(&error))?;
         Ok(CommitResponse { version, at: cursor(&client, version) })
     }
+}
+
+/// A program that deletes "all keys" must not destroy the data of etcd's API.
+fn refuse_gateway_data(writes: &[Write], prefix: &Bytes) -> Result<(), Status> {
+    let is_under_prefix = |write: &Write| match write {
+        Write::Put(key, _) | Write::Delete(key) | Write::Add(key, _) => key.starts_with(prefix),
+        Write::DeleteRange(range) => range.overlaps(&KeyRange::prefix(prefix)),
+    };
+    if !writes.iter().any(is_under_prefix) {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!(
+        "the keys under \"{}\" are the data of etcd's API: change them only through that API",
+        prefix.escape_ascii()
+    )))
 }
 
 pub(super) fn cursor(client: &Client, timestamp: u64) -> String {
