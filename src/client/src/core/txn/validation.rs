@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use proto::flotillapb::{ChangesRequest, ChangesResponse};
+use proto::key_set::KeySet;
 use proto::kvrpcpb::ReadRange;
 
 use super::execution::Execution;
@@ -31,13 +32,15 @@ pub(super) struct Validation {
 
 impl Validation {
     pub(super) fn new(reads: Vec<ReadRange>, start_ts: u64, commit_ts: u64) -> Validation {
-        let mut unchecked: BTreeMap<(u64, Bytes), Bytes> = BTreeMap::new();
+        // A commit may have read a range and listed another at the same timestamp. They are joined,
+        // so that the rest of one never takes the place of the other.
+        let mut by_time: BTreeMap<u64, KeySet> = BTreeMap::new();
         for ReadRange { start_key, end_key, after } in reads {
-            // A commit may have read a range and listed another at the same timestamp.
-            let end = unchecked.entry((after, start_key)).or_insert(end_key.clone());
-            if end_key.is_empty() || (!end.is_empty() && end_key > *end) {
-                *end = end_key;
-            }
+            by_time.entry(after).or_default().insert(&start_key, &end_key);
+        }
+        let mut unchecked = BTreeMap::new();
+        for (after, keys) in by_time {
+            unchecked.extend(keys.ranges().map(|range| ((after, range.start_key), range.end_key)));
         }
         Validation { start_ts, commit_ts, unchecked }
     }
@@ -92,5 +95,29 @@ impl Validation {
             self.unchecked.insert((request.after, checked_end), end);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overlapping_ranges_are_checked_to_their_ends() {
+        let read = |(start, end): (&'static str, &'static str)| ReadRange {
+            start_key: start.into(),
+            end_key: end.into(),
+            after: 5,
+        };
+        let mut validation = Validation::new([("a", "z"), ("b", "k")].map(read).into(), 5, 9);
+        // A region ends at "g".
+        for (after, start_key) in Vec::from_iter(validation.unchecked.keys().cloned()) {
+            let page =
+                ChangesRequest { context: None, start_key, end_key: "g".into(), after, up_to: 9 };
+            validation
+                .on_page(page, ChangesResponse { resolved: 9, ..Default::default() })
+                .unwrap();
+        }
+        assert_eq!(validation.unchecked, BTreeMap::from([((5, "g".into()), "z".into())]));
     }
 }
