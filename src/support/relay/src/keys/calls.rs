@@ -8,10 +8,12 @@ use client::core::txn::guarded::{KEYS_MAX, Request, Write};
 use client::{Client, KeyRange, Keys, PageOptions, RawCf};
 use prost::Message;
 use proto::cursor::Cursor;
+use proto::keys::prefix_end;
 use proto::keyspb::mutation::Kind;
 use proto::keyspb::{
     CommitRequest, CommitResponse, Mutation, Range, ReadRequest, ReadResponse, Row,
 };
+use proto::limits::KEY_BYTES_MAX;
 use ring::digest::{SHA256, digest};
 use tonic::Status;
 
@@ -158,15 +160,27 @@ fn keys_of(range: Range) -> Result<Keys, Status> {
         Range { key: None, prefix: Some(prefix), start: None, end: None } => {
             Ok(Keys::Range(KeyRange::prefix(prefix)))
         }
-        Range { key: None, prefix: None, start, end: Some(end) } => {
-            Ok(Keys::Range((start.unwrap_or_default()..end).into()))
-        }
-        Range { key: None, prefix: None, start: Some(start), end: None } => {
-            Ok(Keys::Range(KeyRange { start, end: Bytes::new() }))
+        Range { key: None, prefix: None, start, end } if start.is_some() || end.is_some() => {
+            Ok(Keys::Range(
+                match (first_key_from(start.unwrap_or_default()), end.and_then(first_key_from)) {
+                    (Some(start), Some(end)) => (start..end).into(),
+                    (Some(start), None) => (start..).into(),
+                    (None, _) => (..Bytes::new()).into(),
+                },
+            ))
         }
         _ => Err(Status::invalid_argument(
             "a range has either a key, or a prefix, or a start and an end or one of these two",
         )),
+    }
+}
+
+/// Shortens a bound that is longer than any key, such as the longest key with a zero byte, by which
+/// a client says how far it has read. `None` if no key lies at or behind it.
+fn first_key_from(bound: Bytes) -> Option<Bytes> {
+    match bound.get(..=KEY_BYTES_MAX) {
+        None => Some(bound),
+        Some(_) => Some(prefix_end(&bound[..KEY_BYTES_MAX])).filter(|next| !next.is_empty()),
     }
 }
 
