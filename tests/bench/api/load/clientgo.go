@@ -29,13 +29,12 @@ func (l clientGoLedger) begin() *txnkv.KVTxn {
 	return transaction
 }
 
-func (l clientGoLedger) putAll(pairs []pair) uint64 {
+func (l clientGoLedger) putAll(pairs []pair) {
 	transaction := l.begin()
 	for _, pair := range pairs {
 		check(transaction.Set([]byte(pair.key), pair.value))
 	}
 	check(transaction.Commit(ctx))
-	return transaction.CommitTS()
 }
 
 func (l clientGoLedger) values(prefix string) (values [][]byte) {

@@ -15,12 +15,12 @@ func connectEtcd(endpoints []string) etcdStore {
 	return etcdStore{must(etcd.New(etcd.Config{Endpoints: endpoints}))}
 }
 
-func (s etcdStore) putAll(pairs []pair) uint64 {
+func (s etcdStore) putAll(pairs []pair) {
 	var puts []etcd.Op
 	for _, pair := range pairs {
 		puts = append(puts, etcd.OpPut(pair.key, string(pair.value)))
 	}
-	return uint64(must(s.client.Txn(ctx).Then(puts...).Commit()).Header.Revision)
+	must(s.client.Txn(ctx).Then(puts...).Commit())
 }
 
 func (s etcdStore) values(prefix string) (values [][]byte) {
@@ -36,6 +36,13 @@ func (s etcdStore) transfer(from, to string) {
 		addInSTM(stm, to, 1)
 		return nil
 	}, concurrency.WithIsolation(concurrency.Serializable), concurrency.WithPrefetch(from, to)))
+}
+
+func (s etcdStore) versions(prefix string) (versions []uint64) {
+	for _, row := range must(s.client.Get(ctx, prefix, etcd.WithPrefix(), etcd.WithKeysOnly())).Kvs {
+		versions = append(versions, uint64(row.ModRevision))
+	}
+	return versions
 }
 
 func (s etcdStore) get(key string) []byte {

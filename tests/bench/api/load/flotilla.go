@@ -31,12 +31,12 @@ func (s *flotillaStore) next() *flotilla.DB {
 	return s.clients[s.turn.Add(1)%uint64(len(s.clients))]
 }
 
-func (s *flotillaStore) putAll(pairs []pair) uint64 {
+func (s *flotillaStore) putAll(pairs []pair) {
 	var puts []flotilla.Mutation
 	for _, pair := range pairs {
 		puts = append(puts, flotilla.Put(pair.key, pair.value))
 	}
-	return must(s.next().Commit(ctx, nil, puts...)).Version
+	must(s.next().Commit(ctx, nil, puts...))
 }
 
 func (s *flotillaStore) values(prefix string) (values [][]byte) {
@@ -56,6 +56,13 @@ func (s *flotillaStore) transfer(from, to string) {
 		tx.Put(to, decimal(number(rows[1].Value)+1))
 		return nil
 	}))
+}
+
+func (s *flotillaStore) versions(prefix string) (versions []uint64) {
+	for row, err := range s.next().Scan(ctx, flotilla.Prefix(prefix), flotilla.KeysOnly()) {
+		versions = append(versions, must(row, err).Version)
+	}
+	return versions
 }
 
 func (s *flotillaStore) get(key string) []byte {

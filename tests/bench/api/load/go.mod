@@ -1,3 +1,4 @@
+// The libraries have the versions of tests/clients/etcd/go/go.mod and, for client-go, of tests/clients/go/go.mod.
 module load
 
 go 1.27.0

@@ -27,8 +27,8 @@ type pair struct {
 
 // A ledger has what transfers need. Like those of a store, its methods end the program if they fail.
 type ledger interface {
-	// putAll writes in one transaction, and returns the version of its rows.
-	putAll(pairs []pair) uint64
+	// putAll writes in one transaction.
+	putAll(pairs []pair)
 	// values returns those of the keys with the prefix, in the order of the keys.
 	values(prefix string) [][]byte
 	// transfer reads both accounts in one request, and moves 1. It begins again after a conflict.
@@ -37,6 +37,8 @@ type ledger interface {
 
 type store interface {
 	ledger
+	// versions is like values.
+	versions(prefix string) []uint64
 	get(key string) []byte
 	put(key string, value []byte)
 	// putIf requires the key to have this version, and returns the new one.
@@ -65,7 +67,8 @@ func prepare(system ledger, operation, prefix string, callers int) workload {
 	random := make([]byte, keyCount*valueBytes)
 	must(rand.NewChaCha8([32]byte{}).Read(random))
 	values := slices.Collect(slices.Chunk(random, valueBytes))
-	keys, versions := fill(db, prefix, values)
+	keys := fill(db, prefix, values)
+	versions := db.versions(prefix)
 	anyValue := func() []byte { return values[rand.N(keyCount)] }
 	operate, isKnown := map[string]func(int){
 		"put": func(int) { db.put(keys[rand.N(keyCount)], anyValue()) },
@@ -87,21 +90,21 @@ func prepare(system ledger, operation, prefix string, callers int) workload {
 }
 
 // fill writes a key for each value. The keys ascend.
-func fill(db ledger, prefix string, values [][]byte) (keys []string, versions []uint64) {
+func fill(db ledger, prefix string, values [][]byte) (keys []string) {
 	for batch := range slices.Chunk(values, batchKeys) {
 		var pairs []pair
 		for _, value := range batch {
 			key := fmt.Sprintf("%s%05d", prefix, len(keys))
 			keys, pairs = append(keys, key), append(pairs, pair{key, value})
 		}
-		versions = append(versions, slices.Repeat([]uint64{db.putAll(pairs)}, len(pairs))...)
+		db.putAll(pairs)
 	}
-	return keys, versions
+	return keys
 }
 
 // transfers checks each balance and with that the sum, which alone would hide a lost or repeated transfer.
 func transfers(db ledger, prefix string) workload {
-	accounts, _ := fill(db, prefix, slices.Repeat([][]byte{decimal(firstBalance)}, keyCount))
+	accounts := fill(db, prefix, slices.Repeat([][]byte{decimal(firstBalance)}, keyCount))
 	changes := make([]atomic.Int64, keyCount)
 	operate := func(int) {
 		from := rand.N(keyCount)
