@@ -7,6 +7,7 @@ import (
 	"iter"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"flotilla.invalid/flotilla/internal/keyspb"
@@ -112,9 +113,15 @@ type reader interface {
 
 func (s Snapshot) read(ctx context.Context, request *keyspb.ReadRequest) (*keyspb.ReadResponse, error) {
 	if request.At == "" {
-		request.At = s.At
+		request.At = sendable(s.At)
 	}
 	return s.db.read(ctx, request)
+}
+
+// sendable lets the server refuse an "at" that is not UTF-8. gRPC would fail to encode it, with the same status as for
+// a stream that was reset, and the call would be repeated until its timeout.
+func sendable(at string) string {
+	return strings.ToValidUTF8(at, "?")
 }
 
 func (db *DB) read(ctx context.Context, request *keyspb.ReadRequest) (*keyspb.ReadResponse, error) {

@@ -34,7 +34,7 @@ type Batch struct {
 // [ErrUnavailable] if no endpoint has answered for the timeout.
 func (db *DB) Watch(ctx context.Context, keys Range, after string) iter.Seq2[Batch, error] {
 	return func(yield func(Batch, error) bool) {
-		request := &keyspb.WatchRequest{Range: keys.message(), After: after}
+		request := &keyspb.WatchRequest{Range: keys.message(), After: sendable(after)}
 		var pauses backoff
 		for {
 			var stream *watchStream
