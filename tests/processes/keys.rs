@@ -163,6 +163,7 @@ async fn each_failure_is_a_status_that_names_its_cause() {
         (blind([delete(Range::default())]), Code::InvalidArgument, "a range has"),
         (blind([put("k", "v"), add("text", 1)]), Code::InvalidArgument, "not a decimal integer"),
         (blind(too_many), Code::InvalidArgument, "the limit is 10000"),
+        (blind([put("k", vec![0; 65 << 20])]), Code::InvalidArgument, "send smaller requests"),
     ] {
         let status = stub.commit(request).await.unwrap_err();
         assert!(status.code() == code && status.message().contains(reason), "{reason}: {status}");
@@ -170,6 +171,9 @@ async fn each_failure_is_a_status_that_names_its_cause() {
         let names_key = matches!(code, Code::Aborted | Code::FailedPrecondition);
         assert_eq!(key, names_key.then(|| "text".into()));
     }
+    // The limit itself is allowed, also for a deleted range.
+    stub.commit(blind((0..10_000).map(|number| put(&format!("n/{number}"), "")))).await.unwrap();
+    stub.commit(blind([delete(prefix("n/"))])).await.unwrap();
     assert_eq!(contents(stub).await, ["text=many"]);
 }
 
@@ -215,6 +219,10 @@ async fn pages_and_messages_are_bounded_and_lose_no_row() {
         }
         assert_eq!(found, keys);
     }
+
+    stub.commit(blind([put("large", vec![b'v'; 6 << 20])])).await.unwrap();
+    let page = read(stub, vec![key("large"); 10_000]).await;
+    assert_eq!((page.rows.len(), page.rest.len()), (1, 9_999));
 
     let watch = WatchRequest { range: Some(prefix("k")), after: after.clone() };
     let mut watch = stub.watch(watch).await.unwrap().into_inner();

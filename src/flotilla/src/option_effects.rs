@@ -93,7 +93,11 @@ fn warnings(matches: &ArgMatches) -> Vec<String> {
     }
     let verb = words.join(" ");
     let used = USED.iter().find(|(verbs, _)| verbs.contains(&verb.as_str()));
-    let used = used.map_or(ALL, |(_, used)| used).concat();
+    let mut used = used.map_or(ALL, |(_, used)| used).concat();
+    if is_typed(own, "if_version") {
+        // A write then prints its version.
+        used.extend(["output", "null"]);
+    }
     let mut ignored = ALL.concat();
     ignored.retain(|option| is_typed(matches, option) && !used.contains(option));
     let describe = |option: &&str| format!("{} has no effect on `{verb}`", flag(option));
@@ -155,6 +159,7 @@ mod tests {
         for (line, expected) in [
             ("get k --txn --hex -o json -e a:1", ""),
             ("playground --etcd", ""),
+            ("put k v --if-version 0 -o json", ""),
             ("node --ca-path ca.pem", ""),
             ("--etcd playground", "--etcd has no effect on `playground`"),
             ("node -e a:1", "--endpoints has no effect on `node`"),

@@ -63,14 +63,15 @@ impl RowPage {
     }
 
     fn push(&mut self, mut row: Row) {
+        // The value of a single key has been read even if it is not wanted, so it counts.
+        self.bytes += row.key.len() + row.value.len();
         if self.options.keys_only {
             row.value = Bytes::new();
         }
-        self.bytes += row.key.len() + row.value.len();
         self.rows.push(row);
     }
 
-    /// The size of its keys and values.
+    /// The size of the keys and values that were read for it.
     pub fn size_bytes(&self) -> usize {
         self.bytes
     }

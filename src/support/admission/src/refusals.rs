@@ -147,6 +147,11 @@ impl Exceeded {
         response
     }
 
+    /// Whether the same request would always be refused, because it is too large.
+    pub(crate) fn is_of_size(self) -> bool {
+        self.http_status() == StatusCode::PAYLOAD_TOO_LARGE
+    }
+
     pub(crate) fn http_status(self) -> StatusCode {
         use Exceeded::*;
         match self {

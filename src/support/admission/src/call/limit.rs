@@ -125,6 +125,10 @@ where
             let Some(exceeded) = call.refusal() else {
                 return Ok(ResponseBody::wrap(response, call, method));
             };
+            // The clients of this API would send the request again after `RESOURCE_EXHAUSTED`.
+            if method.is_for_keys && is_grpc && exceeded.is_of_size() {
+                return Ok(Status::invalid_argument(exceeded.to_string()).into_http());
+            }
             if exceeded == Exceeded::Memory {
                 Box::pin(call.prepare_retry()).await;
             }

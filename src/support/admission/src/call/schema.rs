@@ -54,6 +54,8 @@ pub(crate) struct Method {
     pub(crate) is_raft: bool,
     /// Whether it reads or writes the data of a store.
     pub(crate) is_for_data: bool,
+    /// Whether it belongs to the API for transactional keys.
+    pub(crate) is_for_keys: bool,
     /// Whether each message has many requests.
     pub(crate) has_batches: bool,
     /// See [`Mark::MayPause`].
@@ -90,6 +92,7 @@ impl Method {
             framing: if has_batches { Framing::Batches } else { framing },
             is_raft: has(Mark::Link),
             is_for_data: has_batches || is_for_keys || forwarding == Some(Forwarding::ByContext),
+            is_for_keys,
             has_batches,
             may_pause: has(Mark::MayPause),
             has_bursts: has(Mark::Bursts),

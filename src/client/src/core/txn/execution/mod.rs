@@ -136,7 +136,8 @@ impl Execution {
         }
     }
 
-    /// Fails with [`Error::TooLarge`] as soon as the values of a batched read exceed this size.
+    /// Fails with [`Error::TooLarge`] as soon as the values of a batched read exceed this size, or
+    /// a store finds its answer too large.
     pub(crate) fn reading_at_most(self, read_bytes_max: usize) -> Execution {
         Execution { read_bytes_max, ..self }
     }
@@ -180,6 +181,11 @@ impl Execution {
             CommandResult::CommitTooEarly(min_commit_ts) => {
                 self.too_early = Some(min_commit_ts);
                 self.fail(Error::RolledBack("the commit timestamp is too early".to_owned()));
+            }
+            // The owner asks for less itself. All parts together would exceed its limit.
+            CommandResult::TooLarge(..) if self.read_bytes_max < usize::MAX => {
+                let limit = self.read_bytes_max;
+                self.fail(Error::TooLarge { unit: "bytes", size: limit + 1, limit });
             }
             CommandResult::TooLarge(command, reason) => match split_in_half(&command) {
                 parts if parts.is_empty() => self.fail(Error::Refused(reason)),

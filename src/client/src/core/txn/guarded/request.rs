@@ -111,7 +111,6 @@ impl Prepared {
             }
             prepared.changes.entry(key).or_insert(Change::Nothing);
         }
-        prepared.changes.entry(prepared.primary.clone()).or_insert(Change::Nothing);
         check_size("keys", prepared.changes.len(), KEYS_MAX)?;
         check_size("bytes", prepared.bytes, WRITE_BYTES_MAX)?;
         Ok(prepared)
@@ -123,7 +122,8 @@ impl Prepared {
     }
 
     fn count_range(&mut self, range: &KeyRange) -> Result<()> {
-        self.bytes += range.start.len() + range.end.len();
+        // The range of one key counts like that key.
+        self.bytes += range.start.len().max(range.end.len());
         check_bound(&range.start).and(check_bound(&range.end))
     }
 
@@ -233,6 +233,7 @@ impl Prepared {
         }
         check_size("keys", changes.len(), KEYS_MAX)?;
         check_size("bytes", self.bytes + listed_bytes, WRITE_BYTES_MAX)?;
+        changes.entry(self.primary.clone()).or_insert(Change::Nothing);
         let mut unguarded = self.reads.clone();
         changes.keys().for_each(|key| unguarded.remove_lone_key(key));
         let mut reads = unguarded.since(self.at);
