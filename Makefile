@@ -432,11 +432,11 @@ cargo-install:
 ##@ Benchmarks
 
 SIZE ?= 1GB
-.PHONY: bench bench-backup bench-growth bench-logins bench-nodes bench-programs bench-zones bench-raft idle
+.PHONY: bench bench-api bench-backup bench-growth bench-logins bench-nodes bench-programs bench-zones bench-raft idle
 bench: build ## beside etcd and the limits of this machine: OPTIONS="--cases put-stream"
 	$(CARGO_BUILD) --bin bench-cases
 	$(TEST_ENV) tests/bench/with-etcd $(BENCH_CASES) $(OPTIONS)
-## others: bench-backup|growth|logins|nodes|programs|zones|raft, and idle
+## others: bench-api|backup|growth|logins|nodes|programs|zones|raft, and idle
 # Puts beside a follower, a restore beside a load, and their memory: SIZE=1GB OPTIONS="--parts restore --stores 1"
 bench-backup: build
 	@$(TEST_ENV) tests/bench/backup --size $(SIZE) $(OPTIONS)
@@ -456,6 +456,9 @@ bench-programs: build
 # clients"
 bench-zones: build
 	@$(TEST_ENV) tests/bench/zones $(OPTIONS)
+# The Go client on three nodes, beside etcd's and TiKV's: OPTIONS="--cases put-64,add-64"
+bench-api: build
+	@$(TEST_ENV) tests/bench/api/run $(OPTIONS)
 # CPU per entry of the raft core, beside raft-rs in the same run.
 bench-raft:
 	cd tests/interop/raft-rs && $(PEER_CARGO) bench --features criterion
