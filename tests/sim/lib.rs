@@ -38,6 +38,7 @@
 //! - `etcd/`: gateways for etcd's API on a model of the cluster, which every seed runs too
 //! - `nodes/`: nodes and their operator on a model of Raft, which every seed runs too
 //! - `backups/`: save, follow and restore, which some seeds run too
+//! - `guarded/`: commits with conditions and their copies, which some seeds run too
 //! - `executor`: runs the futures of clients, gateways and backups in virtual time
 //! - `tinykv`: harness of the stage tests
 
@@ -56,6 +57,7 @@ pub mod event;
 mod executor;
 pub mod failure;
 pub mod faults;
+pub mod guarded;
 pub mod invariants;
 pub mod layout;
 pub mod library;

@@ -25,6 +25,7 @@ pub struct Report {
     pub transactions: TxnCounts,
     pub gateways: super::etcd::Counts,
     pub backups: super::backups::Counts,
+    pub guarded: super::guarded::Counts,
     /// The configuration in one line.
     pub config: String,
     pub failure: Option<String>,

@@ -34,6 +34,7 @@ pub enum Stream {
     Nodes = 52,
     /// The client library's pauses and session ids.
     Library = 53,
+    Guarded = 54,
 }
 
 impl Rng {

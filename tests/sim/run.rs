@@ -4,6 +4,7 @@ use super::backups;
 use super::call::Outcome;
 use super::cluster::{CallOptions, Cluster, Notice, Setup};
 use super::config::{Profile, SimConfig, store_config};
+use super::guarded;
 use super::invariants::Failure;
 use super::layout::Layout;
 use super::report::Report;
@@ -90,9 +91,18 @@ pub fn run_with(seed: u64, timeline: Timeline) -> Report {
     let gateways = run_gateways(seed);
     let drill = if backups::is_part_of(seed) { run_backups(seed) } else { Report::default() };
     let nodes = run_nodes(seed);
-    let hash = report.hash ^ gateways.hash ^ drill.hash ^ nodes.hash;
+    let commits = if guarded::is_part_of(seed) { run_guarded(seed) } else { Report::default() };
+    let hash = report.hash ^ gateways.hash ^ drill.hash ^ nodes.hash ^ commits.hash;
     let failure = report.failure.clone().or(gateways.failure).or(drill.failure).or(nodes.failure);
-    Report { hash, failure, gateways: gateways.gateways, backups: drill.backups, ..report }
+    let failure = failure.or(commits.failure);
+    Report {
+        hash,
+        failure,
+        gateways: gateways.gateways,
+        backups: drill.backups,
+        guarded: commits.guarded,
+        ..report
+    }
 }
 
 /// Runs only the backup drill of a seed.
@@ -115,6 +125,14 @@ pub fn run_gateways(seed: u64) -> Report {
 pub fn run_nodes(seed: u64) -> Report {
     match run_part(seed, super::nodes::run) {
         Ok(hash) => Report { seed, hash, ..Report::default() },
+        Err(failure) => Report { seed, failure: Some(failure), ..Report::default() },
+    }
+}
+
+/// Runs only the guarded commits of a seed.
+pub fn run_guarded(seed: u64) -> Report {
+    match run_part(seed, guarded::run) {
+        Ok(counts) => Report { seed, hash: counts.hash, guarded: counts, ..Report::default() },
         Err(failure) => Report { seed, failure: Some(failure), ..Report::default() },
     }
 }

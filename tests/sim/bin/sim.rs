@@ -10,6 +10,7 @@
 //! sim --search --gateways …       runs only the gateways for etcd's API, which is much faster
 //! sim --search --nodes …          runs only the nodes and their operator, which is much faster
 //! sim --search --backups …        runs only the backup drills, of the seeds that have one
+//! sim --search --guarded …        runs only the guarded commits, of the seeds that have them
 //! ```
 //!
 //! The exit status is 0 if everything passed, 1 if something failed, and 2 for invalid arguments.
@@ -18,10 +19,12 @@
 use simulator::backups::pairs::Pairs;
 use simulator::config::{Profile, SimConfig};
 use simulator::coverage::{Coverage, empty_cells, table};
-use simulator::run::{explain_with, record_panic, run_backups, run_gateways, run_nodes};
+use simulator::run::{
+    explain_with, record_panic, run_backups, run_gateways, run_guarded, run_nodes,
+};
 use simulator::scenarios::{self, NOT_REACHED, Scenario};
 use simulator::trace::Timeline;
-use simulator::{Report, backups, explain, run, run_with};
+use simulator::{Report, backups, explain, guarded, run, run_with};
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -45,6 +48,7 @@ struct Args {
     gateways: bool,
     backups: bool,
     nodes: bool,
+    guarded: bool,
     profile: Option<Profile>,
     scenarios: Vec<&'static Scenario>,
     threads: Option<usize>,
@@ -68,6 +72,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Args, String> {
             "--gateways" => args.gateways = true,
             "--backups" => args.backups = true,
             "--nodes" => args.nodes = true,
+            "--guarded" => args.guarded = true,
             "--profile" => args.profile = parse_profile(&arguments.next().unwrap_or_default())?,
             "--scenario" => {
                 args.scenarios = parse_scenarios(&arguments.next().unwrap_or_default())?
@@ -78,9 +83,10 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Args, String> {
     if args.profile.is_some() && !(args.search && args.scenarios.is_empty()) {
         return Err("--profile needs --search, and no scenario".to_owned());
     }
-    if (args.gateways || args.backups || args.nodes) && !(args.search && args.scenarios.is_empty())
-    {
-        return Err("--gateways, --backups and --nodes need --search, and no scenario".to_owned());
+    let is_part = args.gateways || args.backups || args.nodes || args.guarded;
+    if is_part && !(args.search && args.scenarios.is_empty()) {
+        let parts = "--gateways, --backups, --nodes and --guarded";
+        return Err(format!("{parts} need --search, and no scenario"));
     }
     Ok(args)
 }
@@ -138,18 +144,22 @@ fn search(scenario: Option<&Scenario>, args: &Args) -> bool {
     let fits = |seed: &u64| args.profile.is_none_or(|one| SimConfig::draw(*seed).profile == one);
     let seeds = (args.from.unwrap_or(0)..).filter(fits);
     let seeds = seeds.filter(|seed| !args.backups || backups::is_part_of(*seed));
+    let seeds = seeds.filter(|seed| !args.guarded || guarded::is_part_of(*seed));
     let count = args.seeds.unwrap_or(100);
     let option = scenario.map_or(String::new(), |one| format!(" --scenario {}", one.name));
     let mut pairs = Pairs::default();
+    let mut commits = guarded::Counts::default();
     for (number, seed) in (1..=count).zip(seeds) {
         let ordinary = || match args {
             Args { gateways: true, .. } => run_gateways(seed),
             Args { backups: true, .. } => run_backups(seed),
             Args { nodes: true, .. } => run_nodes(seed),
+            Args { guarded: true, .. } => run_guarded(seed),
             _ => run(seed),
         };
         let report = scenario.map_or_else(ordinary, |one| one.run(seed, Timeline::none()));
         pairs.add(&report.backups.pairs);
+        commits.add(&report.guarded);
         if let Some(failure) = report.failure.filter(|text| !text.starts_with(NOT_REACHED)) {
             let failure = failure.lines().next().unwrap_or_default();
             println!("run {number} (--seed {seed}{option}) failed: {failure}");
@@ -158,6 +168,9 @@ fn search(scenario: Option<&Scenario>, args: &Args) -> bool {
     }
     if args.backups {
         println!("{pairs}");
+    }
+    if args.guarded {
+        println!("{commits:?}");
     }
     println!("{count} runs passed{option}");
     true

@@ -89,7 +89,8 @@ impl Cluster {
     /// Lets a node read its clocks; returns the time for its next step.
     pub(super) fn read_scheduler_clock(&mut self, node: usize) -> u64 {
         let reading = self.clock_reading(node);
-        self.processes[node].scheduler_node.read_clock(reading)
+        let now_ms = self.processes[node].scheduler_node.read_clock(reading);
+        now_ms - now_ms % self.config.scheduler_step_ms
     }
 
     /// The time of a node, for checks.

@@ -11,6 +11,7 @@ use crate::time::Nanos;
 
 mod availability;
 mod backups;
+mod guarded;
 mod lost_majority;
 mod overload;
 mod store;
@@ -142,6 +143,8 @@ pub struct SimConfig {
     pub change_notes_bytes: Option<usize>,
     /// Largest clock drift, in parts per million.
     pub drift_ppm_max: u64,
+    /// The schedulers' time advances in steps of this size. Within one, timestamps are consecutive.
+    pub scheduler_step_ms: u64,
     /// Mean duration of an apply batch.
     pub apply_mean: Nanos,
     /// Kinds of faults; empty for a run without any.
@@ -233,6 +236,7 @@ impl SimConfig {
             mixed_leases: false,
             change_notes_bytes: None,
             drift_ppm_max: 0,
+            scheduler_step_ms: 1,
             apply_mean: Nanos::micros(50),
             faults: Vec::new(),
             fault_interval: Nanos::secs(1),
@@ -290,6 +294,7 @@ impl SimConfig {
             disk: draw_disk(rng, election),
             engine_read: Nanos::ZERO,
             drift_ppm_max: *rng.pick(&[0, 1_000, 50_000, 100_000]),
+            scheduler_step_ms: 1,
             apply_mean: *rng.pick(&[
                 Nanos::micros(20),
                 Nanos::micros(500),

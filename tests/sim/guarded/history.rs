@@ -42,6 +42,20 @@ pub struct Counts {
     pub scanned_rows: u64,
 }
 
+impl Counts {
+    /// Adds the counts of another run.
+    pub fn add(&mut self, other: &Counts) {
+        self.hash ^= other.hash;
+        self.committed += other.committed;
+        self.checked += other.checked;
+        self.found_commits += other.found_commits;
+        self.conflicts += other.conflicts;
+        self.false_conditions += other.false_conditions;
+        self.unreported += other.unreported;
+        self.scanned_rows += other.scanned_rows;
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(super) enum Reply {
     Committed(u64),

@@ -12,12 +12,12 @@ use raftstore::error::RegionError;
 use raftstore::msg::RequestHeader;
 use raftstore::summary::ScanMark;
 use std::sync::Arc;
-use txn::TimeStamp;
 use txn::command::Command;
 use txn::concurrency::{ConcurrencyManager, Leadership};
 use txn::deadlock::{Deadlock, Detector, WaitForEdge};
 use txn::executor::{CommandId, CommandResult, Effect, Executor, Limits};
 use txn::read::Read;
+use txn::{RegionSnapshot, TimeStamp};
 
 /// Where the result of a command goes.
 #[derive(Clone, Copy, Debug)]
@@ -77,6 +77,8 @@ pub enum TxnEvent {
     Run(CommandId, Arc<RequestHeader>, Arc<Command>),
     /// The worker processes a command that has its read permit.
     Permitted(CommandId, Arc<Command>, ReadPermit),
+    /// A thread goes on with a command whose snapshot it has taken earlier.
+    Resumed(CommandId, Arc<Command>, Leadership, RegionSnapshot),
     /// A command got no permit.
     Failed(CommandId, RegionError),
     /// The worker checks deadlines and leaderships.

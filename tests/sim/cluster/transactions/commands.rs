@@ -28,6 +28,9 @@ use txn::gc::find_garbage;
 use txn::wire::{ParsedRequest, SchedulerTime, TimestampCheck, check_timestamp};
 use txn::{Key, Modifies, RegionSnapshot, TimeStamp};
 
+/// The longest time for which a thread does not get on with a prewrite that has reads.
+const PREEMPTION_MAX: Nanos = Nanos::millis(12);
+
 /// The thread that executes an effect.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Thread {
@@ -74,6 +77,9 @@ impl Cluster {
                     }
                     Err(error) => self.failed(store, id, error),
                 }
+            }
+            TxnEvent::Resumed(id, command, leadership, view) => {
+                self.process_on(store, id, &command, leadership, &view);
             }
             TxnEvent::Failed(id, error) => self.failed(store, id, error),
             TxnEvent::EndScan(header, mark) => self.end_scan(store, header, mark),
@@ -156,6 +162,9 @@ impl Cluster {
                 Effect::Run { id, target, command } if thread == Thread::Here => {
                     self.process(store, id, &target, &command);
                 }
+                Effect::Run { id, target, command } if has_reads(&command) => {
+                    self.run_after_other_work(store, TxnEvent::Run(id, target, command));
+                }
                 Effect::Run { id, target, command } => {
                     self.run_on_worker(store, TxnEvent::Run(id, target, command));
                 }
@@ -228,6 +237,13 @@ impl Cluster {
         self.schedule(store, delay, StoreEvent::Txn(Box::new(event)));
     }
 
+    /// Schedules a step of a prewrite with reads, often so late that whole commands run before it.
+    fn run_after_other_work(&mut self, store: usize, event: TxnEvent) {
+        let delay_max = *self.process_rng.pick(&[Nanos::micros(80), PREEMPTION_MAX]);
+        let delay = self.process_rng.span(Nanos::micros(1), delay_max);
+        self.schedule(store, delay, StoreEvent::Txn(Box::new(event)));
+    }
+
     /// Takes a snapshot of the command's region and processes it.
     fn process(&mut self, store: usize, id: CommandId, to: &RequestHeader, command: &Arc<Command>) {
         let process = &self.processes[store];
@@ -236,6 +252,11 @@ impl Cluster {
         let engine = process.engine();
         let taken = running.reader.read_unconfirmed(&header, |grant| view(engine.as_ref(), grant));
         match taken {
+            // Its latches do not cover its reads, so these may change after the snapshot.
+            Ok((leadership, view)) if has_reads(command) => {
+                let resumed = TxnEvent::Resumed(id, command.clone(), leadership, view);
+                self.run_after_other_work(store, resumed);
+            }
             Ok((leadership, view)) => self.process_on(store, id, command, leadership, &view),
             Err(ReadMiss::Refused(error)) => self.failed(store, id, error),
             Err(ReadMiss::NoLease) => {
@@ -266,7 +287,9 @@ impl Cluster {
             return self.update(store, |node| node.executor.on_max_ts_unsynced(id, leadership));
         }
         let view = &view.clone().with_reply_memory(Arc::new(ScarceMemory(id)));
-        let request = (command.name(), &command.latch_keys()[..]);
+        // The cost of validating reads does not depend on the keys that are written.
+        let keys = if has_reads(command) { Vec::new() } else { command.latch_keys() };
+        let request = (command.name(), &keys[..]);
         let (outcome, cost) =
             point_cost::check(&process.engine, request, || command.process(view, &*concurrency));
         self.txns.violation = self.txns.violation.take().or(cost.err());
@@ -363,6 +386,11 @@ impl Cluster {
             }
         }
     }
+}
+
+/// Whether the command is a prewrite that validates reads, for which it runs twice.
+fn has_reads(command: &Command) -> bool {
+    matches!(command, Command::Prewrite(prewrite) if !prewrite.checks.reads.is_empty())
 }
 
 /// Refuses the memory for the reply to one command in sixteen.

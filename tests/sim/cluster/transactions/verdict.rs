@@ -45,7 +45,7 @@ impl Cluster {
     }
 
     /// Reports the first violation found in a store since the last call.
-    pub(super) fn check_stores(&mut self) -> Result<(), Failure> {
+    pub(crate) fn check_stores(&mut self) -> Result<(), Failure> {
         self.txns.violation.take().map_or(Ok(()), Err)
     }
 
