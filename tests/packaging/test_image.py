@@ -9,7 +9,7 @@ from harness import CHECKOUT, attempt, base_image, clean_up, prebuilt_context, r
 
 STAND_INS = r"""
 WORKDIR /usr/local/bin
-RUN for tool in apt-get strip rustc g++ ar; do ln -s /bin/true $tool; done
+RUN for tool in apt-get strip rustc ar; do ln -s /bin/true $tool; done && ln -s /bin/echo g++
 RUN mkdir /librocksdb-sys-1 && echo db/c.cc >/librocksdb-sys-1/rocksdb_lib_sources.txt \
     && printf '"manifest_path":"/%s-sys-1/Cargo.toml"\n' librocksdb lz4 >/metadata
 RUN printf '%s\n' '#!/bin/sh -e' '[ $1 = build ] || exec cat /metadata' \
@@ -52,7 +52,8 @@ class InNamespaces(TestCase):
     def test_rocksdb_is_compiled_before_the_source_is_copied(self):
         """Runs those instructions with the real Cargo, and with a compiler that only counts its calls."""
         directory, tools = temporary_directory(), temporary_directory()
-        for name, script in {"g++": f"[ $1 = --version ] || echo >>{tools}/calls", "ar": "touch $2"}.items():
+        compiler = f"case $1 in --version | -print-file-name=*) echo stand-in ;; *) echo >>{tools}/calls ;; esac"
+        for name, script in {"g++": compiler, "ar": "touch $2"}.items():
             (tools / name).write_text(f"#!/bin/sh\n{script}\n")
             (tools / name).chmod(0o755)
         # The script cleans Cargo's target directory, which must not be that of the checkout.
