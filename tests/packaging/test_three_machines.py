@@ -28,6 +28,11 @@ def binary():
     return Path(os.environ["FLOTILLA_BIN"]).resolve()
 
 
+def exported_token():
+    """A machine of the lab inherits no variables, so each command gets this one as an argument of `env`."""
+    return f"FLOTILLA_TOKEN={os.environ['FLOTILLA_TOKEN']}"
+
+
 class Node:
     """A machine with its line of the README, which runs in a directory of its own."""
 
@@ -42,7 +47,8 @@ class Node:
         return self.arguments[self.arguments.index(name) + 1]
 
     def start(self):
-        self.program = self.machine.start("node", ["env", "--chdir", self.directory, binary(), *self.arguments])
+        command = ["env", "--chdir", self.directory, exported_token(), binary(), *self.arguments]
+        self.program = self.machine.start("node", command)
 
     def stop(self):
         """Fails unless SIGTERM ends the node with the exit code 0."""
@@ -91,7 +97,7 @@ class ThreeMachines(TestCase):
 
     def on_client(self, *command):
         try:
-            return self.client.run(command).strip()
+            return self.client.run(["env", exported_token(), *command]).strip()
         except machines.LabError as error:
             raise AssertionError(error) from None
 
@@ -123,7 +129,8 @@ class ThreeMachines(TestCase):
         self.cleanup.callback(self.stop_load.set)
         self.writers = {}
         for key in KEYS:
-            shell = self.cleanup.enter_context(self.client.running(key, [*self.flotilla, "shell"]))
+            command = ["env", exported_token(), *self.flotilla, "shell"]
+            shell = self.cleanup.enter_context(self.client.running(key, command))
             writer = Writer(shell, key)
             self.writers[writer] = pool.submit(writer.run, self.stop_load)
 
