@@ -3,7 +3,7 @@
 use simulator::config::{Profile, SimConfig};
 use simulator::run::{run_gateways, run_nodes};
 use simulator::trace::Timeline;
-use simulator::{backups, run, run_with};
+use simulator::{backups, guarded, run, run_with};
 
 /// The same seed produces the same events.
 #[test]
@@ -139,4 +139,18 @@ fn backups_are_saved_followed_and_restored_under_faults() {
     drills.iter().for_each(|drill| pairs.add(&drill.pairs));
     // These few drills reach most of the 66 pairs. `make sim` requires all.
     assert!(pairs.missing().len() <= 20, "{pairs}");
+}
+
+/// The runs must also reach what their checks are about.
+#[test]
+fn guarded_commits_take_effect_once_under_faults() {
+    let run = |seed| guarded::run(seed).unwrap_or_else(|failure| panic!("seed {seed}: {failure}"));
+    let seeds: Vec<u64> = (0..).filter(|seed| guarded::is_part_of(*seed)).take(20).collect();
+    let runs: Vec<_> = seeds.iter().copied().map(run).collect();
+    assert_eq!(run(seeds[0]), runs[0]);
+    let sum = |count: fn(&guarded::Counts) -> u64| runs.iter().map(count).sum::<u64>();
+    assert!(sum(|run| run.committed) >= 1000 && sum(|run| run.checked) >= 200, "{runs:?}");
+    assert!(sum(|run| run.conflicts) >= 200 && sum(|run| run.false_conditions) >= 200, "{runs:?}");
+    assert!(sum(|run| run.found_commits) >= 200 && sum(|run| run.unreported) >= 20, "{runs:?}");
+    assert!(sum(|run| run.scanned_rows) >= 1000, "{runs:?}");
 }
