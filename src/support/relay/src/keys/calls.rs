@@ -35,18 +35,33 @@ pub(super) struct Call {
 }
 
 impl Call {
+    /// The caller's client, once the cluster has the version for these calls.
     pub(super) async fn client(&self) -> Result<Client, Status> {
         let client = self.cluster.client(self.caller.principal(), RawCf::Default).await;
-        client.map_err(|error| self.failure(&error))
+        let client = client.map_err(|error| self.failure(&error))?;
+        // No timestamp is below 0, so this only checks the version, and mostly needs no call.
+        match client.timestamp_or_now(Some(0)).await {
+            Ok(_) => Ok(client),
+            // The new scheduler of a recovery also lacks it at first, and has another cluster's id.
+            Err(client::Error::Refused(reason)) => {
+                self.check_cluster_id();
+                Err(Status::unavailable(format!("unless a recovery is under way, {reason}")))
+            }
+            Err(error) => Err(self.failure(&error)),
+        }
     }
 
-    pub(super) fn failure(&self, error: &client::Error) -> Status {
+    fn failure(&self, error: &client::Error) -> Status {
         if error.is_retryable() {
-            // The id of the cluster may have changed with a recovery.
-            let cluster = Arc::clone(&self.cluster);
-            tokio::spawn(async move { cluster.drop_outdated_clients().await });
+            self.check_cluster_id();
         }
         failure::status(error)
+    }
+
+    /// The id of the cluster may have changed with a recovery.
+    fn check_cluster_id(&self) {
+        let cluster = Arc::clone(&self.cluster);
+        tokio::spawn(async move { cluster.drop_outdated_clients().await });
     }
 
     /// The timestamp of a snapshot that the caller has named, or a new one.
