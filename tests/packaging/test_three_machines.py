@@ -40,7 +40,7 @@ class Node:
         self.machine = machine
         self.arguments = shlex.split(line.removeprefix("flotilla "))
         self.address = self.option("--addr")
-        self.url = f"http://{self.address}"
+        self.url = f"https://{self.address}"
         self.directory = temporary_directory()
 
     def option(self, name):
@@ -102,7 +102,7 @@ class ThreeMachines(TestCase):
             raise AssertionError(error) from None
 
     def wait_until_ready(self, node):
-        eventually(self.on_client, "curl", "--fail", "--max-time", "5", f"{node.url}/readyz")
+        eventually(self.on_client, "curl", "--fail", "--max-time", "5", f"http://{node.address}/readyz")
 
     def check_members(self):
         """Expects good health, and exactly one store and scheduler for each node. Returns the leading node."""
@@ -117,7 +117,7 @@ class ThreeMachines(TestCase):
     def check_program(self):
         """The README's certificate opens its prefix to a client of etcd's API, and nothing else."""
         tls = [f"--{flag} {self.certs}/{file}" for flag, file in zip(["cacert", "cert", "key"], FILES, strict=True)]
-        curl = ["curl", "--silent", *shlex.split(" ".join(tls)), f"https://{self.nodes[0].address}/v3/kv/put", "-d"]
+        curl = ["curl", "--silent", *shlex.split(" ".join(tls)), f"{self.nodes[0].url}/v3/kv/put", "-d"]
         within, outside = ({"key": base64.b64encode(key).decode()} for key in [b"shop/k", b"k"])
         eventually(lambda: self.assertIn("revision", self.on_client(*curl, json.dumps(within))))
         self.assertIn("permission denied", self.on_client(*curl, json.dumps(outside)))
