@@ -181,6 +181,17 @@ fn a_copy_takes_the_place_of_one_that_was_rolled_back() {
 }
 
 #[test]
+fn a_search_without_a_copy_has_one_answer_beside_rollbacks_and_other_locks() {
+    let store = Store::new();
+    let impossible = Guard { version: Some(TimeStamp::MAX), unchanged_since: None };
+    let mut search = two_phases(with_guard(&[("n", MutationOp::Lock)], 10, impossible));
+    search.checks = copy(10).checks;
+    store.rollback(&["n"], 10).unwrap();
+    store.prewrite(prewrite(&[("n", put("1"))], 20)).unwrap();
+    assert!(matches!(store.refusal_of(search), KeyError::AssertionFailed { .. }));
+}
+
+#[test]
 fn a_copy_is_refused_once_the_record_of_another_may_be_collected() {
     let store = Store::new();
     store.safe_point.set(6.into());

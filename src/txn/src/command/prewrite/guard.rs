@@ -55,6 +55,12 @@ impl Prewrite {
         guard: Guard,
     ) -> CheckResult<KeyCheck> {
         let key = &mutation.key;
+        // A caller cannot know a version above the start timestamp. The client names one to look
+        // for a copy, and must get the same refusal whatever else the key has.
+        if guard.version > Some(self.start_ts) {
+            let newest = reader.version_at(key, TimeStamp::MAX)?;
+            return Ok(Err(self.wrong_version(key, put_of(newest.as_ref()))));
+        }
         let lock = reader.lock(key)?;
         if let Some(own) = lock.as_ref().filter(|lock| lock.start_ts == self.start_ts) {
             let min_commit_ts = own.use_async_commit.then_some(own.min_commit_ts);
@@ -100,17 +106,10 @@ impl Prewrite {
             return Ok(Ok(None));
         }
         let newest = reader.version_at(key, TimeStamp::MAX)?;
-        let present = newest.as_ref().filter(|(_, write)| write.kind == WriteKind::Put);
+        let present = put_of(newest.as_ref());
         let version = present.map(|(commit_ts, _)| *commit_ts).unwrap_or_default();
-        // A caller cannot know a version above the start timestamp, but could guess it.
-        if guard.version.is_some_and(|wanted| wanted != version || wanted > self.start_ts) {
-            return Ok(Err(KeyError::AssertionFailed {
-                start_ts: self.start_ts,
-                key: key.to_user(),
-                assertion: Assertion::None,
-                existing_start_ts: present.map(|(_, write)| write.start_ts).unwrap_or_default(),
-                existing_commit_ts: version,
-            }));
+        if guard.version.is_some_and(|wanted| wanted != version) {
+            return Ok(Err(self.wrong_version(key, present)));
         }
         if let Some(since) = guard.unchanged_since
             && let Err(error) = self.check_unchanged(reader, key, newest.as_ref(), since)
@@ -124,6 +123,16 @@ impl Prewrite {
         };
         let sum = counter::add(value.as_deref(), amount);
         Ok(sum.map(Some).map_err(|error| KeyError::NotACounter(format!("key {key}: {error}"))))
+    }
+
+    fn wrong_version(&self, key: &Key, present: Option<&(TimeStamp, Write)>) -> KeyError {
+        KeyError::AssertionFailed {
+            start_ts: self.start_ts,
+            key: key.to_user(),
+            assertion: Assertion::None,
+            existing_start_ts: present.map(|(_, write)| write.start_ts).unwrap_or_default(),
+            existing_commit_ts: present.map(|(commit_ts, _)| *commit_ts).unwrap_or_default(),
+        }
     }
 
     /// Fails if `newest`, the newest version of a key, is above `since`.
@@ -143,6 +152,11 @@ impl Prewrite {
             _ => Ok(()),
         }
     }
+}
+
+/// Returns `None` for a deletion.
+fn put_of(version: Option<&(TimeStamp, Write)>) -> Option<&(TimeStamp, Write)> {
+    version.filter(|(_, write)| write.kind == WriteKind::Put)
 }
 
 /// The commit record above `after` that has this identity.

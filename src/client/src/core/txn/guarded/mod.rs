@@ -94,9 +94,10 @@ impl Attempt {
                 Ok([(_, Answer::Prewrite(found))]) if found.committed_before > 0 => {
                     Ok(found.committed_before)
                 }
-                Err(failure) if failure.class() != Class::Conflict => Err(failure.clone()),
                 // The store has looked for a copy before it refused the search's own mutation.
-                Ok(_) | Err(_) => Err(error),
+                Err(Error::ConditionFailed { .. }) => Err(error),
+                Err(failure) => Err(failure.clone()),
+                Ok(_) => Err(Error::Malformed("a guard that cannot hold has held".to_owned())),
             }),
             Stage::Done(outcome) => Stage::Done(outcome),
         }
