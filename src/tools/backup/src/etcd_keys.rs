@@ -2,6 +2,9 @@
 //!
 //! A prefix selects stored keys. Gateways store the keys of their clients under a prefix of their
 //! own, with one log for all of them, so these can be saved and restored only as a whole.
+//!
+//! A restricted client looks for such keys through etcd's API at its endpoints. That starts the
+//! gateway of a node, and does not reach separate gateways.
 
 use admin::text;
 use bytes::Bytes;

@@ -4,6 +4,8 @@
 //! 2. Write the transactional data of that moment, and then the raw data from the spool.
 //!
 //! So the moment is chosen last, and no store has to keep a snapshot of raw data for long.
+//!
+//! A prefix selects stored keys, so raw keys of API version 2 are matched in their encoded form.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};

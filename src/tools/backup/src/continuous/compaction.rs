@@ -5,6 +5,11 @@
 //! 2. When the changes since the newest base have outgrown it, a base is added at the end.
 //! 3. Bases in between are thinned out, until they take a small part of the space.
 //! 4. The files of changes of a past interval become one.
+//!
+//! The directory then has a base at its oldest moment and one near its newest, and needs room for a
+//! third while one is replaced. The bases in between take at most an eighth of the size of the
+//! changes. A restore reads up to twice the size of the base for the last moment, and up to ten
+//! times for an earlier one.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -3,6 +3,9 @@
 //! Usually the physical part of a timestamp is the wall time. But timestamps never go back, so they
 //! stay ahead for long after a clock that was ahead. The backup process records where the two
 //! differ.
+//!
+//! So a time in `--at` means the wall time, even if a wrong clock has moved the timestamps. Only a
+//! time just around their jump is refused.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,8 @@
 //! What a restore reads in its target before it writes.
+//!
+//! A repeated restore demands `--replace` if a client has changed a key of the backup since the
+//! first attempt, or if that attempt had the option. If the first attempt had `--overwrite`, only
+//! the keys that it has written are checked.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

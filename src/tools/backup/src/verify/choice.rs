@@ -1,4 +1,8 @@
 //! Decides which moment of a backup a command means, and whether it may have that one.
+//!
+//! A damaged file never makes a command take an earlier moment instead. A repeated restore takes
+//! the moment of its first attempt, even if the backup has grown since. But without `--resume`, a
+//! relative time such as `5m ago` is counted anew.
 
 use std::path::Path;
 

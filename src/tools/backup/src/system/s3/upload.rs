@@ -3,6 +3,10 @@
 //! A small object takes one request. A larger one is a multipart upload, of which one part is sent
 //! while the next is filled. All parts but the last have one size, as some servers demand. An
 //! upload that fails or is dropped is aborted.
+//!
+//! The size of the parts follows from the expected size of the object, because S3 limits their
+//! number. So an upload holds 16 MiB in memory for up to 26 GiB of data, and about 300 MiB for a
+//! terabyte. If two saves write one object, the one that ends last stays.
 
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicUsize, Ordering};
