@@ -1,4 +1,4 @@
-# Three schedulers, three stores and two gateways with TLS: `kubectl apply -k .`. See docs/operate/kubernetes.md.
+# Three schedulers, three stores and two gateways with TLS: `kubectl apply -k .`. See docs/operate/separate-servers.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: flotilla

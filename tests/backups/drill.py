@@ -1,7 +1,7 @@
-"""Loses a whole cluster under load, and gets it back with the commands of docs/operate/recovery.md.
+"""Loses a whole cluster under load, and gets it back with the commands of the manual.
 
 A machine is an address on loopback and a directory. The commands run as they are printed, with the variables that the
-page lists.
+manual lists.
 """
 
 import os
@@ -24,13 +24,13 @@ SECOND = 1000 << 18
 LOAD_SECONDS = 30
 PORTS = [2379, 20160, 23790]
 NODE = "flotilla node --addr $HOST:2379 --join $S --data-dir $DATA"
+SEPARATE_SERVERS = "docs/operate/separate-servers.md"
 SPACES: list[list[str]] = [[], ["--txn"]]
 
 
-def documented_steps(heading: str) -> list[list[str]]:
+def documented_steps(heading: str, page: str = "docs/operate/recovery.md") -> list[list[str]]:
     """The commands of each block between a heading and the next one."""
-    page = (CHECKOUT / "docs/operate/recovery.md").read_text()
-    section = page.split(f"# {heading}\n")[1].split("\n#")[0]
+    section = (CHECKOUT / page).read_text().split(f"# {heading}\n")[1].split("\n#")[0]
     return [re.findall(r"(?m)^ *\$ (.*)", block) for block in re.findall(r"(?s)```console(.*?)```", section)]
 
 
@@ -102,7 +102,8 @@ def drill_of_nodes(case: Case) -> None:
 
 
 def drill_of_separate_servers(case: Case) -> None:
-    servers, [status], inspect, [restore], [raise_revision], gateways, _ = documented_steps("Restore separate servers")
+    steps = documented_steps("Restore separate servers", SEPARATE_SERVERS)
+    servers, [status], inspect, [restore], [raise_revision], gateways, _ = steps
 
     def start_servers() -> Machines:
         machines = Machines(case, etcd_port=23790)
@@ -131,7 +132,7 @@ def drill(case: Case, start_old: Callable[[], Machines], start_new: Callable[[],
     """`start_new` restores the backup, and also returns what the restore has printed."""
     kubernetes_programs()
     [[follow]] = documented_steps("Everything is lost")
-    [follow_again] = documented_steps("Restore separate servers")[-1]
+    [follow_again] = documented_steps("Restore separate servers", SEPARATE_SERVERS)[-1]
     case.environment.update(BACKUP=f"{case.url}/old", NEW_BACKUP=f"{case.url}/new")
 
     old = start_old()

@@ -1,4 +1,4 @@
-"""Types the commands of the manual's page on Kubernetes, in a directory that has a copy of the manifests."""
+"""Types the commands of the manual's sections on Kubernetes, in a directory that has a copy of the manifests."""
 
 import os
 import re
@@ -10,7 +10,7 @@ from lab import WAIT_SECONDS_MAX
 from programs import REPOSITORY
 from toolchains import CHECKOUT
 
-PAGE = CHECKOUT / "docs/operate/kubernetes.md"
+PAGES = [CHECKOUT / "docs/operate/kubernetes.md", CHECKOUT / "docs/operate/separate-servers.md"]
 MANIFESTS = "packaging/kubernetes"
 # Small regions and slow copies make a few megabytes behave like a large cluster, in which a copy takes its time.
 STORE_SETTINGS = {"FLOTILLA_REGION_MAX_BYTES": 4 << 20, "FLOTILLA_SNAPSHOT_BYTES_PER_SECOND": 2 << 20}
@@ -18,7 +18,7 @@ STORE_SETTINGS = {"FLOTILLA_REGION_MAX_BYTES": 4 << 20, "FLOTILLA_SNAPSHOT_BYTES
 
 def documented(heading: str, block: int) -> list[tuple[str, str]]:
     """The commands of a console block under a heading, each with the output that the page shows."""
-    section = PAGE.read_text().split(f"# {heading}\n")[1].split("\n#")[0]
+    section = "".join(page.read_text() for page in PAGES).split(f"# {heading}\n")[1].split("\n#")[0]
     steps = re.findall(r"(?s)```console(.*?)```", section)[block].split("\n$ ")[1:]
     return [step.strip().partition("\n")[::2] for step in steps]
 

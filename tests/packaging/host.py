@@ -111,8 +111,8 @@ class Host:
         assert not shown or printed == shown, f"$ {command}\n{printed}\nthe manual shows:\n{shown}"
         return printed
 
-    def follow(self, heading):
-        for command, shown in documented("docs/use/installing.md", heading):
+    def follow(self, heading, page="docs/use/installing.md"):
+        for command, shown in documented(page, heading):
             self.type(command, shown)
 
     def fetch(self, address, path):

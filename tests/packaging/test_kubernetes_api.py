@@ -1,4 +1,4 @@
-"""The commands of docs/operate/kubernetes.md, typed into a host on which Kubernetes' API server and controllers run.
+"""The commands of docs/operate/separate-servers.md, typed into a host with Kubernetes' API server and controllers.
 
 No node exists, so the pods are created and validated, but never started. KUBERNETES_BIN names a directory with etcd,
 kube-apiserver, kube-controller-manager and kubectl; without it, micromamba installs them from conda-forge into CACHE.
@@ -80,7 +80,7 @@ class ApiServer(TestCase):
         print(host.sh("kubectl version"))
         host.sh(CONTROLLERS)
         # Pods that are less confined than the strictest standard asks are refused.
-        namespace, *steps = documented("docs/operate/kubernetes.md", "Start separate servers")
+        namespace, *steps = documented("docs/operate/separate-servers.md", "Start separate servers")
         host.type(*namespace)
         host.sh("kubectl label namespace flotilla pod-security.kubernetes.io/{enforce,warn}=restricted")
         for command, _ in steps:

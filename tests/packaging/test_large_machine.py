@@ -1,4 +1,4 @@
-"""Several stores on one machine, from the unit `flotilla-stores@`, as docs/use/installing.md says."""
+"""Several stores on one machine, from the unit `flotilla-stores@`, as docs/operate/separate-servers.md says."""
 
 import json
 from unittest import TestCase
@@ -43,7 +43,7 @@ class LargeMachine(TestCase):
         self.host.follow("Install the Debian package")
         # The host's disk is in memory.
         sh("echo 'reserve_disk_bytes = 0' >>/etc/flotilla/stores.toml")
-        self.host.follow("Run stores on a large machine")
+        self.host.follow("Run stores on a large machine", "docs/operate/separate-servers.md")
         ids = [eventually(self.check_store, number, 3) for number in [1, 2, 3]]
         sh("systemctl show -p CPUWeight flotilla-stores@1-of-3", expect="=100")
         eventually(self.check_copies, ["large"] * 3)

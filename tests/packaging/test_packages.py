@@ -83,7 +83,7 @@ class Checks:
         eventually(sh, "systemctl is-active multi-user.target")
         self.installed_in(host).assert_no_processes()
         self.check_node(host)
-        host.follow("Run separate services")
+        host.follow("Run separate services", "docs/operate/separate-servers.md")
         eventually(sh, "flotilla status", expect="gateway\t127.0.0.1:23790\trunning")
         for unit in UNITS:
             pid = int(sh(f"systemctl show --value -p MainPID {unit}"))
@@ -95,7 +95,7 @@ class Checks:
         for unit in UNITS:
             eventually(sh, f"systemctl show -p NRestarts {unit}", expect="NRestarts=1")
         eventually(sh, "flotilla get greeting", expect="hello")
-        host.follow("Use TLS")
+        host.follow("Use TLS", "docs/operate/separate-servers.md")
         eventually(host.fetch, "127.0.0.1:23790", "/readyz")
 
         sh("echo 'tick_ms = 0' >/etc/flotilla/store-bad.toml; systemctl start --no-block flotilla-store@bad")

@@ -1,4 +1,4 @@
-"""The pods of packaging/kubernetes, set up as docs/operate/kubernetes.md says, form a cluster and survive a move."""
+"""The pods of packaging/kubernetes, set up by docs/operate/separate-servers.md, form a cluster and survive a move."""
 
 import json
 import os
@@ -14,7 +14,7 @@ from pods import Cluster, manifest
 
 def documented_secrets():
     """Makes the certificates with the manual's commands, and returns the secret that its other command creates."""
-    steps = documented("docs/operate/kubernetes.md", "Start separate servers")
+    steps = documented("docs/operate/separate-servers.md", "Start separate servers")
     commands = "\n".join(" ".join(step) for step in steps)
     directory = temporary_directory()
     environment = {**os.environ, "PATH": f"{packages()}:{os.environ['PATH']}"}
@@ -53,7 +53,7 @@ class Pods(TestCase):
         status = json.loads(eventually(self.flotilla, stores[0], "status", "-o", "json"))
         self.assertEqual([one["address"] for one in status["gateways"]], [f"{pod.dns_name}:23790" for pod in gateways])
         self.assertNotIn("share the host", str(status["warnings"]))
-        for command, shown in documented("docs/operate/kubernetes.md", "Use separate servers"):
+        for command, shown in documented("docs/operate/separate-servers.md", "Use separate servers"):
             name, args = re.fullmatch(r"kubectl -n flotilla exec (\S+) -- (.*)", command).groups()
             printed = eventually(run, *pods[name].exec(*shlex.split(args, comments=True)))
             self.assertIn(shown, printed)
