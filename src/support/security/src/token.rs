@@ -4,6 +4,9 @@
 //! which ring compares with the private one, so a mistyped token is no valid key.
 //!
 //! While a token is being changed, a process has several. It trusts them all, and the first issues.
+//!
+//! A process reads its tokens from a file or from the environment. No flag takes a token itself,
+//! because other users of a machine can see the arguments of a process.
 
 use std::borrow::Cow;
 use std::fmt;
