@@ -1,5 +1,8 @@
 //! The options that every verb with a cluster connection accepts, on the command line and in the
 //! shell.
+//!
+//! An empty environment variable counts as unset. But a command that asks for confirmation refuses
+//! an empty `FLOTILLA_ENDPOINTS`, so that an unset shell variable deletes nothing.
 
 use std::time::Duration;
 

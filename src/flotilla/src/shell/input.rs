@@ -1,6 +1,7 @@
 //! The input of the shell: line editor, history, type-ahead and pasted lines.
 //!
-//! The editor reads ahead, so answers to questions must be read through it as well.
+//! The editor reads ahead, so answers to questions must be read through it as well. Pasted lines
+//! never answer a question for confirmation.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
