@@ -4,6 +4,9 @@
 //! entries as the limits allow. An entry that Raft cannot take now, because too much is
 //! uncommitted, stays at the front.
 //! Requests that can no longer succeed are answered at once.
+//!
+//! A write whose `max_execution_duration_ms` has passed is still executed. Only a write that is not
+//! yet in the log could be dropped, so a timeout would still not tell its client the outcome.
 
 use std::collections::VecDeque;
 

@@ -5,6 +5,10 @@
 //! transactions or makes them commit above it, so its result stays true. It writes no lock, and
 //! transactions that read the same keys do not notice each other.
 //!
+//! A commit holds locks while it validates, so it waits only for younger transactions. It fails at
+//! once at the lock of an older one, which would most likely commit first. So when many
+//! transactions scan and write one range, the oldest commits without a pause.
+//!
 //! A pessimistic transaction makes the same check when it locks a key that it has read, up to the
 //! timestamp of that lock ([`super::acquire`]).
 
