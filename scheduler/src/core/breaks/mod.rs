@@ -6,6 +6,9 @@
 //! and [`gateways`] take reports. [`adoption`] brings the records back from a checkpoint, and
 //! [`restricted`] hides what a restricted client need not know.
 //!
+//! Clients may change both records. Restricted clients see what concerns their prefix, without the
+//! locations of backups. They may run gateways and imports where they may write.
+//!
 //! # Invariants
 //! 1. The `begin` and `end` of a break and the revisions are timestamps that no client gets. They
 //!    are above all earlier timestamps, and below all later ones.

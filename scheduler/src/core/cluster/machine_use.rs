@@ -4,6 +4,9 @@
 //! spread, each store has smaller batches, and all together need more processor time. That pays if
 //! it brings further processors into use. On a machine whose processors are all in use, it only
 //! lowers the rate.
+//!
+//! Regions that carry load are not merged. So splits that were made while the machine had idle
+//! processors stay if it fills up later, and cost some of the rate.
 
 use proto::internalpb::Machine;
 

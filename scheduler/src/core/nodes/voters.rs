@@ -6,6 +6,9 @@
 //!
 //! Separate schedulers count as voters. Their places are not known, so beside them nothing moves
 //! for a better spread.
+//!
+//! If the group has more members than a region has copies when the first node is recorded, it keeps
+//! its size until `max_replicas` changes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

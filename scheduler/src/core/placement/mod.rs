@@ -9,6 +9,15 @@
 //!
 //! A region without a leader sends no heartbeats and an idle one few, so its last report is
 //! combined with the heartbeats of its stores.
+//!
+//! A new peer goes to the store that spreads its region best, then to one with a free slot for
+//! operators, and then to the one with the least data for its capacity. `isolation_label` only
+//! forbids a move that makes more peers of a region share a value. With stores on the hosts a, a, a
+//! and b, peers move freely among the disks of a, and a drain of b waits. A missing copy is created
+//! on a shared host if there is no other.
+//!
+//! Up to `store_operator_limit` moves are under way for each store, so that its slots for snapshots
+//! stay busy. The snapshot of a repair has no priority over those that wait already.
 
 mod balance;
 mod blocked_moves;

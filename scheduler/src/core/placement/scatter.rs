@@ -3,6 +3,9 @@
 //!
 //! Empty regions are about to be filled, often in key order. So each counts only from its turn on,
 //! and the stores have even shares of the first regions too, however many of them are taken.
+//!
+//! For ten minutes, each scattered empty region counts as half full. Otherwise the balancer would
+//! undo the scatter while the regions are filled.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

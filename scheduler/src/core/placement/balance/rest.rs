@@ -2,6 +2,12 @@
 //!
 //! Sooner or later, some step at the edge of a fixed margin would seem to gain. So it takes more to
 //! begin than to go on: the margin for work is wide at rest, and narrow for a while after an event.
+//!
+//! A relief ends `REST_MS` after its last step for an overloaded store. That limit is needed on
+//! saturated stores, where each step stalls the clients and so disturbs the next reports.
+//!
+//! The balancer does not remember a load that has ended. It evens out the leaders again, so a load
+//! that returns needs a new relief.
 
 use std::collections::{BTreeMap, BTreeSet};
 
