@@ -15,6 +15,14 @@
 //!
 //! The position of a running gateway is the timestamp of its base. A gateway that starts takes it
 //! from the row `checked`. If that row is lost or goes back, more breaks count, which is safe.
+//!
+//! Every break over the prefix causes a repair, except an import, which passes the log, and a
+//! restore whose range has the whole prefix. No restore writes into a prefix that has a log. So if
+//! gateways have handed out revisions there, the log was deleted or lost before the restore. That
+//! is a break too, and its repair raises the revision.
+//!
+//! While a backup without a `--prefix` is restored, a gateway serves only if its prefix has data,
+//! and had a running gateway when the restore began.
 
 use std::ops::Range;
 use std::sync::Arc;

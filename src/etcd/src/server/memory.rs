@@ -1,4 +1,21 @@
 //! The memory budget of a gateway, and how results and events count against it.
+//!
+//! The results of one caller may fill a quarter of what the others leave of the pool. A result of
+//! 64 KiB or more counts twice its size until it is sent, and an open `RangeStream` counts 4 MiB.
+//!
+//! A gateway can exceed its budget in these cases:
+//!
+//! - Two callers at a time may each build one result beyond their share, so that every request can
+//!   end. Such a result may have 512 MiB, and takes up to three times its size.
+//! - The writer holds up to 64 MiB of requests and results for each other gateway, or one larger
+//!   result.
+//! - Events do not wait for memory, because a client may read the streams that hold the memory only
+//!   after the one that waits. `encoding` ends a stalled stream instead.
+//! - Watches with `prev_kv` share the large values of one deletion only as far as the cache holds
+//!   them.
+//! - A page from a store counts only when it has arrived. Lists of leases and of their keys count
+//!   only once they are encoded.
+//! - The old values that a `RangeStream` needs for an earlier revision do not count.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

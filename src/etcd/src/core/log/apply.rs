@@ -2,6 +2,9 @@
 //!
 //! No request waits for this transaction. If its gateway dies, its locks lie on rows that every
 //! view has in memory, and only scans meet them.
+//!
+//! Applying the log less often would save some processor time. But other gateways would then take
+//! over later from one that has died, and writes may have to wait for that.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

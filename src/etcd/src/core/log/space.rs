@@ -4,6 +4,9 @@
 //! During the alarm, requests that add data are refused, and all other commits use the reserve of
 //! the stores. They have to ask for it, because even a deletion adds a record to the log.
 //!
+//! Alarms are not stored. Each gateway derives NOSPACE from the quota and the stores' space, so the
+//! alarm ends with its cause, and no call can raise one.
+//!
 //! # Invariants
 //! 1. A record that uses the reserve has no request that adds data.
 //! 2. Deletions, whose records hold the deleted values, cannot use up the part of the reserve that

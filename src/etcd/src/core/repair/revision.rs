@@ -6,6 +6,8 @@
 //!
 //! An import or `raise-revision --by` may put data ahead of that clock. They keep their lead,
 //! rounded up so far that two repairs find the same, whichever heads are left to each.
+//!
+//! Without such a lead, the revision stays below 10^14, which Lua's JSON still holds.
 
 use client::core::txn::physical_ms;
 

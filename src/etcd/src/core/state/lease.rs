@@ -9,6 +9,9 @@
 //! A new writer cannot know the renewals of another keeper, so it stores each of those leases with
 //! its full time. Only a renewal makes a lease kept again. So an abandoned one is
 //! prolonged once, however often the writer changes.
+//!
+//! A lease of more than five minutes is kept for only five minutes after a renewal. A keeper is
+//! encoded as a very late deadline.
 
 use std::time::Duration;
 

@@ -2,6 +2,8 @@
 //!
 //! Each piece has the key and the revisions of its version, the id of the whole blob, and a part of
 //! the value. So a repair can tell whose it is, even when the other pieces are lost.
+//!
+//! If an import begins again, the pieces of its earlier attempt stay until the next repair.
 
 use std::collections::BTreeMap;
 

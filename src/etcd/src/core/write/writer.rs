@@ -3,6 +3,9 @@
 //! The writer does not wait long for a read: behind a write to a region without a majority, all
 //! others would time out, and leases would expire. It defers such a request. The caller then tries
 //! the reads by itself, and sends the request again when they have succeeded.
+//!
+//! Keys are read for one batch at a time. If each request read its keys before it joined the queue,
+//! the gateway would hold the previous values of all waiting puts in memory at once.
 
 use std::sync::Arc;
 use std::time::Duration;
