@@ -14,6 +14,9 @@
 //!
 //! Recoveries, restores, deletions of ranges and the record of breaks are the real code. These are
 //! models: directories that are copied back, an import, and a store's reports of a destroyed range.
+//!
+//! Drills have no values that expire, pipes, uploads to S3, two commands on one path, stores that
+//! are copied back together with their schedulers, or enough data for further bases.
 
 mod client_reads;
 mod connection;

@@ -4,6 +4,9 @@
 //! All invariants of a run go on being checked. What a command says must be true, and in the end
 //! every region commits writes, no fence is left, and the audit of every run passes. No watcher
 //! or snapshot of a recovered range goes on silently.
+//!
+//! The majority is lost after the clients' histories have been checked, because its recovery may
+//! lose acknowledged writes. Lost stores that return are tested in the crate `raftstore`.
 
 use super::commands::Commands;
 use crate::cluster::Cluster;
