@@ -1,4 +1,14 @@
-"""The parts `uncached` and `slow-disk` of tests/bench/growth: gets of data that exceed the caches."""
+"""The parts `uncached` and `slow-disk` of tests/bench/growth: gets of data that exceed the caches.
+
+Both parts read records of 4 KiB from one region. The stores have their smallest block cache, 16
+MiB, so with the default data up to an eighth of the gets still need no disk.
+
+The part `uncached` evicts the data files of either system from the page cache every 100 ms. etcd
+has no block cache, so it also reads the inner pages of its tree again.
+
+The part `slow-disk` preloads slow_disk.cc, which delays each read of a table file by 20 ms. It
+cannot delay reads of mapped files, so etcd does not take part.
+"""
 
 import argparse
 import ctypes

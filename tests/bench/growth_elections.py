@@ -1,4 +1,9 @@
-"""The part `elections` of tests/bench/growth: stores with many regions fail under load, and come back."""
+"""The part `elections` of tests/bench/growth: stores with many regions fail under load, and come back.
+
+In turn, one store is killed, one is paused for 2 s, one gets SIGTERM, and all are killed and
+started. The elections for each lost leader are the growth of the terms of all regions, divided by
+the number of leaders on the failed stores.
+"""
 
 import argparse
 import json

@@ -1,4 +1,11 @@
-"""The part `regions` of tests/bench/growth: the same records and the same load in more and more regions."""
+"""The part `regions` of tests/bench/growth: the same records and the same load in more and more regions.
+
+Three new stores lead equal shares of the regions. Before each load the client reads all records, so
+it knows every region. A put does not read its record. The serial puts come from one thread, so they
+share no appends. Raft messages are counted singly, also within a batch, and without the pings
+between stores. The memory of an idle replica is the excess of resident memory over that with one
+region, divided by the added replicas.
+"""
 
 import argparse
 import json

@@ -1,4 +1,17 @@
-"""The part `stores` of tests/bench/growth: the same load on more and more stores, which nobody helps to spread it."""
+"""The part `stores` of tests/bench/growth: the same load on more and more stores, which nobody helps to spread it.
+
+A cgroup limits each store to `--cores`. The records begin in one region, and the load runs for
+`--alone-seconds` before it is measured. A transactional put is repeated after a conflict or an
+unknown outcome, and the report does not count these repeats.
+
+If the report shows no idle cores, the machine has limited the rate: lower the quota. A quota can
+also be too low, because a store that serves fewer than about 500 gets a second counts as nearly
+idle and is not relieved.
+
+The method decides much of the ratio. It is lower if the client limits the rate, or if all clusters
+have the same number of requests in flight. Between runs, the rates vary by a third and more, and
+the cause is not known.
+"""
 
 import argparse
 import os

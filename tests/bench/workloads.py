@@ -2,6 +2,11 @@
 
 Time and processor time count from the line with which a program starts its operations to the line
 with which it ends them, so they include neither its start nor its connecting.
+
+The rows `a` to `f` are YCSB's core workloads, with 64 threads. A transaction that loses a write
+conflict is repeated until it commits, and counts once. go-ycsb's update reads the record first on
+Flotilla, and only writes on etcd. A scan of E returns up to 100 records; etcd also counts all keys
+behind them, and its driver does not decode them.
 """
 
 import math

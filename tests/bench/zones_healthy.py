@@ -1,4 +1,10 @@
-"""Measures a cluster whose machines all run: round trips, rates and syncs."""
+"""Measures a cluster whose machines all run: round trips, rates and syncs.
+
+To count the serial round trips of a call, its median time is taken at round-trip times of 10 and 40
+ms, and the difference is divided by 30 ms. The figure is the mean of the three endpoints.
+Flotilla's figures are a range over two clusters: the leaders of the schedulers and of the regions
+are on one machine, or on two. Balancing is paused.
+"""
 
 import json
 import random

@@ -1,4 +1,9 @@
-"""Measures how long a cluster does not serve after its first machine has lost power."""
+"""Measures how long a cluster does not serve after its first machine has lost power.
+
+A power-off drops the machine's packets and then kills its processes, so no connection is closed. A
+put begins every 50 ms at each remaining endpoint. The figure is the longest time for which one of
+them has no success, so 0.05 s means no pause.
+"""
 
 import math
 import random

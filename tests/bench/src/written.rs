@@ -1,4 +1,7 @@
 //! Counts the bytes that one replica writes to its device, and says what has caused them.
+//!
+//! The total is from `/proc/PID/io` once the compactions have ended, so it is zero if the data are
+//! in memory.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
