@@ -2,7 +2,8 @@
 //!
 //! The commands of one message for one store are a *part*. Each part is a call of its own, which
 //! ends when the store has answered them all, so no state outlives it. A stream has no status for a
-//! single command: if the outcome of one is unknown, the whole stream fails.
+//! single command: if the outcome of one is unknown, the whole stream fails. Behind a forwarded
+//! port, client-go has one stream for all stores, so it then repeats its other requests too.
 
 use std::collections::BTreeMap;
 use std::mem::take;

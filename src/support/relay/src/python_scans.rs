@@ -3,6 +3,11 @@
 //! TiKV's client for Python 0.0.4, and the one for Rust 0.3, do that, and keep their outdated
 //! region. So the relay never passes such an error on. It executes the scan like a plain call
 //! ([`crate::plain::scan_known_region`]), whose every failure is a gRPC status.
+//!
+//! The scan reads the range that the client's region had, from the regions that have it now. The
+//! leading scheduler remembers about 30,000 ranges that were split or merged while it has led. A
+//! scan that names another one ends with `FAILED_PRECONDITION`, and one that returns more than
+//! 64 MiB with `OUT_OF_RANGE`.
 
 use admission::map_sent_body;
 use bytes::Bytes;
