@@ -21,7 +21,8 @@ class KeyRange(NamedTuple):
     @classmethod
     def of(cls, prefix: Data | None, start: Data | None, end: Data | None) -> Self:
         if prefix is None:
-            return cls(encode(start or b""), encode(end or b""))
+            # No key lies before a caller's empty end, and none before a zero byte either.
+            return cls(encode(start or b""), b"" if end is None else encode(end) or b"\0")
         if start is not None or end is not None:
             raise ValueError("a range has either a prefix, or a start and an end")
         stem = encode(prefix).rstrip(b"\xff")

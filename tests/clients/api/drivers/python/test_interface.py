@@ -25,6 +25,15 @@ def test_a_commit_applies_all_mutations_or_none(flotilla_db):
     assert [row.key for row in db.get_many(["n", *(f"absent/{n}" for n in range(10_000)), "a"])] == [b"n", b"a"]
 
 
+def test_no_key_lies_before_an_empty_end(flotilla_db):
+    db = flotilla_db
+    db.commit([Put("\0", ""), Put("a", "")])
+    db.delete_range(end="")
+    db.transact(lambda tx: tx.delete_range(start="a", end=b""))
+    assert list(db.scan(end="")) == []
+    assert [row.key for row in db.scan(start="")] == [b"\0", b"a"]
+
+
 def test_leaving_a_loop_ends_what_is_read_and_watched(flotilla_db):
     db = flotilla_db
     start = db.commit([Put("a", ""), Put("b", "")]).at
