@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use tonic::Code;
 use tonic::transport::Channel;
 
+use crate::harness::invariants::wait_until;
 use crate::harness::{Cluster, Commands, patient};
 
 type Stub = KeysClient<Channel>;
@@ -188,6 +189,20 @@ async fn a_commit_cannot_destroy_the_data_of_etcds_api() {
     }
     stub.commit(blind([put("etcd", "v"), delete(prefix("etcd0"))])).await.unwrap();
     cluster.run("get k --etcd").is(0, "v\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_has_committed_learns_that_etcds_api_is_used() {
+    let cluster = Cluster::start(1).await;
+    let stub = &mut stub(&cluster.endpoints[0]).await;
+    stub.commit(blind([delete(key("etcd/absent"))])).await.unwrap();
+    cluster.run("put k v --etcd").ends(0);
+    let status = wait_until(&cluster, "the prefix is guarded", async || {
+        let outcome = stub.commit(blind([delete(key("etcd/absent"))])).await;
+        outcome.err().ok_or_else(|| "the commit was accepted".to_owned())
+    });
+    let status = status.await;
+    assert!(status.message().contains("are the data of etcd's API"), "{status}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

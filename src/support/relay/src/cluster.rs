@@ -1,7 +1,7 @@
 //! What a relay knows of its cluster: a client for each caller, and the addresses of the servers.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use admission::{Caller, TunnelTargets};
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use proto::flotillapb::{GatewayRegistration, HistoryRequest};
 use security::{Address, Principal, Security, connect_tcp, host_port};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 
@@ -37,8 +37,8 @@ pub(crate) struct Cluster {
     stores: Mutex<KnownStores>,
     /// The registrations, and when they were read.
     gateways: Mutex<Option<(Vec<GatewayRegistration>, Instant)>>,
-    /// The prefixes of all registrations, and when they were last asked for.
-    gateway_prefixes: Mutex<Option<(Vec<Bytes>, Instant)>>,
+    /// The prefixes of all registrations, for as long as a task keeps them current.
+    gateway_prefixes: Mutex<Option<Vec<Bytes>>>,
     /// The address of the gateway that was reached last, which is tried first.
     pub(crate) last_gateway: Mutex<String>,
 }
@@ -203,19 +203,35 @@ impl Cluster {
         }
     }
 
-    /// The prefixes under which gateways keep their data, whether they run or not. One call at a
-    /// time reads them again, while the others use the old ones.
-    pub(crate) async fn gateway_prefixes(&self) -> client::Result<Vec<Bytes>> {
-        if let Some((prefixes, asked_at)) = &mut *self.gateway_prefixes.lock() {
-            if asked_at.elapsed() < ADDRESSES_AGE_MAX {
-                return Ok(prefixes.clone());
-            }
-            *asked_at = Instant::now();
+    /// The prefixes under which gateways keep their data, whether they run or not. Only the first
+    /// call waits for the scheduler: from then on, they are read again in the background.
+    pub(crate) async fn gateway_prefixes(self: &Arc<Cluster>) -> client::Result<Vec<Bytes>> {
+        if let Some(prefixes) = self.gateway_prefixes.lock().clone() {
+            return Ok(prefixes);
         }
-        let gateways = Box::pin(self.read_gateways()).await?;
-        let prefixes = Vec::from_iter(gateways.into_iter().map(|gateway| gateway.prefix));
-        *self.gateway_prefixes.lock() = Some((prefixes.clone(), Instant::now()));
+        let prefixes = Box::pin(self.read_gateway_prefixes()).await?;
+        if self.gateway_prefixes.lock().replace(prefixes.clone()).is_none() {
+            tokio::spawn(Cluster::follow_gateway_prefixes(Arc::downgrade(self)));
+        }
         Ok(prefixes)
+    }
+
+    /// Ends when a read fails. The prefixes are then forgotten, so that no call uses outdated ones.
+    async fn follow_gateway_prefixes(cluster: Weak<Cluster>) {
+        loop {
+            sleep(ADDRESSES_AGE_MAX / 2).await;
+            let Some(cluster) = cluster.upgrade() else { return };
+            let prefixes = cluster.read_gateway_prefixes().await.ok();
+            let has_failed = prefixes.is_none();
+            *cluster.gateway_prefixes.lock() = prefixes;
+            if has_failed {
+                return;
+            }
+        }
+    }
+
+    async fn read_gateway_prefixes(&self) -> client::Result<Vec<Bytes>> {
+        Ok(self.read_gateways().await?.into_iter().map(|gateway| gateway.prefix).collect())
     }
 
     pub(crate) fn forget_gateways(&self) {
