@@ -11,6 +11,7 @@ from pathlib import Path
 from processes import Failure
 
 INTERVAL_SECONDS = 0.1
+SYS_PIDFD_OPEN = 434
 SYS_PROCESS_MADVISE = 440
 MADV_PAGEOUT = 21
 # One call of process_madvise handles less than 2 GiB.
@@ -31,7 +32,10 @@ def mapped_ranges(maps: str, files: Sequence[Path]) -> Iterator[tuple[int, int]]
 
 def evict_mapped(pid: int, files: Sequence[Path]) -> None:
     """Evicts the pages that a process has mapped, which posix_fadvise skips."""
-    process = os.pidfd_open(pid)
+    # Some builds of Python lack `os.pidfd_open`.
+    process = LIBC.syscall(SYS_PIDFD_OPEN, pid, 0)
+    if process < 0:
+        raise Failure(f"opening the process {pid}: {os.strerror(ctypes.get_errno())}")
     try:
         for piece in mapped_ranges(Path(f"/proc/{pid}/maps").read_text(), files):
             vector = (ctypes.c_size_t * 2)(*piece)
