@@ -2,8 +2,8 @@
 //!
 //! A lone node knows no other member to ask, so with an empty directory it founds a cluster. A
 //! cluster therefore calls the addresses of its silent nodes until they are removed, and a node of
-//! a second cluster ends at such a call. The remains of a cluster that has lost its majority end
-//! only a node that has founded its own cluster without `init`.
+//! a second cluster ends at such a call. If the earlier cluster has lost its majority, its
+//! remaining stores stop only a node that has founded its own cluster without `init`.
 
 use proto::ids::StoreId;
 use proto::internalpb::node_orders::Action;

@@ -12,9 +12,9 @@
 //!
 //! A new peer goes to the store that spreads its region best, then to one with a free slot for
 //! operators, and then to the one with the least data for its capacity. `isolation_label` only
-//! forbids a move that makes more peers of a region share a value. With stores on the hosts a, a, a
-//! and b, peers move freely among the disks of a, and a drain of b waits. A missing copy is created
-//! on a shared host if there is no other.
+//! forbids a move that makes more peers of a region share a value. With three stores on host A and
+//! one on host B, peers move freely among the stores of A, and a drain of the store on B waits. A
+//! missing copy is created on a shared host if there is no other.
 //!
 //! Up to `store_operator_limit` moves are under way for each store, so that its slots for snapshots
 //! stay busy. The snapshot of a repair has no priority over those that wait already.

@@ -14,8 +14,8 @@
 //! are the slices, so that a round takes a bounded time.
 //!
 //! A region is neither moved nor split for balance while the store of one of its peers is silent.
-//! With unequal disks, data and work cannot both be even. A percent of work above the level then
-//! weighs about as much as a percent of data.
+//! With unequal disks, data and work cannot both be even. A percent of excess work then weighs
+//! about as much as a percent of data.
 
 mod cost;
 mod data;

@@ -10,8 +10,8 @@
 //! its full time. Only a renewal makes a lease kept again. So an abandoned one is
 //! prolonged once, however often the writer changes.
 //!
-//! A lease of more than five minutes is kept for only five minutes after a renewal. A keeper is
-//! encoded as a very late deadline.
+//! A lease of more than five minutes becomes stored five minutes after its last renewal. In the
+//! row, a keeper is encoded as a very late deadline.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Runs requests for blocking callers, and repeats them while the storage is unavailable.
 //!
 //! A single request gives up after 3 s of errors, or after at least 16 s without any answer. A
-//! transfer within a large object waits for up to ten minutes, and goes on where it was. Only a
+//! throttled request, or a transfer within a large object, is retried for up to ten minutes. Only a
 //! backup process tries again for ever.
 
 use std::io::{self, ErrorKind};
