@@ -50,9 +50,9 @@ type Plaintext struct{}
 
 func (Plaintext) ClientConfig() (*tls.Config, error) { return nil, nil }
 
-// Gateway is a running `flotilla etcd`. It also stands for etcd's types of a server and a cluster.
-type Gateway struct {
-	Server *Gateway
+// Etcd is a running `flotilla etcd`. It also stands for etcd's types of a server and a cluster.
+type Etcd struct {
+	Server *Etcd
 
 	process   *os.Process
 	url       string
@@ -63,7 +63,7 @@ type Gateway struct {
 }
 
 // StartEtcd returns a gateway that is ready, and that has no keys and the revision 1.
-func StartEtcd(config *Config) (*Gateway, error) {
+func StartEtcd(config *Config) (*Etcd, error) {
 	schedulers := os.Getenv("FLOTILLA_ENDPOINTS")
 	if schedulers == "" {
 		return nil, errors.New("FLOTILLA_ENDPOINTS is not set")
@@ -82,7 +82,7 @@ func StartEtcd(config *Config) (*Gateway, error) {
 	if err := command.Start(); err != nil {
 		return nil, err
 	}
-	gateway := &Gateway{process: command.Process, ended: make(chan struct{})}
+	gateway := &Etcd{process: command.Process, ended: make(chan struct{})}
 	gateway.Server = gateway
 	address := make(chan string, 1)
 	go gateway.supervise(command, log, address)
@@ -104,7 +104,7 @@ func StartEtcd(config *Config) (*Gateway, error) {
 }
 
 // supervise sends the address that the gateway logs, and waits for the end of the process.
-func (g *Gateway) supervise(command *exec.Cmd, log io.Reader, address chan<- string) {
+func (g *Etcd) supervise(command *exec.Cmd, log io.Reader, address chan<- string) {
 	var lines []string
 	for scanner := bufio.NewScanner(log); scanner.Scan(); {
 		lines = append(lines, scanner.Text())
@@ -129,14 +129,14 @@ func isReady(gateway string) bool {
 }
 
 // ReadyNotify returns a closed channel, because StartEtcd has waited.
-func (*Gateway) ReadyNotify() <-chan struct{} {
+func (*Etcd) ReadyNotify() <-chan struct{} {
 	ready := make(chan struct{})
 	close(ready)
 	return ready
 }
 
 // Err delivers one value when the gateway ends, which is nil after Stop.
-func (g *Gateway) Err() <-chan error {
+func (g *Etcd) Err() <-chan error {
 	failure := make(chan error, 1)
 	go func() {
 		<-g.ended
@@ -145,16 +145,16 @@ func (g *Gateway) Err() <-chan error {
 	return failure
 }
 
-func (g *Gateway) Cluster() *Gateway { return g }
+func (g *Etcd) Cluster() *Etcd { return g }
 
-func (g *Gateway) ClientURLs() []string { return []string{g.url} }
+func (g *Etcd) ClientURLs() []string { return []string{g.url} }
 
 // Stop kills the gateway and waits for its end.
-func (g *Gateway) Stop() {
+func (g *Etcd) Stop() {
 	g.isStopped.Store(true)
 	// The only error is that the process has ended already.
 	_ = g.process.Kill()
 	<-g.ended
 }
 
-func (g *Gateway) Close() { g.Stop() }
+func (g *Etcd) Close() { g.Stop() }
