@@ -166,8 +166,8 @@ class Nodes(Case):
     def restore(self) -> None:
         self.report("lose all volumes, and restore a backup")
         backup = str(self.lab.directory / "backup")
-        admin = [word.replace("/client.", "/admin.") for word in self.load.client.program]
-        run(*admin, "backup", "save", backup)
+        endpoints = ",".join(f"{pod}.flotilla-nodes.flotilla.svc:2379" for pod in FIRST_PODS)
+        self.terminal.run(f"flotilla backup save {backup} -e {endpoints} --token-file token")
         lose_volumes(FIRST_PODS)
         self.assert_no_cluster()
         self.terminal.type("Restore a backup", BACKUP=backup)

@@ -47,8 +47,10 @@ def fill_root(root: Path, binary: Path | None) -> None:
     (root / "etc/nsswitch.conf").write_text("hosts: files dns\n")
     if binary:
         run("install", "--strip", binary, root / "bin/flotilla")
-        libraries = re.findall(r"(/\S+) \(0x", run("ldd", binary))
-        run("cp", "--dereference", "--parents", *libraries, root)
+        # Without this machine's configuration, the loader searches only the usual folders.
+        (root / "lib").mkdir()
+        for is_library, path in re.findall(r"(=> )?(/\S+) \(0x", run("ldd", binary)):
+            run("cp", "--dereference", *([path, root / "lib"] if is_library else ["--parents", path, root]))
 
 
 def pack_image(archive: Path, name: str, binary: Path | None = None) -> None:
