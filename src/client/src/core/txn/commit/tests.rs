@@ -85,6 +85,18 @@ fn two_phase_commit_waits_for_the_primary_only() {
 }
 
 #[test]
+fn a_commit_lies_above_the_record_that_it_follows() {
+    let mut follows = 0;
+    let outcome = commit(&mut TestDriver::new(&[]), plan(&["a"]), |command, timestamp| {
+        let Command::Prewrite(_) = command else { return answered(committed()) };
+        // A commit in one phase has taken the timestamp that the scheduler gives out next.
+        follows = *timestamp + 1;
+        answered(Answer::Prewrite(PrewriteResponse { follows, ..Default::default() }))
+    });
+    assert_eq!(outcome.result.unwrap(), follows + 1);
+}
+
+#[test]
 fn a_check_without_a_lock_rules_out_an_async_commit() {
     let mut plan = Plan { async_commit: true, ..plan(&["a", "x"]) };
     plan.mutations[1].op = Op::CheckNotExists as i32;
