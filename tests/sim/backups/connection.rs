@@ -55,6 +55,8 @@ pub(super) struct Connection {
     /// The commands that finish earlier transactions.
     background: Rc<RefCell<Vec<Command>>>,
     is_slow: bool,
+    /// While this is set, a command that plans a copy waits for the list of regions.
+    pub(super) stalls_planning: Cell<bool>,
     page_pairs_max: u64,
     /// When the last write of entries was sent.
     last_write: Cell<Nanos>,
@@ -77,6 +79,7 @@ impl Connection {
             driver: world.port.driver(&world.clock, world.between(0, 1 << 32)),
             background: Rc::default(),
             is_slow: true,
+            stalls_planning: Cell::new(false),
             page_pairs_max: PAGE_PAIRS_MAX,
             last_write: Cell::default(),
             reported_moments: RefCell::default(),
@@ -286,6 +289,9 @@ impl Cluster for Connection {
 
     /// The groups of keys stand for regions that may have been split or merged since.
     async fn region_starts(&self) -> Result<Vec<Bytes>> {
+        while self.stalls_planning.get() {
+            self.world.sleep_ms(100, 100).await;
+        }
         let letters = self.world.cluster.borrow().layout().letters();
         Ok(letters.iter().map(|letter| letter.to_string().into()).collect())
     }

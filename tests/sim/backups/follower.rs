@@ -15,7 +15,9 @@ use backup::continuous::follow::{Follower, Options, Stopped};
 use backup::list::Listed;
 use backup::{Cluster, Error};
 use futures::future::{Either, select};
+use proto::barriers::of_backup;
 use proto::flotillapb::HistoryRequest;
+use proto::flotillapb::gc_request::{Change, SetBarrier};
 use proto::limits::LOGICAL_BITS;
 
 use super::connection::Connection;
@@ -32,6 +34,8 @@ pub(super) const KEEP_MS_MAX: u64 = 16_000;
 const PIECE_BYTES: [u64; 3] = [1, 200, 1 << 20];
 /// Without faults, retention must remove a moment within this time.
 const EXPIRY_TIME_MAX: Duration = Duration::from_secs(90);
+/// A run waits for this long for the first moment of a new base. Faults may prevent one.
+const FIRST_MOMENT_TIME_MAX: Duration = Duration::from_secs(20);
 /// While raw data change, a restore takes a moment from up to 12 s earlier.
 const STEP_MAX: u64 = 12_000 << LOGICAL_BITS;
 
@@ -77,9 +81,12 @@ pub(super) async fn prepare(source: &Source) -> Result<Runs<'_>, Failure> {
     Ok(runs)
 }
 
-pub(super) async fn run(runs: Runs<'_>) -> Result<Backup, Failure> {
+pub(super) async fn run(runs: Runs<'_>, first: Option<Operation>) -> Result<Backup, Failure> {
     let source = runs.source;
     let world = &source.world;
+    if first.is_some_and(Operation::loses_data) && world.chance(200) {
+        Box::pin(runs.plan_base_during_first_operation()).await?;
+    }
     loop {
         let is_last = source.is_settled();
         let run_ms_max = if is_last { 3000 } else { 20_000 };
@@ -114,6 +121,49 @@ fn last_moment(listed: &[Listed]) -> Option<u64> {
 }
 
 impl Runs<'_> {
+    /// Lets the backup's barrier expire, and garbage collection pass the end of its chain. Removing
+    /// the barrier would end the chain too, but that counts as a loss by itself.
+    async fn let_chain_expire(&self) {
+        let Source { world, client, .. } = self.source;
+        let change = async |change: Change| {
+            world.insist(async || client.gc(Some(change.clone())).await).await
+        };
+        let present = || world.cluster.borrow().latest_timestamp();
+        let history = world.insist(async || client.history(HistoryRequest::default()).await).await;
+        for backup in history.registrations.unwrap_or_default().backups {
+            let name = of_backup(backup.id);
+            change(Change::Barrier(SetBarrier { name, timestamp: present(), ttl_seconds: 1 }))
+                .await;
+        }
+        world.sleep_ms(1100, 1500).await;
+        let safe_point = change(Change::SafePoint(present())).await.safe_point;
+        world.cluster.borrow_mut().grant_safe_point(safe_point);
+        self.was_stopped.set(true);
+    }
+
+    /// Lets a whole loss happen while a new base is planned. No chain runs then that could see it.
+    async fn plan_base_during_first_operation(&self) -> Result<(), Failure> {
+        let Source { world, operations, .. } = self.source;
+        self.let_chain_expire().await;
+        let cluster = Connection::fast(world);
+        cluster.stalls_planning.set(true);
+        let end = async {
+            while operations.borrow().first().is_none_or(|(_, end)| *end == Duration::MAX) {
+                world.sleep_ms(100, 100).await;
+            }
+            cluster.stalls_planning.set(false);
+            let ended = world.cluster.borrow().latest_timestamp();
+            let has_new_moment = self.wait_for(|listed| last_moment(listed) > Some(ended));
+            world.within(FIRST_MOMENT_TIME_MAX, has_new_moment).await
+        };
+        let outcome = self.follow_observed(&cluster, end).await;
+        self.promised.borrow_mut().append(&mut cluster.take_reported_moments());
+        if let Some(error) = outcome.err().filter(|error| !error.is_retryable()) {
+            return Err(Failure::new(CONTINUES, format!("a backup process ends with: {error}")));
+        }
+        self.check_directory().await.map(drop)
+    }
+
     /// Runs one backup process, and stops it at `end`. Returns `None` if a fault has ended it.
     async fn follow_until(&self, end: impl Future) -> Result<Option<Stopped>, Failure> {
         let world = &self.source.world;

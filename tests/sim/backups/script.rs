@@ -46,7 +46,7 @@ pub(super) async fn back_up(world: Rc<World>) -> Result<Backup, Failure> {
         Box::pin(clients),
         Box::pin(run_operations(&source, &operations, &restores)),
         Box::pin(saves::run(&source)),
-        Box::pin(follower::run(follower_runs)),
+        Box::pin(follower::run(follower_runs, operations.first().copied())),
     )
     .await?;
     compare_results(&source, &restores).await?;
