@@ -120,7 +120,8 @@ class Storage(unittest.TestCase):
         binary, functions = storage_tests(), storage_functions()
         with Cluster(nodes=3) as cluster:
             passed, skipped = run_tests(binary, FLOTILLA_ENDPOINTS=",".join(cluster.endpoints))
-        self.assertEqual(skipped, set())
+        # Kubernetes supports these three cases only in its cache, and skips them with any storage.
+        self.assertEqual([name.endswith("sendInitialEvents=true,_RV=beforeResync") for name in skipped], [True] * 3)
         self.assertEqual(set(functions) - passed, set())
         called = set().union(*functions.values())
         self.assertGreaterEqual(len(called), STORAGE_FUNCTIONS_MIN)

@@ -32,6 +32,7 @@ type Config struct {
 
 	// The other settings have no effect: a gateway has no peers and no files, and chooses its port.
 	Name, Dir, InitialCluster             string
+	QuotaBackendBytes                     int64
 	UnsafeNoFsync                         bool
 	ListenPeerUrls, AdvertisePeerUrls     []url.URL
 	ListenClientUrls, AdvertiseClientUrls []url.URL
