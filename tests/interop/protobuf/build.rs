@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::{env, fs};
+use std::{env, fs, panic};
 
 use heck::{ToSnakeCase, ToUpperCamelCase};
 use prost_types::DescriptorProto;
@@ -17,11 +17,7 @@ fn main() {
     let mut names: Vec<String> = names.collect();
     names.sort();
     let paths: Vec<String> = names.iter().map(|name| format!("{PROTO_DIR}/{name}")).collect();
-    protobuf_build::Builder::new()
-        .files(&paths)
-        .includes(&[PROTO_DIR])
-        .wrapper_options(protobuf_build::GenOpt::from_bits_truncate(0))
-        .generate();
+    generate_messages(&paths);
 
     let descriptors = protox::compile(&names, [PROTO_DIR]).expect("the protocol compiles");
     let mut pairs = Vec::new();
@@ -39,6 +35,24 @@ fn main() {
     let out_dir = PathBuf::from(env::var("OUT_DIR").expect("cargo sets OUT_DIR"));
     fs::write(out_dir.join("modules.rs"), String::from_iter(modules)).expect("written");
     fs::write(out_dir.join("pairs.rs"), format!("vec![\n{}]\n", pairs.concat())).expect("written");
+}
+
+/// `protobuf-build` writes all messages first, and then their getters, which nothing here uses. It
+/// has none for `sint64` and the fixed-size integers, and panics at the first such field.
+fn generate_messages(paths: &[String]) {
+    let generate = || {
+        protobuf_build::Builder::new()
+            .files(paths)
+            .includes(&[PROTO_DIR])
+            .wrapper_options(protobuf_build::GenOpt::from_bits_truncate(0))
+            .generate();
+    };
+    if let Err(failure) = panic::catch_unwind(generate) {
+        let is_of_getters = |text: &String| text.ends_with("Unknown field kind");
+        if !failure.downcast_ref().is_some_and(is_of_getters) {
+            panic::resume_unwind(failure);
+        }
+    }
 }
 
 /// Adds a message and those inside of it. `path` leads to the module of the message.
