@@ -116,6 +116,14 @@ fn calls_through_a_gateway_take_no_more_round_trips_than_with_etcd() {
     }
 }
 
+#[test]
+fn a_gateway_reads_only_the_values_that_it_returns() {
+    for seed in 0..3 {
+        simulator::etcd::count_reads(seed)
+            .unwrap_or_else(|failure| panic!("seed {seed}: {failure}"));
+    }
+}
+
 /// The drills must also reach what their checks are about.
 #[test]
 fn backups_are_saved_followed_and_restored_under_faults() {

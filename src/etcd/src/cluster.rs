@@ -103,12 +103,8 @@ struct Cluster {
 impl Store for Cluster {
     fn begin(&self) -> BoxFuture<'_, Result<Arc<dyn Transaction>>> {
         Box::pin(async {
-            let mut txn = self.client.begin(options()).await?;
-            // The core compares its data with the record of breaks.
-            txn.ignore_breaks();
-            let timestamp = txn.start_ts();
-            let keys = Arc::clone(&self.keys);
-            Ok(Arc::new(Running { txn: RwLock::new(Some(txn)), timestamp, keys }) as _)
+            let txn = self.client.begin(options()).await?;
+            Ok(Running::share(txn, &self.client, &self.keys))
         })
     }
 
@@ -196,7 +192,22 @@ struct Running {
     /// The commit takes it.
     txn: RwLock<Option<client::Transaction>>,
     timestamp: u64,
+    client: Client,
     keys: Arc<Keys>,
+}
+
+impl Running {
+    fn share(
+        mut txn: client::Transaction,
+        client: &Client,
+        keys: &Arc<Keys>,
+    ) -> Arc<dyn Transaction> {
+        // The core compares its data with the record of breaks.
+        txn.ignore_breaks();
+        let timestamp = txn.start_ts();
+        let (client, keys) = (client.clone(), Arc::clone(keys));
+        Arc::new(Running { txn: RwLock::new(Some(txn)), timestamp, client, keys })
+    }
 }
 
 const NOT_COMMITTED: &str = "a transaction is not used after its commit";
@@ -226,6 +237,11 @@ impl Transaction for Running {
             let txn = txn.as_ref().expect(NOT_COMMITTED);
             self.keys.scan(options, |options| txn.scan(options)).await
         })
+    }
+
+    fn at(&self, timestamp: u64) -> Option<Arc<dyn Transaction>> {
+        let txn = self.client.begin_reserved(timestamp, Duration::ZERO, options());
+        Some(Running::share(txn, &self.client, &self.keys))
     }
 
     fn commit(&self, rows: Vec<Row>, space: Space) -> BoxFuture<'_, Result> {

@@ -9,7 +9,8 @@ use etcd::api::compare::Target;
 use etcd::api::link::Login;
 use etcd::api::{
     Answer, Compare, DeleteRequest, DeleteResponse, Event, Header, KeyValue, Op, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
+    PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseOp, SortOrder, SortTarget,
+    TxnRequest, TxnResponse,
 };
 use etcd::core::{Error, Gateway, Identity, Request, Result};
 use security::{Rights, Role};
@@ -36,10 +37,6 @@ pub(super) fn put(world: &World, key: Bytes, lease: i64) -> Op {
     Op::Put(PutRequest { key, value, lease, prev_kv: true, ..Default::default() })
 }
 
-fn count((key, range_end): (Bytes, Bytes)) -> Op {
-    Op::Range(RangeRequest { key, range_end, count_only: true, ..Default::default() })
-}
-
 pub(super) fn range((key, range_end): (Bytes, Bytes), limit: u64, revision: i64) -> Op {
     Op::Range(RangeRequest {
         key,
@@ -48,6 +45,23 @@ pub(super) fn range((key, range_end): (Bytes, Bytes), limit: u64, revision: i64)
         revision,
         ..Default::default()
     })
+}
+
+/// Reads a range in any of the ways that the index answers.
+fn random_range(world: &World, bounds: (Bytes, Bytes), revision: i64) -> Op {
+    let (key, range_end) = if world.chance(400) { ALL_KEYS } else { bounds };
+    let limit = if world.chance(400) { 0 } else { world.between(1, 3).cast_signed() };
+    let mut request = RangeRequest { key, range_end, limit, revision, ..Default::default() };
+    request.count_only = world.chance(200);
+    request.keys_only = world.chance(200);
+    if world.chance(300) {
+        request.sort_order = world.between(1, 2) as i32;
+        request.sort_target = world.between(0, 4) as i32;
+    }
+    if world.chance(100) {
+        request.min_mod_revision = (world.history().seen - 10).max(0);
+    }
+    Op::Range(request)
 }
 
 fn random_op(world: &World) -> Op {
@@ -60,16 +74,18 @@ fn random_op(world: &World) -> Op {
     match world.between(0, 9) {
         0..=2 => put(world, bounds.0, 0),
         3 => delete(bounds),
-        4 if world.chance(500) => count(ALL_KEYS),
-        4..=5 => range(bounds, world.between(0, 3), 0),
-        6 => range(if world.chance(500) { ALL_KEYS } else { bounds }, 0, old),
+        4..=5 => random_range(world, bounds, 0),
+        6..=7 => random_range(world, bounds, old),
         _ => {
             let mod_revision = world.history().get(&bounds.0, seen).map_or(0, |kv| kv.mod_revision);
             let target = Target::Mod.into();
-            let compare = Compare { target, key: key(first), mod_revision, ..Default::default() };
+            let range_end = if world.chance(200) { bounds.1.clone() } else { Bytes::new() };
+            let compare =
+                Compare { target, key: key(first), range_end, mod_revision, ..Default::default() };
             let other = (key((first + 1) % KEYS), Bytes::new());
             let ops = |ops: Vec<Op>| ops.into_iter().map(|op| RequestOp { op: Some(op) }).collect();
-            let read = range(ALL_KEYS, 4, if world.chance(200) { seen } else { 0 });
+            let read =
+                random_range(world, ALL_KEYS, [0, 0, seen, old][world.between(0, 3) as usize]);
             let success = ops(vec![put(world, key(first), 0), delete(other), read]);
             Op::Txn(TxnRequest {
                 compare: vec![compare],
@@ -107,19 +123,38 @@ impl Model<'_> {
         kvs
     }
 
+    fn list(&self, request: &RangeRequest) -> RangeResponse {
+        let mut kvs = self.read(&request.key, &request.range_end, request.revision);
+        let count = kvs.len() as i64;
+        kvs.retain(|kv| !request.count_only && kv.mod_revision >= request.min_mod_revision);
+        kvs.sort_by(|a, b| {
+            let (a, b) = if request.sort_order() == SortOrder::Descend { (b, a) } else { (a, b) };
+            match request.sort_target() {
+                SortTarget::Key => a.key.cmp(&b.key),
+                SortTarget::Version => a.version.cmp(&b.version),
+                SortTarget::Create => a.create_revision.cmp(&b.create_revision),
+                SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
+                SortTarget::Value => a.value.cmp(&b.value),
+            }
+        });
+        let more = request.limit > 0 && kvs.len() as i64 > request.limit;
+        if more {
+            kvs.truncate(request.limit as usize);
+        }
+        for kv in kvs.iter_mut().filter(|_| request.keys_only) {
+            kv.value.clear();
+            // etcd reads only its index then, which has no leases.
+            if request.sort_target() != SortTarget::Value {
+                kv.lease = 0;
+            }
+        }
+        RangeResponse { header: self.header(), kvs, more, count }
+    }
+
     fn execute(&mut self, op: &Op) -> Answer {
         let mod_revision = self.before + 1;
         match op {
-            Op::Range(range) => {
-                let mut kvs = self.read(&range.key, &range.range_end, range.revision);
-                let count = kvs.len() as i64;
-                let more = range.limit > 0 && count > range.limit;
-                kvs.truncate(if more { range.limit } else { count } as usize);
-                if range.count_only {
-                    kvs.clear();
-                }
-                Answer::Range(RangeResponse { header: self.header(), kvs, more, count })
-            }
+            Op::Range(range) => Answer::Range(self.list(range)),
             Op::Put(PutRequest { key, value, lease, .. }) => {
                 let prev_kv = self.history.get(key, self.before);
                 let create_revision =
@@ -145,8 +180,10 @@ impl Model<'_> {
                 Answer::Delete(DeleteResponse { header: self.header(), deleted, prev_kvs })
             }
             Op::Txn(txn) => {
-                let found = self.history.get(&txn.compare[0].key, self.before).unwrap_or_default();
-                let succeeded = found.mod_revision == txn.compare[0].mod_revision;
+                let Compare { key, range_end, mod_revision, .. } = &txn.compare[0];
+                let found = self.read(key, range_end, 0);
+                let succeeded = found.iter().all(|kv| kv.mod_revision == *mod_revision)
+                    && (!found.is_empty() || *mod_revision == 0);
                 let ops = if succeeded { &txn.success } else { &txn.failure }
                     .iter()
                     .flat_map(|own| &own.op);
@@ -200,6 +237,8 @@ pub(super) async fn execute(world: &World, number: usize, op: Op) -> bool {
     let given = Arc::clone(&memory);
     let call = async |gateway: Gateway| gateway.execute_within(sent, &anonymous(), given).await;
     let outcome = world.call(number, call).await;
+    let weight = world.gateways[number].borrow().as_ref().map_or(0, Gateway::index_weight);
+    world.require(weight <= world.limits.index_weight, || format!("the index weighs {weight}"));
     let mut history = world.history();
     let mut counts = world.counts.borrow_mut();
     let old = parts(&op).into_iter().find_map(|part| match part {

@@ -23,6 +23,7 @@ mod changing_writers;
 mod clients;
 mod full_disk;
 mod history;
+mod index;
 mod jumping_timestamps;
 mod large_deletions;
 mod locks;
@@ -104,6 +105,12 @@ pub fn run(seed: u64) -> Result<Counts, Failure> {
 /// Checks the serial round trips of each call on three machines, and the writes of an idle minute.
 pub fn count_round_trips(seed: u64) -> Result<(), Failure> {
     run_world(seed, round_trips::prepare, round_trips::phases).map(drop)
+}
+
+/// Checks how much each kind of read takes from the stores, with a large index and a small one.
+pub fn count_reads(seed: u64) -> Result<(), Failure> {
+    run_world(seed, index::prepare_large, index::phases_of_large)?;
+    run_world(seed, index::prepare_small, index::phases_of_small).map(drop)
 }
 
 fn run_world<F: Future<Output = ()> + 'static>(

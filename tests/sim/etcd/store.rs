@@ -80,6 +80,8 @@ pub(super) struct State {
     pub(super) version_life: Duration,
     /// The number of commits, and of requests for timestamps.
     pub(super) durable_calls: u64,
+    /// The number of keys and events that gateways have read, by their rows or parts.
+    pub(super) data_reads: u64,
     /// The parts of records that have continued a lost log after its repair had begun. No gateway
     /// knows of them, so they may stay until the next repair.
     late_parts: BTreeSet<Bytes>,
@@ -121,6 +123,7 @@ impl Cluster {
             is_steady: false,
             version_life: Duration::from_secs(40),
             durable_calls: 0,
+            data_reads: 0,
             late_parts: BTreeSet::new(),
             last_ts: 0,
             read_ts: 0,
@@ -235,6 +238,11 @@ impl Cluster {
             |key: &Bytes| [b"d/", b"s/", b"t/"].iter().any(|kind| key.starts_with(*kind));
         (records.len(), live().filter(|(key, _)| of_lease(key)).count())
     }
+}
+
+/// Whether a stored key is the row of a client's key, or has events.
+fn has_data(key: &Bytes) -> bool {
+    key.starts_with(b"k/") || kind_of_part(key) == Some(b'e')
 }
 
 fn too_old() -> Error {
@@ -494,6 +502,7 @@ impl Transaction for Snapshot {
                 let value = |key: &Bytes| state.value(key, self.timestamp);
                 let pairs: Vec<Pair> =
                     keys.iter().filter_map(|key| Some((key.clone(), value(key)?))).collect();
+                state.data_reads += keys.iter().filter(|key| has_data(key)).count() as u64;
                 for (_, blob) in pairs.iter().filter(|(key, _)| kind_of_part(key) == Some(b'b')) {
                     self.connection.occupy(state.byte_time * blob.len() as u32);
                 }
@@ -516,10 +525,15 @@ impl Transaction for Snapshot {
                 true => found.rev().take(limit).collect(),
                 false => found.take(limit).collect(),
             };
+            state.data_reads += pairs.iter().filter(|(key, _)| has_data(key)).count() as u64;
             let page = Page { is_last: pairs.len() < limit, pairs };
             self.connection.occupy(state.byte_time * page.bytes() as u32);
             page
         }))
+    }
+
+    fn at(&self, timestamp: u64) -> Option<Arc<dyn Transaction>> {
+        Some(Arc::new(self.connection.snapshot(timestamp)))
     }
 
     fn commit(&self, rows: Vec<Row>, space: Space) -> BoxFuture<'_, Result> {

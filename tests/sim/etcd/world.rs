@@ -69,6 +69,10 @@ impl World {
             backlog_weight_max: apply_weight * rng.pick(&[8, 1_000]),
             history_weight: *rng.pick(&[0, 20_000, 10_000_000]),
             cache_weight: *rng.pick(&[0, 1_500, 100_000, 1_000_000]),
+            // The smaller indexes hold only a few of the keys, and little of their history.
+            index_weight: [0, 1_200, 2_500, 6_000, 20_000, 1_000_000, 1_000_000]
+                [(seed % 7) as usize],
+            index_segment_rows: [1, 2, 3, 256][(seed / 7 % 4) as usize],
             watch_step_weight: *rng.pick(&[3_000, 100_000]),
             trim_keys: *rng.pick(&[50, 4096]),
             trim_interval: Duration::from_millis(*rng.pick(&[200, 2_000])),

@@ -337,6 +337,11 @@ impl Transaction for CheckedTransaction {
         self.read(self.txn.scan(options))
     }
 
+    fn at(&self, timestamp: u64) -> Option<Arc<dyn Transaction>> {
+        let (store, txn) = (Arc::clone(&self.store), self.txn.at(timestamp)?);
+        Some(Arc::new(CheckedTransaction { store, txn, position: self.position }))
+    }
+
     fn commit(&self, rows: Vec<Row>, space: Space) -> BoxFuture<'_, Result> {
         // This commit fetches a timestamp, which brings the record.
         Box::pin(self.store.commit(self.position, self.txn.commit(rows, space), |()| false))

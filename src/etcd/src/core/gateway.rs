@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::{BoxFuture, Either, select, try_join};
 use security::Role;
 use tokio::sync::{Semaphore, mpsc};
@@ -27,7 +26,7 @@ use super::state::clock::Contact;
 use super::state::draft::Draft;
 use super::state::meter::{CallMemory, ResultMemory, wait_for_more};
 use super::state::record::Head;
-use super::state::view::{Base, View};
+use super::state::view::{Base, View, WantedRow};
 use super::store::Store;
 use super::tasks::Tasks;
 use super::write::queue::Pending;
@@ -145,6 +144,11 @@ impl Gateway {
         self.tail.counters.list()
     }
 
+    /// The memory that the index of keys takes.
+    pub fn index_weight(&self) -> u64 {
+        self.tail.view.borrow().index.read().weight()
+    }
+
     /// The time since the gateway has last read the end of the log.
     pub fn silence(&self) -> Duration {
         self.tail.contact.lock().silence(self.tail.store.now())
@@ -198,7 +202,7 @@ impl Gateway {
     }
 
     /// Runs `read` on a view that has all acknowledged writes. `rows` are read while the log is.
-    pub(crate) async fn read<T, F>(&self, rows: &[Bytes], read: impl Fn(View) -> F) -> Result<T>
+    pub(crate) async fn read<T, F>(&self, rows: &[WantedRow], read: impl Fn(View) -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {
@@ -211,15 +215,19 @@ impl Gateway {
     }
 
     /// Makes one attempt of [`Gateway::read`].
-    async fn try_read<T, F>(&self, rows: &[Bytes], read: &impl Fn(View) -> F) -> Result<T>
+    async fn try_read<T, F>(&self, rows: &[WantedRow], read: &impl Fn(View) -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {
         let mut earlier = self.tail.view();
         let since_last_record = self.tail.contact_time().saturating_sub(earlier.stamped_by);
-        if rows.is_empty() && since_last_record >= QUIET_TIME {
+        if !rows.iter().any(|row| row.needs_value) && since_last_record >= QUIET_TIME {
             // The view is probably the newest, so the read runs beside the sync that confirms it.
-            let speculative = Box::pin(read(earlier.clone().windowed(&self.tail)));
+            let mut view = earlier.clone();
+            let speculative = Box::pin(async {
+                view.prefetch(rows).await?;
+                read(view.windowed(&self.tail)).await
+            });
             if let Some(found) = self.sync_during(speculative, earlier.head).await? {
                 return found;
             }
@@ -237,7 +245,7 @@ impl Gateway {
     /// Like [`Gateway::read`], but without a cluster it reads the last view that it knows.
     async fn read_even_if_cut_off<T, F>(
         &self,
-        rows: &[Bytes],
+        rows: &[WantedRow],
         read: impl Fn(View) -> F,
     ) -> Result<T>
     where
@@ -250,9 +258,7 @@ impl Gateway {
         if let Some(refusal) = self.refusal() {
             return Err(refusal);
         }
-        let view = self.tail.view();
-        match read(view.offline().unwrap_or_else(|| view.with_read_timeout(&self.tail.store))).await
-        {
+        match read(self.tail.view().with_read_timeout(&self.tail.store)).await {
             Err(Error::Stalled) => Err(Error::NoLeader),
             outcome => outcome,
         }

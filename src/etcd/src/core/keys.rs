@@ -21,7 +21,7 @@
 //! | `trimmed` | how far the log is deleted |
 //! | `x/KEY` | the value of one of these keys that a repair could not read |
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 pub(crate) use proto::keys::successor;
 
 use super::error::{Error, Result};
@@ -66,6 +66,21 @@ pub(crate) fn value(key: &[u8]) -> Bytes {
 
 pub(crate) fn key_of_value(row: &Bytes) -> Bytes {
     row.slice(KIND_BYTES..)
+}
+
+pub(crate) fn into_key_of_value(mut row: Bytes) -> Bytes {
+    row.advance(KIND_BYTES);
+    row
+}
+
+/// Whether this is the row of a client's key.
+pub(crate) fn is_value(row: &[u8]) -> bool {
+    row.starts_with(b"k/")
+}
+
+/// Whether only events change this row, apart from an import.
+pub(crate) fn follows_from_events(row: &[u8]) -> bool {
+    is_value(row) || row.starts_with(b"t/")
 }
 
 pub(crate) fn lease(id: i64) -> Bytes {
@@ -235,9 +250,14 @@ impl RequestedKeys {
         }
     }
 
+    /// The row of the first key.
+    pub(crate) fn row(&self) -> Bytes {
+        value(&self.start)
+    }
+
     /// The range of the rows with the values.
     pub(crate) fn rows(&self) -> (Bytes, Bytes) {
-        let start = value(&self.start);
+        let start = self.row();
         let end = match self.end() {
             _ if self.is_one_key() => successor(&start),
             b"" => all('k').1,

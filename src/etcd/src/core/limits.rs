@@ -37,6 +37,10 @@ pub struct Limits {
     pub history_weight: u64,
     /// The weight of the rows that are cached.
     pub cache_weight: u64,
+    /// The memory of the index of keys.
+    pub index_weight: u64,
+    /// The index loads and evicts about this many rows together.
+    pub index_segment_rows: usize,
     /// A value of this size or more is stored once, as a blob. A smaller one is copied into its row
     /// and its events, which saves a key when it is written, and a request when it is read.
     pub blob_bytes_min: usize,
@@ -78,6 +82,8 @@ impl Default for Limits {
             backlog_weight_max: 128 << 20,
             history_weight: 32 << 20,
             cache_weight: 64 << 20,
+            index_weight: 192 << 20,
+            index_segment_rows: 256,
             blob_bytes_min: 2 << 10,
             piece_bytes_max: PIECE_BYTES_MAX,
             blob_cache_weight: 96 << 20,

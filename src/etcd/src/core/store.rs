@@ -105,6 +105,12 @@ pub trait Transaction: Send + Sync {
     /// Returns the first pairs of a range, perhaps fewer than the limit.
     fn scan(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>>;
 
+    /// A transaction that reads at the timestamp of an earlier one, unless there are no old
+    /// versions. Garbage collection may have passed that timestamp.
+    fn at(&self, _timestamp: u64) -> Option<Arc<dyn Transaction>> {
+        None
+    }
+
     /// Fails with a conflict if one of the keys was written after the snapshot, and with
     /// [`Error::NoSpace`] if `space` is used up. This is the last call of a transaction.
     fn commit(&self, rows: Vec<Row>, space: Space) -> BoxFuture<'_, Result>;
@@ -177,9 +183,9 @@ impl Scanner {
         }
     }
 
-    /// Sends no further request.
-    pub(crate) fn skip_rest(&mut self) {
-        self.rest = None;
+    /// Whether all pairs were returned, as far as that is known without a request.
+    pub(crate) fn is_at_end(&self) -> bool {
+        self.page.is_empty() && self.rest.is_none()
     }
 
     pub(crate) async fn peek(&mut self) -> Result<Option<&Pair>> {

@@ -11,11 +11,9 @@ use std::sync::Arc;
 
 use super::error::{Error, Result, require};
 use super::keys;
-use super::kv::range::KeyCursor;
 use super::limits::Limits;
-use super::state::view::View;
+use super::state::view::{View, key_value};
 use super::store::{PAGE_PAIRS_FIRST, Transaction};
-use crate::api::RangeRequest;
 
 /// Fails unless the replicas have a state that the cluster once had. It needs no gateway.
 pub(crate) async fn check_whole_copy(replicas: &Arc<dyn Transaction>, limits: &Limits) -> Result {
@@ -87,8 +85,9 @@ async fn check_keys(view: &View) -> Result {
     let changes = last_changes(view, compacted).await?;
     let mut count = 0;
     let mut bytes = 0;
-    let mut rows = KeyCursor::all(view, &RangeRequest::of_all_keys(0).keys()).await?;
-    while let Some(kv) = rows.next().await? {
+    let mut rows = view.scan(keys::all('k'), PAGE_PAIRS_FIRST);
+    while let Some((row, value)) = rows.next().await? {
+        let kv = key_value(keys::key_of_value(&row), value)?;
         let is_current = match changes.get(&fingerprint(&kv.key)) {
             Some(revision) => kv.mod_revision == *revision,
             None => kv.mod_revision <= compacted,

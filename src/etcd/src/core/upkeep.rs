@@ -11,6 +11,7 @@ use slog::{Logger, info, warn};
 
 use super::error::{Error, Result};
 use super::gateway::Gateway;
+use super::index::fill::fill_step;
 use super::kv::request::{Request, is_compaction_due};
 use super::lease::expiry::Expirer;
 use super::log::apply::Applier;
@@ -30,6 +31,7 @@ pub async fn upkeep(gateway: Gateway, history: Duration, log: Logger) {
     let mut tasks = Tasks::default();
     tasks.start(follow_log(tail, &log));
     tasks.start(apply_log(tail, &log));
+    tasks.start(fill_index(tail, &log));
     tasks.start(trim_log(&gateway, history, &log));
     tasks.start(expire_leases(&gateway, &log));
     tasks.start(finish_deletions(&gateway, &log));
@@ -54,6 +56,15 @@ async fn apply_log(tail: &Arc<Tail>, log: &Logger) {
     let mut applier = Applier::new(Arc::clone(tail));
     loop {
         if !status.report(applier.step().await) {
+            tail.store.sleep(TICK).await;
+        }
+    }
+}
+
+async fn fill_index(tail: &Tail, log: &Logger) {
+    let mut status = Status::new("loading the index of keys", log);
+    loop {
+        if !status.report(fill_step(tail).await) {
             tail.store.sleep(TICK).await;
         }
     }

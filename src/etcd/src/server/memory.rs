@@ -50,6 +50,7 @@ impl Budget {
         let usual = Limits::default();
         let limits = Limits {
             cache_weight: weight / 24,
+            index_weight: weight / 8,
             blob_cache_weight: weight / 16,
             history_weight: weight / 48,
             // All gateways hold the backlog, so one with a large budget must not raise it.

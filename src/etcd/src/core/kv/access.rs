@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::cursor::KeyCursor;
 use crate::api::Op;
 use crate::api::link::Login;
 use crate::api::permission::Access;
 use crate::core::error::Result;
 use crate::core::keys::{self, RequestedKeys};
 use crate::core::state::accounts::Permit;
+use crate::core::state::listed::Listed;
 use crate::core::state::view::View;
-use crate::core::store::PAGE_PAIRS_FIRST;
 
 /// A transaction needs permissions for its conditions and for both branches.
 pub(crate) async fn authorize(view: &View, login: &Login, op: &Op) -> Result {
@@ -66,8 +67,8 @@ pub(crate) async fn authorize_attached(
     if permit.is_root() {
         return Ok(());
     }
-    let mut cursor = Box::new(view.scan_cached(rows, PAGE_PAIRS_FIRST));
-    while let Some((row, _)) = cursor.next().await? {
+    let mut cursor = KeyCursor::of_attachments(rows);
+    while let Some(Listed { row, .. }) = Box::pin(cursor.next(view)).await? {
         permit.require(access, &RequestedKeys::of_key(&keys::key_of_attachment(&row)))?;
     }
     Ok(())

@@ -41,7 +41,7 @@ impl Op {
         self.check_form(limits.txn_ops_max)?;
         let mut is_allowed = !(rights.read_only && self.may_write());
         if !rights.prefix.is_empty() {
-            self.visit(&mut |range, _| is_allowed &= may_read(rights, &range));
+            self.visit(&mut |range| is_allowed &= may_read(rights, &range));
         }
         require(is_allowed, Error::PermissionDenied)?;
         if let Op::Txn(txn) = self {
@@ -106,16 +106,15 @@ impl Op {
         }
     }
 
-    /// Calls `found` for every range that may be read or written, with the lease if a put has one.
-    pub(crate) fn visit(&self, found: &mut impl FnMut(RequestedKeys, Option<i64>)) {
+    /// Calls `found` for every range that may be read or written.
+    fn visit(&self, found: &mut impl FnMut(RequestedKeys)) {
         match self {
-            Op::Range(range) => found(range.keys(), None),
-            Op::Put(put) if put.lease == 0 => found(RequestedKeys::of_key(&put.key), None),
-            Op::Put(put) => found(RequestedKeys::of_key(&put.key), Some(put.lease)),
-            Op::Delete(delete) => found(RequestedKeys::new(&delete.key, &delete.range_end), None),
+            Op::Range(range) => found(range.keys()),
+            Op::Put(put) => found(RequestedKeys::of_key(&put.key)),
+            Op::Delete(delete) => found(RequestedKeys::new(&delete.key, &delete.range_end)),
             Op::Txn(txn) => {
                 for compare in &txn.compare {
-                    found(RequestedKeys::new(&compare.key, &compare.range_end), None);
+                    found(RequestedKeys::new(&compare.key, &compare.range_end));
                 }
                 for op in txn.ops() {
                     op.visit(found);

@@ -12,7 +12,7 @@ use crate::core::state::clock::CLOCK_STEP_MAX;
 use crate::core::state::draft::{Draft, Progress};
 use crate::core::state::kept::KEPT_TIME_MAX;
 use crate::core::state::lease::{Lease, TTL_SECONDS_MAX, kept_by};
-use crate::core::state::view::View;
+use crate::core::state::view::{View, WantedRow};
 use crate::core::store::{PAGE_PAIRS_FIRST, decode};
 
 /// etcd raises a shorter time to this, with its default election timeout.
@@ -154,7 +154,8 @@ async fn end(draft: &mut Draft, id: i64, lease: Lease) -> Result<Progress> {
             replace(draft, id, Some(lease), None);
             return Ok(Progress::Finished);
         }
-        reader.prefetch(&attached.iter().map(|key| keys::value(key)).collect::<Vec<_>>()).await?;
+        let rows = attached.iter().map(|key| WantedRow::with_value(keys::value(key)));
+        reader.prefetch(&Vec::from_iter(rows)).await?;
         let mut bytes = 1;
         for key in attached {
             if draft.is_step_full() {

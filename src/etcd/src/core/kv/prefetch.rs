@@ -2,33 +2,50 @@
 
 use bytes::Bytes;
 
-use crate::api::Op;
 use crate::api::compare::Target;
+use crate::api::{Op, RangeRequest};
 use crate::core::error::{Error, Result};
-use crate::core::keys::{self, RequestedKeys};
-use crate::core::state::view::View;
+use crate::core::keys;
+use crate::core::state::view::{View, WantedRow};
 
 /// A prefetch fills at most this part of the cache of blobs.
 const CACHE_PARTS: u64 = 16;
 
 /// Adds the rows that the single keys and the leases of an operation have.
-pub(crate) fn rows_of_op(op: &Op, rows: &mut Vec<Bytes>) {
-    op.visit(&mut |range: RequestedKeys, lease| {
-        if range.is_one_key() {
-            rows.push(keys::value(&range.start));
+pub(crate) fn rows_of_op(op: &Op, rows: &mut Vec<WantedRow>) {
+    let mut add_key = |key: &[u8], range_end: &[u8], needs_value| {
+        if range_end.is_empty() {
+            rows.push(WantedRow { row: keys::value(key), needs_value });
         }
-        if let Some(id) = lease {
-            rows.push(keys::lease(id));
+    };
+    match op {
+        Op::Range(range) => add_key(&range.key, &range.range_end, returns_newest_value(range)),
+        // The event of a write has the previous value.
+        Op::Delete(delete) => add_key(&delete.key, &delete.range_end, true),
+        Op::Put(put) => {
+            add_key(&put.key, b"", true);
+            if put.lease != 0 {
+                rows.push(WantedRow::with_value(keys::lease(put.lease)));
+            }
         }
-    });
+        Op::Txn(txn) => {
+            for compare in &txn.compare {
+                add_key(&compare.key, &compare.range_end, compare.target() == Target::Value);
+            }
+            txn.ops().for_each(|op| rows_of_op(op, rows));
+        }
+    }
+}
+
+fn returns_newest_value(range: &RangeRequest) -> bool {
+    !range.keys_only && !range.count_only && range.revision <= 0
 }
 
 /// Adds the single keys whose values an operation needs if its conditions hold.
 pub(crate) fn add_valued_keys(op: &Op, keys: &mut Vec<Bytes>) {
     match op {
         Op::Range(range) => {
-            let returns_value = !range.keys_only && !range.count_only;
-            if returns_value && range.range_end.is_empty() && range.revision <= 0 {
+            if returns_newest_value(range) && range.range_end.is_empty() {
                 keys.push(range.key.clone());
             }
         }

@@ -1,6 +1,5 @@
 //! The requests that pass the log, and what each does to a draft.
 
-use bytes::Bytes;
 use client::core::txn::physical_ms;
 
 use super::check::check_lengths;
@@ -17,7 +16,7 @@ use crate::core::state::draft::{Draft, Progress};
 use crate::core::state::lease::Lease;
 use crate::core::state::record::Head;
 use crate::core::state::stored::StoredKv;
-use crate::core::state::view::View;
+use crate::core::state::view::{View, WantedRow};
 use crate::core::store::PAGE_PAIRS_FIRST;
 
 /// Revisions stay so far below the largest number that they cannot reach it by counting.
@@ -121,13 +120,13 @@ impl Request {
     }
 
     /// Adds the rows that the request is known to read.
-    pub(crate) fn add_rows(&self, rows: &mut Vec<Bytes>) {
+    pub(crate) fn add_rows(&self, rows: &mut Vec<WantedRow>) {
         match self {
             Request::Kv(op) => rows_of_op(op, rows),
             Request::Grant { id, .. }
             | Request::Renew { id }
             | Request::Revoke { id }
-            | Request::Expire { id } => rows.push(keys::lease(*id)),
+            | Request::Expire { id } => rows.push(WantedRow::with_value(keys::lease(*id))),
             _ => {}
         }
     }

@@ -8,17 +8,20 @@ use std::cmp::Ordering;
 use futures::future::BoxFuture;
 use prost::Message;
 
-use super::range::{KeyCursor, RangeReader};
+use super::cursor::KeyCursor;
+use super::range::RangeReader;
 use crate::api::compare::{Relation, Target};
 use crate::api::{
     Answer, Compare, DeleteRequest, DeleteResponse, Header, Op, PutRequest, PutResponse,
     RangeRequest, ResponseOp, TxnRequest, TxnResponse,
 };
 use crate::core::error::{Error, Result, require};
+use crate::core::index::version::Version;
 use crate::core::keys::RequestedKeys;
 use crate::core::state::blobs::REQUEST_BYTES;
 use crate::core::state::draft::Draft;
 use crate::core::state::lease::Lease;
+use crate::core::state::listed::Listed;
 use crate::core::state::stored::StoredKv;
 use crate::core::state::view::View;
 
@@ -84,47 +87,32 @@ fn choose_branch<'a: 'v, 'v>(
 async fn holds(view: &View, compare: &Compare) -> Result<bool> {
     let mut cursor =
         KeyCursor::all(view, &RequestedKeys::new(&compare.key, &compare.range_end)).await?;
-    let mut next = cursor.next().await?;
-    if next.is_none() {
-        return Ok(compare.target() != Target::Value && compare.holds_for(&StoredKv::default()));
-    }
-    while let Some(kv) = next {
-        let holds = if kv.blob.is_some() && compare.target() == Target::Value {
-            let group = Box::pin(load_group(view, kv, &mut cursor)).await?;
-            group.iter().all(|kv| compare.holds_for(kv))
-        } else {
-            compare.holds_for(&kv)
-        };
-        if !holds {
+    let compares_values = compare.target() == Target::Value;
+    let mut is_empty = true;
+    loop {
+        let mut group = cursor.next_group(view, Listed::result_bytes, REQUEST_BYTES).await?;
+        if group.is_empty() {
+            let holds_for_none = !compares_values && compare.holds_for(&Version::default(), b"");
+            return Ok(!is_empty || holds_for_none);
+        }
+        is_empty = false;
+        if compares_values {
+            view.load_listed(&mut group, view.head.revision).await?;
+        }
+        if !group.iter().all(|own| compare.holds_for(&own.version, own.value())) {
             return Ok(false);
         }
-        next = cursor.next().await?;
     }
-    Ok(true)
-}
-
-/// Loads the value of a key, and those of as many following keys as one request reads.
-async fn load_group(view: &View, first: StoredKv, rest: &mut KeyCursor) -> Result<Vec<StoredKv>> {
-    let mut bytes = first.result_bytes();
-    let mut group = vec![first];
-    while bytes < REQUEST_BYTES
-        && let Some(kv) = rest.next().await?
-    {
-        bytes += kv.result_bytes();
-        group.push(kv);
-    }
-    view.load_values(&mut group).await?;
-    Ok(group)
 }
 
 impl Compare {
     /// As in etcd, an unknown target is equal to everything, and an unknown relation holds.
-    fn holds_for(&self, kv: &StoredKv) -> bool {
+    fn holds_for(&self, kv: &Version, value: &[u8]) -> bool {
         let order = match Target::try_from(self.target) {
-            Ok(Target::Version) => kv.version.cmp(&self.version),
+            Ok(Target::Version) => kv.number.cmp(&self.version),
             Ok(Target::Create) => kv.create_revision.cmp(&self.create_revision),
             Ok(Target::Mod) => kv.mod_revision.cmp(&self.mod_revision),
-            Ok(Target::Value) => kv.value.cmp(&self.value),
+            Ok(Target::Value) => value.cmp(&self.value[..]),
             Ok(Target::Lease) => kv.lease.cmp(&self.lease),
             Err(_) => Ordering::Equal,
         };
@@ -197,14 +185,24 @@ async fn delete(draft: &mut Draft, request: &DeleteRequest) -> Result<DeleteResp
     let mut cursor = KeyCursor::all(&draft.view, &range).await?;
     let mut deleted = 0;
     let mut prev_kvs = Vec::new();
-    while let Some(kv) = cursor.next().await? {
-        deleted += 1;
-        if request.prev_kv {
-            draft.view.meter.keep(kv.result_bytes())?;
-            prev_kvs.push(kv.clone());
+    loop {
+        let mut group = cursor.next_group(&draft.view, Listed::row_len, REQUEST_BYTES).await?;
+        if group.is_empty() {
+            break;
         }
-        draft.delete(kv)?;
+        draft.view.read_listed(&mut group, draft.view.head.revision).await?;
+        for listed in group {
+            deleted += 1;
+            let result_bytes = listed.result_bytes();
+            let kv = listed.into_stored();
+            if request.prev_kv {
+                draft.view.meter.keep(result_bytes)?;
+                prev_kvs.push(kv.clone());
+            }
+            draft.delete(kv)?;
+        }
     }
-    let prev_kvs = draft.view.with_values(prev_kvs).await?;
+    draft.view.load_values(&mut prev_kvs).await?;
+    let prev_kvs = prev_kvs.into_iter().map(StoredKv::into_loaded).collect();
     Ok(DeleteResponse { header: Header::at(draft.view.head.revision), deleted, prev_kvs })
 }

@@ -8,7 +8,6 @@ use futures::{StreamExt, TryStreamExt, stream};
 use super::record::Record;
 use super::stored::{BlobId, Blobs, StoredKv};
 use super::view::View;
-use crate::api::KeyValue;
 use crate::core::error::Result;
 use crate::core::store::Transaction;
 
@@ -93,11 +92,5 @@ impl View {
         let ids = kvs.iter().filter_map(|kv| kv.blob).collect();
         let blobs = self.blobs(ids).await?;
         kvs.iter_mut().try_for_each(|kv| blobs.load(kv))
-    }
-
-    /// Returns keys with their values, as clients get them.
-    pub(crate) async fn with_values(&self, mut kvs: Vec<StoredKv>) -> Result<Vec<KeyValue>> {
-        self.load_values(&mut kvs).await?;
-        Ok(kvs.into_iter().map(StoredKv::into_loaded).collect())
     }
 }

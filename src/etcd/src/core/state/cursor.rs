@@ -5,21 +5,45 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use client::Pair;
-use parking_lot::Mutex;
+use parking_lot::RwLock;
 
-use super::cache::{Cache, Rows};
-use super::record::row_weight;
-use super::view::View;
+use super::record::Head;
+use super::view::{Rows, View};
 use crate::core::error::Result;
+use crate::core::index::Index;
+use crate::core::index::learn::ScannedRow;
+use crate::core::index::version::Version;
 use crate::core::store::{Row, Scanner};
 
-/// The stored rows that a cursor has read, as long as the cache may take them.
+/// A long scan gives its rows to the index in parts of this size.
+const COLLECTED_ROWS_MAX: usize = 2048;
+
+/// The rows of the base that a cursor has passed, and not yet given to the index.
 struct Collected {
-    cache: Arc<Mutex<Cache>>,
-    applied: u64,
-    bounds: (Bytes, Bytes),
-    rows: Vec<Row>,
-    weight_left: u64,
+    index: Arc<RwLock<Index>>,
+    base: Head,
+    start: Bytes,
+    rows: Vec<ScannedRow>,
+    has_values: bool,
+}
+
+impl Collected {
+    fn add(&mut self, (row, value): &Pair) {
+        if self.rows.len() == COLLECTED_ROWS_MAX {
+            self.hand_over(row.clone());
+        }
+        // A segment with a damaged row is only counted. Its readers scan it, and get the error.
+        let version = self.has_values.then(|| Version::of_row(row, value).ok()).flatten();
+        // The copy does not keep the page in memory.
+        self.rows.push((Bytes::copy_from_slice(row), version));
+    }
+
+    /// Gives the index all rows before `end`.
+    fn hand_over(&mut self, end: Bytes) {
+        let start = std::mem::replace(&mut self.start, end.clone());
+        self.index.write().learn(&self.base, (start, end), &self.rows);
+        self.rows.clear();
+    }
 }
 
 pub(crate) struct Cursor {
@@ -41,30 +65,42 @@ impl View {
         cursor
     }
 
-    /// Scans a range that is likely to be read again.
-    pub(crate) fn scan_cached(&self, bounds: (Bytes, Bytes), first_page_pairs: u64) -> Cursor {
-        let mut cursor = self.scan(bounds.clone(), first_page_pairs);
-        let applied = self.base.applied.sequence;
-        let mut cache = self.cache.lock();
-        if let Some(rows) = cache.range(applied, &bounds) {
-            cursor.stored.skip_rest();
-            cursor.layers.push(rows);
-            cursor.seek(Bound::Included(&bounds.0));
-        } else {
-            let weight_left = cache.range_weight_max();
-            let cache = Arc::clone(&self.cache);
-            let rows = Vec::new();
-            cursor.collected = Some(Collected { cache, applied, bounds, rows, weight_left });
-        }
-        cursor
+    /// Scans a range that the index lacks, and adds to the index what the cursor passes.
+    pub(crate) fn scan_into_index(&self, bounds: (Bytes, Bytes), first_page_pairs: u64) -> Cursor {
+        let collected = Collected {
+            index: Arc::clone(&self.index),
+            base: self.base.applied,
+            start: bounds.0.clone(),
+            rows: Vec::new(),
+            has_values: true,
+        };
+        Cursor { collected: Some(collected), ..self.scan(bounds, first_page_pairs) }
     }
 }
 
 impl Cursor {
     /// From now on the values may be empty.
     pub(crate) fn omit_values(&mut self) {
-        self.collected = None;
+        if let Some(collected) = &mut self.collected {
+            collected.has_values = false;
+        }
         self.stored.omit_values();
+    }
+
+    /// Whether all rows were returned, as far as that is known without a request.
+    pub(crate) fn is_at_end(&self) -> bool {
+        self.changed.is_none() && self.stored.is_at_end()
+    }
+
+    /// Ends the scan early. The index gets the rows before the last one, with which the next page of
+    /// a list begins.
+    pub(crate) fn stop(&mut self) {
+        let Some(mut collected) = self.collected.take() else { return };
+        if self.stored.is_at_end() {
+            collected.hand_over(self.end.clone());
+        } else if let Some((last, _)) = collected.rows.pop() {
+            collected.hand_over(last);
+        }
     }
 
     /// Finds the next row of the layers. If several have its key, the newest layer counts.
@@ -78,25 +114,11 @@ impl Cursor {
 
     async fn next_stored(&mut self) -> Result<Option<Pair>> {
         let pair = self.stored.next().await?;
-        self.collect_for_cache(pair.as_ref());
-        Ok(pair)
-    }
-
-    /// Collects a stored pair, or at the end of the range gives all of them to the cache. A range
-    /// that turns out too heavy for the cache is no longer collected.
-    fn collect_for_cache(&mut self, pair: Option<&Pair>) {
-        let Some(mut collected) = self.collected.take() else { return };
-        let Some((key, value)) = pair else {
-            collected.cache.lock().add_range(collected.applied, collected.bounds, &collected.rows);
-            return;
-        };
-        let row = (key.clone(), Some(value.clone()));
-        let weight = row_weight(&row);
-        if weight <= collected.weight_left {
-            collected.weight_left -= weight;
-            collected.rows.push(row);
-            self.collected = Some(collected);
+        match (&pair, &mut self.collected) {
+            (Some(pair), Some(collected)) => collected.add(pair),
+            _ => self.stop(),
         }
+        Ok(pair)
     }
 
     pub(crate) async fn next(&mut self) -> Result<Option<Pair>> {

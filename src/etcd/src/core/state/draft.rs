@@ -46,7 +46,7 @@ pub(crate) struct Savepoint {
 impl Draft {
     pub(crate) fn new(mut view: View, limits: &Limits) -> Draft {
         let Limits { change_weight_max, blob_bytes_min, piece_bytes_max, .. } = *limits;
-        view.add_layer();
+        view.begin_draft();
         Draft {
             events: Vec::new(),
             rows: Vec::new(),

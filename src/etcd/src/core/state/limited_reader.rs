@@ -49,6 +49,11 @@ impl Transaction for LimitedReader {
         self.limit.scan(self.txn.scan(options), values_max)
     }
 
+    fn at(&self, timestamp: u64) -> Option<Arc<dyn Transaction>> {
+        let txn = self.txn.at(timestamp)?;
+        Some(Arc::new(LimitedReader { txn, limit: Arc::clone(&self.limit) }))
+    }
+
     fn commit(&self, rows: Vec<Row>, space: Space) -> BoxFuture<'_, Result> {
         self.txn.commit(rows, space)
     }

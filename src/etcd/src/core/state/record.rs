@@ -279,10 +279,14 @@ pub(crate) fn value_row(key: &[u8], kv: Option<&StoredKv>) -> Row {
 
 /// The rows that an event changes.
 pub(crate) fn rows_of(event: &StoredEvent) -> impl Iterator<Item = Row> {
+    attachments_of(event).chain([value_row(event.key(), event.written())])
+}
+
+/// The changes with which an event moves its key from one lease to another.
+pub(crate) fn attachments_of(event: &StoredEvent) -> impl Iterator<Item = Row> {
     let key = event.key();
-    let kv = event.written();
     let old_lease = event.prev_kv.as_ref().map_or(0, |previous| previous.lease);
-    let new_lease = kv.map_or(0, |kv| kv.lease);
+    let new_lease = event.written().map_or(0, |kv| kv.lease);
     let mut detached = None;
     let mut attached = None;
     if old_lease != new_lease {
@@ -293,7 +297,7 @@ pub(crate) fn rows_of(event: &StoredEvent) -> impl Iterator<Item = Row> {
             attached = Some((keys::attachment(new_lease, key), Some(PRESENT)));
         }
     }
-    [detached, attached, Some(value_row(key, kv))].into_iter().flatten()
+    [detached, attached].into_iter().flatten()
 }
 
 /// Returns the keys and values that store a record.

@@ -13,16 +13,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
-use prost::encoding::{encoded_len_varint, key_len, message};
 
 use crate::api::KeyValue;
 use crate::core::error::{Error, Result};
 use crate::core::keys::{BLOB, Position};
 use crate::core::limits::{KEY_BYTES_MAX, STORED_NUMBER_MAX, VALUE_BYTES_MAX};
 
-// The tags of the two fields of a `StoredKv` that can stand for its value.
-const VALUE_TAG: u32 = 5;
-const BLOB_TAG: u32 = 100;
 /// An id with more further pieces is damaged.
 const FURTHER_PIECES_MAX: u32 = 255;
 
@@ -131,6 +127,12 @@ impl StoredKv {
         StoredKv { key: self.key.clone(), value: Bytes::new(), blob: Some(id), ..*self }
     }
 
+    /// A copy that does not keep the buffer of a record alive.
+    pub(crate) fn detached(&self) -> StoredKv {
+        let [key, value] = [&self.key, &self.value].map(|bytes| Bytes::copy_from_slice(bytes));
+        StoredKv { key, value, ..*self }
+    }
+
     /// Whether a key that exists can have these fields.
     pub(crate) fn is_valid(&self) -> bool {
         let numbers = [self.create_revision, self.mod_revision, self.version];
@@ -148,18 +150,6 @@ impl StoredKv {
     /// The size of the key and its value, wherever that is.
     pub(crate) fn data_bytes(&self) -> u64 {
         (self.key.len() + self.blob.map_or(self.value.len(), BlobId::value_bytes)) as u64
-    }
-
-    /// The size of the encoding once the value is loaded.
-    pub(crate) fn loaded_len(&self) -> usize {
-        let Some(id) = self.blob else { return self.encoded_len() };
-        let value_header = key_len(VALUE_TAG) + encoded_len_varint(id.value_bytes.into());
-        self.encoded_len() - message::encoded_len(BLOB_TAG, &id) + value_header + id.value_bytes()
-    }
-
-    /// The memory that the key takes in a result.
-    pub(crate) fn result_bytes(&self) -> usize {
-        size_of::<KeyValue>() + self.loaded_len()
     }
 }
 

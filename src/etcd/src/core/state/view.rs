@@ -7,14 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use rpds::RedBlackTreeMapSync as Map;
 
 use super::accounts::Accounts;
 use super::blob_cache::BlobCache;
-use super::cache::{Cache, Rows};
+use super::cache::Cache;
 use super::deletion::Deletion;
+use super::earlier_bases::EarlierBases;
 use super::kept::KeptLeases;
 use super::limited_reader::{LimitedReader, ReadLimit, ReadTimeout};
 use super::meter::{CallMemory, Meter};
@@ -22,11 +23,29 @@ use super::record::{Head, LogReader, Record, not_of_gateway, position_of, writer
 use super::stored::{BlobId, StoredKv};
 use crate::core::breaks::{CheckedStore, HistoryPosition};
 use crate::core::error::{Error, Result};
+use crate::core::index::Index;
 use crate::core::keys::{self, ACCOUNTS, APPLIED, CLAIM_TAG, DELETION, LOG_END, Position};
 use crate::core::limits::Limits;
 use crate::core::store::{Row, Transaction, decode};
 
 const READ_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Rows with their new values; `None` deletes one.
+pub(crate) type Rows = Map<Bytes, Option<Bytes>>;
+
+/// A row that a request is known to read.
+#[derive(Clone)]
+pub(crate) struct WantedRow {
+    pub(crate) row: Bytes,
+    /// Otherwise the revisions of a key suffice, which the index may have.
+    pub(crate) needs_value: bool,
+}
+
+impl WantedRow {
+    pub(crate) fn with_value(row: Bytes) -> WantedRow {
+        WantedRow { row, needs_value: true }
+    }
+}
 
 /// A snapshot of the rows.
 pub(crate) struct Base {
@@ -76,10 +95,14 @@ pub(crate) struct View {
     pub(crate) base: Arc<Base>,
     /// The rows of all records that the base lacks. The last layer is the newest.
     layers: Vec<Layer>,
+    /// Whether the last layer has the changes of a draft, which are in no record.
+    is_draft: bool,
     /// Consecutive records up to the head: all that the base lacks, and some older ones.
     records: Map<Position, Arc<Record>>,
     pub(crate) prefetched: Option<Arc<Prefetched>>,
     pub(crate) cache: Arc<Mutex<Cache>>,
+    pub(crate) index: Arc<RwLock<Index>>,
+    pub(super) earlier_bases: Arc<Mutex<EarlierBases>>,
     pub(crate) blob_cache: Arc<Mutex<BlobCache>>,
     /// The blobs of the record that is being drafted on this view.
     pub(crate) drafted_blobs: Map<BlobId, StoredKv>,
@@ -91,6 +114,8 @@ pub(crate) struct View {
 impl View {
     /// The state of a base.
     pub(crate) fn new(base: Arc<Base>, limits: &Limits) -> View {
+        let mut earlier_bases = EarlierBases::default();
+        earlier_bases.add(&base);
         View {
             head: base.applied,
             writer_address: Bytes::new(),
@@ -100,10 +125,13 @@ impl View {
             accounts: Arc::default(),
             loaded: base.txn.timestamp(),
             cache: Arc::new(Mutex::new(Cache::new(base.applied.sequence, limits.cache_weight))),
+            index: Arc::new(RwLock::new(Index::new(&base.applied, limits))),
+            earlier_bases: Arc::new(Mutex::new(earlier_bases)),
             blob_cache: Arc::new(Mutex::new(BlobCache::new(limits.blob_cache_weight))),
             drafted_blobs: Map::default(),
             base,
             layers: vec![Layer::default()],
+            is_draft: false,
             records: Map::default(),
             prefetched: None,
             meter: Meter::new(limits.result_bytes_max),
@@ -169,7 +197,8 @@ impl View {
         HistoryPosition { timestamp: self.base.txn.timestamp(), has_log: self.head.sequence > 0 }
     }
 
-    /// The record [follows](Record::follows) the head.
+    /// The record [follows](Record::follows) the head. Of all clones of a view, only one may take
+    /// it, because they share the index.
     pub(crate) fn append(&mut self, record: Arc<Record>) {
         assert_eq!(record.head.position(), self.head.next_position(), "the log has no gaps");
         self.head = record.head;
@@ -178,6 +207,7 @@ impl View {
             self.accounts = Arc::new(Accounts::of_row(Some(row)));
         }
         record.rows().for_each(|row| self.set(row));
+        self.index.write().follow(&record);
         self.records.insert_mut(record.head.position(), record);
     }
 
@@ -193,19 +223,44 @@ impl View {
         self.layers.push(Layer::default());
     }
 
-    pub(super) fn add_oldest_layer(&mut self, rows: Rows) {
-        self.layers.insert(0, Layer { last_sequence: self.base.applied.sequence, rows });
+    /// Makes this the view of a draft.
+    pub(super) fn begin_draft(&mut self) {
+        self.add_layer();
+        self.is_draft = true;
+    }
+
+    /// The view on which a draft has begun. Any other view stays as it is.
+    pub(crate) fn without_draft(&self) -> View {
+        let mut view = self.clone();
+        if std::mem::take(&mut view.is_draft) {
+            view.layers.pop();
+            view.head = *self.logged_head();
+        }
+        view
+    }
+
+    /// The head of the last record. That of a draft is ahead of it.
+    pub(crate) fn logged_head(&self) -> &Head {
+        if !self.is_draft {
+            return &self.head;
+        }
+        self.records.last().map_or(&self.base.applied, |(_, record)| &record.head)
+    }
+
+    /// The first row of a range that a draft has changed.
+    pub(crate) fn first_drafted(
+        &self,
+        start: &Bytes,
+        end: &Bytes,
+    ) -> Option<(&Bytes, &Option<Bytes>)> {
+        let drafted = self.layers.last().filter(|_| self.is_draft)?;
+        drafted.rows.range::<Bytes, _>(start..).next().filter(|(row, _)| *row < end)
     }
 
     /// Whether a head is that of the base or of a record in memory.
     pub(crate) fn knows(&self, head: &Head) -> bool {
         let record = self.records.get(&head.position());
         *head == self.base.applied || record.is_some_and(|record| record.head == *head)
-    }
-
-    /// Whether the head is that of a record which is being drafted.
-    pub(crate) fn is_of_draft(&self) -> bool {
-        !self.knows(&self.head)
     }
 
     /// Moves to a newer base, and forgets what it contains but for `history_weight` of the log.
@@ -230,6 +285,9 @@ impl View {
             self.blob_cache.lock().inherit(oldest);
             self.records.remove_mut(&position);
         }
+        // Readers of the previous base may still add their scans to the index.
+        self.index.write().forget_records(self.base.applied.sequence);
+        self.earlier_bases.lock().add(&base);
         self.base = base;
     }
 
@@ -267,16 +325,30 @@ impl View {
         prefetched.rows.get(key)
     }
 
-    /// Returns a row, unless that needs a request. `Some(None)` is a row that does not exist.
-    fn known(&self, key: &Bytes) -> Option<Option<Bytes>> {
+    /// Returns a row that is changed, prefetched or cached. `Some(None)` is one that does not exist.
+    pub(crate) fn in_memory(&self, key: &Bytes) -> Option<Option<Bytes>> {
         let cached = || self.cache.lock().get(self.base.applied.sequence, key);
         self.changed(key).or_else(|| self.fetched(key)).cloned().or_else(cached)
     }
 
+    /// Whether a row that no draft has changed exists; `None` if the index cannot tell.
+    fn is_indexed(&self, key: &Bytes) -> Option<bool> {
+        Some(self.index.read().version(key, self.logged_head().revision)?.is_some())
+    }
+
+    /// Returns a row, unless that needs a request.
+    fn known(&self, key: &Bytes) -> Option<Option<Bytes>> {
+        self.in_memory(key).or_else(|| (self.is_indexed(key) == Some(false)).then_some(None))
+    }
+
     /// Reads rows with one request, in place of those that were prefetched before.
-    pub(crate) async fn prefetch(&mut self, keys: &[Bytes]) -> Result {
+    pub(crate) async fn prefetch(&mut self, wanted: &[WantedRow]) -> Result {
+        let is_missing = |own: &&WantedRow| {
+            self.in_memory(&own.row).is_none()
+                && self.is_indexed(&own.row).is_none_or(|exists| exists && own.needs_value)
+        };
         let missing: Vec<Bytes> =
-            keys.iter().filter(|key| self.known(key).is_none()).cloned().collect();
+            wanted.iter().filter(is_missing).map(|own| own.row.clone()).collect();
         if missing.is_empty() {
             return Ok(());
         }
@@ -287,7 +359,7 @@ impl View {
             self.cache.lock().add(self.base.applied.sequence, key, value.as_ref());
         }
         // The earlier prefetch is replaced, so the wanted rows that it has are carried over.
-        for key in keys {
+        for WantedRow { row: key, .. } in wanted {
             if let Some(value) = self.fetched(key) {
                 rows.insert(key.clone(), value.clone());
             }
@@ -315,13 +387,17 @@ impl View {
 
     /// Whether the events of this revision and of all later ones are in memory.
     pub(crate) fn remembers(&self, revision: i64) -> bool {
+        revision >= self.first_remembered()
+    }
+
+    /// The oldest revision that the view [remembers](View::remembers).
+    pub(super) fn first_remembered(&self) -> i64 {
         // The events of a large deletion may begin in records that are no longer in memory.
         let is_first_incomplete = match self.records.first() {
             Some((_, oldest)) => oldest.may_continue_earlier(),
             None => self.head.is_deleting,
         };
-        let first = self.oldest_remembered().first_revision;
-        if is_first_incomplete { revision > first } else { revision >= first }
+        self.oldest_remembered().first_revision + i64::from(is_first_incomplete)
     }
 
     fn oldest_remembered(&self) -> Position {

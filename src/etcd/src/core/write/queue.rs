@@ -21,6 +21,7 @@ use crate::core::identity::Identity;
 use crate::core::kv::prefetch::add_valued_keys;
 use crate::core::kv::request::{Outcome, Request};
 use crate::core::state::meter::CallMemory;
+use crate::core::state::view::WantedRow;
 
 /// This many renewals go first in one batch.
 const BATCH_RENEWALS: usize = 1024;
@@ -75,7 +76,7 @@ pub(crate) struct Batch {
     /// The number of requests after them.
     pub(crate) others: usize,
     /// The rows that the requests are known to read.
-    pub(crate) rows: Vec<Bytes>,
+    pub(crate) rows: Vec<WantedRow>,
     /// The keys whose values they are likely to need.
     pub(crate) valued_keys: Vec<Bytes>,
 }
