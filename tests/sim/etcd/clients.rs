@@ -228,12 +228,22 @@ fn parts(op: &Op) -> Vec<&Op> {
 
 /// Sends an operation and checks its outcome. Returns whether it has succeeded.
 pub(super) async fn execute(world: &World, number: usize, op: Op) -> bool {
+    execute_with_memory(world, number, op, if world.chance(200) { 300 } else { usize::MAX }).await
+}
+
+/// A result above `free_bytes` makes the request start again.
+pub(super) async fn execute_with_memory(
+    world: &World,
+    number: usize,
+    op: Op,
+    free_bytes: usize,
+) -> bool {
     let (seen, compacted) = {
         let history = world.history();
         (history.seen, history.compacted_at_least)
     };
     let sent = op.clone();
-    let memory = ScarceMemory::new(if world.chance(200) { 300 } else { usize::MAX });
+    let memory = ScarceMemory::new(free_bytes);
     let given = Arc::clone(&memory);
     let call = async |gateway: Gateway| gateway.execute_within(sent, &anonymous(), given).await;
     let outcome = world.call(number, call).await;

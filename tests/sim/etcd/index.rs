@@ -11,7 +11,7 @@ use etcd::api::compare::Target;
 use etcd::api::{Compare, Op, RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest};
 use etcd::core::{Limits, Request};
 
-use super::clients::{execute, put};
+use super::clients::{execute_with_memory, put};
 use super::world::World;
 use crate::executor::lock;
 
@@ -68,7 +68,7 @@ async fn put_all(world: &World) -> i64 {
 
 async fn expect(world: &World, name: &str, reads_max: u64, op: Op) {
     let before = lock(&world.cluster.state).data_reads;
-    let has_answer = execute(world, 0, op).await;
+    let has_answer = execute_with_memory(world, 0, op, usize::MAX).await;
     let reads = lock(&world.cluster.state).data_reads - before;
     world.require(has_answer && reads <= reads_max, || format!("{name} reads {reads} rows"));
 }
@@ -111,16 +111,15 @@ pub(super) async fn phases_of_large(world: Rc<World>) {
 pub(super) async fn phases_of_small(world: Rc<World>) {
     start_on_stored_keys(&world).await;
     let count = || Op::Range(RangeRequest { count_only: true, ..from(0) });
-    // A request that finds no memory for a page of its scan starts again.
-    expect(&world, "the first count", 2 * KEYS, count()).await;
+    expect(&world, "the first count", KEYS, count()).await;
     expect(&world, "a put", 1, put(&world, key(KEYS), 0)).await;
     expect(&world, "the next count", 0, count()).await;
     for first in (0..KEYS).step_by(PAGE_KEYS as usize) {
-        expect(&world, "a page", 3 * PAGE_KEYS, page(first, 0)).await;
+        expect(&world, "a page", PAGE_KEYS + 2 * SEGMENT_ROWS, page(first, 0)).await;
         expect(&world, "a put", 1, put(&world, key(KEYS + 1 + first), 0)).await;
     }
     let in_use = || RangeRequest { keys_only: true, range_end: key(430), ..from(400) };
-    expect(&world, "a range", 2 * (30 + SEGMENT_ROWS), Op::Range(in_use())).await;
+    expect(&world, "a range", 30, Op::Range(in_use())).await;
     expect(&world, "the same range", 0, Op::Range(in_use())).await;
     world.outcome.borrow_mut().get_or_insert(Ok(()));
 }
