@@ -228,6 +228,7 @@ fn gateway_metrics(service: &Service, acceptor: &Acceptor) -> Exposition {
         ),
         ("keys", "Keys at the newest revision.", head.keys),
         ("data_bytes", "Size of those keys and their values.", head.bytes),
+        ("index_bytes", "Memory of the index of keys.", service.gateway.index_weight()),
         ("leases", "Leases that exist.", head.leases),
         ("watch_streams", "Open streams of watches.", *service.watch_streams.borrow()),
         (
