@@ -7,6 +7,7 @@
 mod clients;
 mod damage;
 pub(super) mod frozen_writer;
+pub(super) mod old_timestamps;
 mod operations;
 
 use std::cell::RefCell;

@@ -96,9 +96,12 @@ impl Drill {
 
     /// Runs `etcd raise-revision`.
     pub(super) async fn raise(&self) -> Result<i64> {
+        self.raise_by(self.world.chance(500).then_some(1_000)).await
+    }
+
+    pub(super) async fn raise_by(&self, by: Option<i64>) -> Result<i64> {
         let world = &self.world;
         let store = Connection::new(&world.cluster, Distances::equal(Duration::from_micros(300)));
-        let by = world.chance(500).then_some(1_000);
         Box::pin(raise_revision(store, world.limits, world.unique(), by)).await
     }
 

@@ -51,7 +51,9 @@ impl Floor {
         self.highest = self.highest.max(revision);
     }
 
-    /// The timestamp may be of another cluster. If it is too early, the raise is only larger.
+    /// A timestamp that is too early gives a lead, which a later loss of all heads takes away. So
+    /// no record is dated before the repair that has begun its log. Only the timestamp of another
+    /// cluster may be too early.
     pub(super) fn add_head(&mut self, head: &Head) {
         self.add_revision(head.revision);
         self.lead = self.lead.max(head.revision - clock(head.timestamp));

@@ -68,12 +68,16 @@ impl PlaceFinder {
         let (head, _) = tail.position().ok()?;
         let last = self.last.filter(|last| last.head == head && !self.turns.is_contested(now))?;
         let age = now.saturating_sub(stamp.asked_at);
+        let moment = tail.view.borrow().last_moment().next_at(contact_time, stamp.timestamp, age);
+        // The stamp may be from before a step of the timestamps and a repair. With so early a date,
+        // the record would seem to be ahead of the revision clock (`repair::revision`).
+        let timestamp = moment.timestamp.max(last.commit_ts);
         Some(Place {
             previous: head,
             evidence: Evidence::Written,
             stamp,
             commit_ts_min: last.commit_ts,
-            moment: tail.view.borrow().last_moment().next_at(contact_time, stamp.timestamp, age),
+            moment: Moment { timestamp, ..moment },
             turn_bits: head.turns,
         })
     }
