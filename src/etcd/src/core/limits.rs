@@ -31,7 +31,8 @@ pub struct Limits {
     /// The log is applied as soon as this weight of it is waiting.
     pub apply_weight: u64,
     /// While more than this weight is not applied, a gateway with a record in it writes no other.
-    /// It still writes renewals of leases, up to half of this weight.
+    /// It still writes renewals of leases, up to half of this weight. The default holds two of the
+    /// largest records, so that no write waits until a single one is applied.
     pub backlog_weight_max: u64,
     /// This weight of the log stays in memory, for watches and reads of old revisions.
     pub history_weight: u64,

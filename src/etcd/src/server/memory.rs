@@ -1,5 +1,16 @@
 //! The memory budget of a gateway, and how results and events count against it.
 //!
+//! | part | share of the budget |
+//! |---|---|
+//! | the pool for requests, results and responses | 2/3 |
+//! | the index of keys | 1/8 |
+//! | the caches and the recent history | 1/8 |
+//! | the usual backlog: the records that are not yet applied | 1/24 |
+//! | unread requests, reserves, reads of the stored log, and the program | 1/24 |
+//!
+//! A burst of writes may raise the backlog to a quarter of the budget, and to 128 MiB at most. What
+//! exceeds its usual share then counts in the pool, until it is applied.
+//!
 //! The results of one caller may fill a quarter of what the others leave of the pool. A result of
 //! 64 KiB or more counts twice its size until it is sent, and an open `RangeStream` counts 4 MiB.
 //!
@@ -19,6 +30,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use admission::{Caller, CallerId, LARGE_BYTES, Reservation, keep_until_sent};
 use futures::future::BoxFuture;
@@ -27,19 +39,19 @@ use prost::Message;
 use tonic::Response;
 
 use crate::api::WatchResponse;
-use crate::core::{Limits, ResultMemory};
+use crate::core::{Gateway, Limits, ResultMemory};
 
 /// A smaller budget is raised to this. It is not refused, because a store in the same environment
 /// reads the same variable.
 const BUDGET_BYTES_MIN: usize = 192 << 20;
-/// The backlog has room for two transactions that apply the log.
-const BACKLOG_WEIGHT_MIN: u64 = 32 << 20;
+/// The interval at which the backlog is counted in the pool.
+const BACKLOG_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The parts of `memory_budget_bytes`. The rest is for unread requests, for the reserves of
-/// renewals and probes, and for the program itself.
+/// The parts of `memory_budget_bytes`.
 pub(super) struct Budget {
     /// The pool for the requests, results and responses of all callers.
     pub(super) pool_bytes: usize,
+    pub(super) backlog: BacklogShare,
     pub(super) limits: Limits,
 }
 
@@ -53,10 +65,38 @@ impl Budget {
             blob_cache_weight: weight / 16,
             history_weight: weight / 48,
             // All gateways hold the backlog, so one with a large budget must not raise it.
-            backlog_weight_max: (weight / 12).clamp(BACKLOG_WEIGHT_MIN, usual.backlog_weight_max),
+            backlog_weight_max: (weight / 4).min(usual.backlog_weight_max),
             ..usual
         };
-        Budget { pool_bytes: bytes / 3 * 2, limits }
+        let backlog =
+            BacklogShare { usual_weight: weight / 24, weight_max: limits.backlog_weight_max };
+        Budget { pool_bytes: bytes / 3 * 2, backlog, limits }
+    }
+}
+
+/// The memory of the records that are not yet applied.
+#[derive(Clone, Copy)]
+pub(super) struct BacklogShare {
+    /// The part of the budget that the backlog has for itself.
+    usual_weight: u64,
+    weight_max: u64,
+}
+
+impl BacklogShare {
+    /// The bytes that a backlog takes from the pool. One that cannot be applied may exceed its
+    /// limit, and must still leave memory for reads.
+    fn loan_bytes(self, weight: u64) -> usize {
+        weight.min(self.weight_max).saturating_sub(self.usual_weight) as usize
+    }
+
+    /// Keeps a loan from the pool of each port as large as the backlog needs. Never ends.
+    pub(super) async fn borrow_from(self, mut loans: Vec<Reservation>, gateway: Gateway) {
+        loop {
+            tokio::time::sleep(BACKLOG_CHECK_INTERVAL).await;
+            let (newest, applied) = gateway.heads();
+            let bytes = self.loan_bytes(newest.log_weight.saturating_sub(applied.log_weight));
+            loans.iter_mut().for_each(|loan| loan.resize(bytes));
+        }
     }
 }
 
@@ -144,5 +184,26 @@ mod tests {
         let budget = Budget::divide(Config::default().memory_budget_bytes);
         assert_eq!(budget.pool_bytes, 1 << 30);
         assert_eq!(budget.limits, Limits::default());
+    }
+
+    #[test]
+    fn the_gateway_of_a_default_node_has_a_backlog_of_two_largest_records() {
+        let Limits { backlog_weight_max, change_weight_max, batch_weight, .. } =
+            Budget::divide(512 << 20).limits;
+        assert!(backlog_weight_max >= 2 * (change_weight_max + batch_weight));
+    }
+
+    #[test]
+    fn a_full_backlog_fits_into_the_budget_and_leaves_most_of_the_pool() {
+        for bytes in [BUDGET_BYTES_MIN, 512 << 20, 1536 << 20, 16 << 30] {
+            let Budget { pool_bytes, backlog, limits } = Budget::divide(bytes);
+            let for_calls = pool_bytes - backlog.loan_bytes(u64::MAX);
+            let caches = limits.cache_weight + limits.blob_cache_weight + limits.history_weight;
+            let index_bytes = bytes / 8;
+            let used = for_calls + index_bytes + (caches + limits.backlog_weight_max) as usize;
+            assert!(used <= bytes - bytes / 25, "{used} of {bytes}");
+            assert!(for_calls > pool_bytes / 3 * 2, "{for_calls} of {pool_bytes}");
+            assert_eq!(backlog.loan_bytes(limits.apply_weight), 0);
+        }
     }
 }

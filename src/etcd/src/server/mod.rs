@@ -112,7 +112,7 @@ async fn run(
     log: Logger,
     mut shutdown: BoxFuture<'static, ()>,
 ) -> Result<(), String> {
-    let Budget { pool_bytes, limits } = Budget::divide(config.memory_budget_bytes);
+    let Budget { pool_bytes, backlog, limits } = Budget::divide(config.memory_budget_bytes);
     let limits = config.with_request_limits(limits);
     let memory = MemoryLimits::new(pool_bytes, config.message_bytes_max());
     let mut ports = Ports::open(port, &config, memory, &log)?;
@@ -142,6 +142,7 @@ async fn run(
     let service =
         Service { shared: Arc::new(shared.with_replicas(replicas)), port: ports.main_kind };
     let mut tasks = start_tasks(&service, work).await;
+    tasks.spawn(backlog.borrow_from(std::mem::take(&mut ports.loans), service.gateway.clone()));
     if let Some(login) = login.filter(|_| config.security.peer_secret().is_some()) {
         tasks.spawn(login_state::report(service.gateway.clone(), login));
     }

@@ -9,7 +9,7 @@ use std::sync::{Arc, LazyLock};
 
 use admission::{
     Acceptor, Authorize, Deadline, Limit, Listener, MemoryLimits, NodeRole, OpenPort, Port,
-    Readiness, Schema, SharedPort, Wildcard, http_server, listen, until_first_success,
+    Readiness, Reservation, Schema, SharedPort, Wildcard, http_server, listen, until_first_success,
 };
 use futures::future::{BoxFuture, join_all, pending, try_join_all};
 use futures::{FutureExt, StreamExt};
@@ -54,6 +54,9 @@ pub(super) struct Ports {
     /// The main port, if it is that of a node.
     node: Option<SharedPort>,
     startup: Arc<StartupProbe>,
+    /// An empty loan from each pool that the gateway's budget pays for. The pool of a node's port
+    /// belongs to its store.
+    pub(super) loans: Vec<Reservation>,
 }
 
 impl Ports {
@@ -76,8 +79,9 @@ impl Ports {
             Port::Own(_) => None,
         };
         let startup = config.startup_probe.clone();
+        let loans = Vec::from_iter(node.is_none().then(|| acceptor.loan()));
         let main = ServedPort::waiting(port, kind, MetricsSource::Gateway(acceptor));
-        let mut ports = Ports { address, main_kind: kind, all: vec![main], node, startup };
+        let mut ports = Ports { address, main_kind: kind, all: vec![main], node, startup, loans };
         ports.open_further(config, &Security::default(), memory, log)?;
         if for_clients.is_enabled() {
             ports.open_further(config, &for_clients, memory, log)?;
@@ -113,6 +117,7 @@ impl Ports {
             return Ok(());
         }
         let acceptor = Acceptor::start(most_exposed, security, memory, log);
+        self.loans.push(acceptor.loan());
         let metrics = match &self.node {
             Some(node) => MetricsSource::Node(node.clone()),
             None => MetricsSource::Gateway(Arc::clone(&acceptor)),

@@ -172,6 +172,10 @@ impl Accounts {
         });
     }
 
+    pub(crate) fn loan(&self) -> Reservation {
+        self.clients.calls.share().count(0)
+    }
+
     pub(crate) fn memory_bytes(&self) -> usize {
         let used = |pools: &Pools| pools.calls.used() + pools.unread.used() + pools.reserve.used();
         used(&self.clients) + used(&self.relayed) + used(&self.servers)

@@ -26,7 +26,7 @@ use super::probes::{Listener, Probe, Readiness};
 use super::registry::{PAUSE, Registration, Registry};
 use super::tunnel::{self, TunnelTargets};
 use super::{Connection, handshake, reply};
-use crate::account::memory::MemoryLimits;
+use crate::account::memory::{MemoryLimits, Reservation};
 use crate::account::progress::CHECK_INTERVAL;
 use crate::account::traffic::Traffic;
 use crate::account::{Account, Accounts, Attachment, CallerId};
@@ -118,6 +118,11 @@ impl Acceptor {
     /// The memory that is reserved for calls, their requests and their responses.
     pub fn call_memory_bytes(&self) -> usize {
         self.accounts.memory_bytes()
+    }
+
+    /// An empty reservation with which the server borrows memory from the calls of its clients.
+    pub fn loan(&self) -> Reservation {
+        self.accounts.loan()
     }
 
     /// Returns the metrics that stores and schedulers have in common.
