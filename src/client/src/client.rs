@@ -149,6 +149,15 @@ impl Client {
             .map_err(SchedulerError::into_unreachable)
     }
 
+    /// The address of the store that leads the region of a transactional key, as far as earlier
+    /// calls have shown. It makes no call.
+    pub fn cached_leader_address(&self, key: &[u8]) -> Option<String> {
+        let key = proto::codec::encode(key);
+        let leader =
+            self.driver.with_core(|core| Some(core.regions.locate(&key)?.leader?.store_id))?;
+        self.driver.transport.stores.cached_address(leader.into())
+    }
+
     /// Gets the description of a store, with its address, from the scheduler.
     pub async fn store(&self, id: StoreId) -> Result<Option<proto::metapb::Store>> {
         self.driver.transport.scheduler.store(id).await.map_err(SchedulerError::into_unreachable)

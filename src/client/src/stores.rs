@@ -67,6 +67,11 @@ impl Stores {
         Stores { scheduler, known: Arc::default(), last_refresh: Mutex::default() }
     }
 
+    /// The address of a store, unless that needs a request.
+    pub(crate) fn cached_address(&self, store: StoreId) -> Option<String> {
+        self.known.lock().get(&store).map(|entry| entry.address.clone())
+    }
+
     /// Queues a request on the link to its store.
     pub(crate) async fn send(
         &self,

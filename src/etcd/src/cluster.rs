@@ -183,6 +183,10 @@ impl Store for Cluster {
         self.client.cluster_id()
     }
 
+    fn log_leader(&self) -> Option<String> {
+        self.client.cached_leader_address(&self.keys.absolute(&LOG_END))
+    }
+
     fn now(&self) -> Duration {
         self.started.elapsed()
     }

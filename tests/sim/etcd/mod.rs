@@ -14,8 +14,8 @@
 //! A second world of each seed has `breaks` in history, and rows with damaged bytes. In a third,
 //! a lease must survive a `burst` of writes, and one of lists. A fourth has `changing_writers`.
 //! Short ones have dead `predecessors`, an `unheard_follower`, `large_deletions`, `users`,
-//! `jumping_timestamps`, `lost_answers`, a `frozen_writer`, `old_timestamps`, and the snapshots of
-//! `survivors`.
+//! `jumping_timestamps`, `lost_answers`, a `frozen_writer`, `old_timestamps`, a `moving_leader`
+//! of the log, and the snapshots of `survivors`.
 
 mod blobs;
 mod breaks;
@@ -30,6 +30,7 @@ mod locks;
 mod lost_answers;
 mod machine_clock;
 mod memory;
+mod moving_leader;
 mod network;
 mod predecessors;
 mod round_trips;
@@ -98,6 +99,7 @@ pub fn run(seed: u64) -> Result<Counts, Failure> {
         run_world(seed, |_| {}, survivors::phases)?,
         run_world(seed, breaks::frozen_writer::prepare, breaks::frozen_writer::phases)?,
         run_world(seed, breaks::old_timestamps::prepare, breaks::old_timestamps::phases)?,
+        run_world(seed, moving_leader::prepare, moving_leader::phases)?,
     ];
     let hash = others.iter().fold(hash ^ counts.hash, |hash, other| hash ^ other.hash);
     Ok(Counts { hash, breaks, cancelled_watches, ..counts })

@@ -73,6 +73,8 @@ pub(super) struct State {
     pub(super) versions: Versions,
     pub(super) breaks: Arc<HistoryBreaks>,
     pub(super) cluster_id: u64,
+    /// The gateway whose node leads the end of the log.
+    pub(super) log_leader: usize,
     /// How far the scheduler's clock has been set forward.
     pub(super) clock_step: Duration,
     /// Delays and pages do not vary, and each record has one phase.
@@ -117,6 +119,7 @@ impl Cluster {
             versions,
             breaks: Arc::default(),
             cluster_id: 1,
+            log_leader: 0,
             clock_step: Duration::ZERO,
             is_steady: false,
             version_life: Duration::from_secs(40),
@@ -284,6 +287,8 @@ pub(super) struct Connection {
     breaks: Arc<Mutex<Arc<HistoryBreaks>>>,
     /// The time at which all pages that are on their way have arrived.
     busy_until: Arc<Mutex<Duration>>,
+    /// The leader of the log when the last read was answered.
+    log_leader: Arc<Mutex<Option<usize>>>,
 }
 
 impl Connection {
@@ -296,6 +301,7 @@ impl Connection {
             cut_until: Arc::default(),
             breaks: Arc::default(),
             busy_until: Arc::default(),
+            log_leader: Arc::default(),
         })
     }
 
@@ -437,6 +443,10 @@ impl Store for Connection {
         lock(&self.cluster.state).cluster_id
     }
 
+    fn log_leader(&self) -> Option<String> {
+        lock(&self.log_leader).map(|number| number.to_string())
+    }
+
     fn has_space(&self, _: u64) -> BoxFuture<'_, Result<bool>> {
         Box::pin(self.request(self.distances.store, |state| Ok(state.needed_space == Space::Free)))
     }
@@ -466,6 +476,7 @@ impl Snapshot {
             if self.timestamp < u64::MAX {
                 state.read_ts = state.read_ts.max(self.timestamp);
             }
+            *lock(&self.connection.log_leader) = Some(state.log_leader);
             Ok((read(state), *lock(&self.connection.busy_until)))
         };
         let distance = self.connection.distances.store;

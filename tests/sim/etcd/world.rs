@@ -234,6 +234,15 @@ impl World {
         self.gateways.iter().position(|own| own.borrow().as_ref().is_some_and(Gateway::is_writer))
     }
 
+    /// Makes the store on the node of a gateway lead the end of the log.
+    pub(super) fn move_log_leader(&self, number: usize) {
+        lock(&self.cluster.state).log_leader = number;
+    }
+
+    pub(super) fn cut_from_cluster(&self, number: usize, time: Duration) {
+        *lock(&self.connections.borrow()[&number].cut_until) = self.now() + time;
+    }
+
     /// Takes the power from a gateway, or cuts it off in one direction or from the cluster.
     pub(super) fn inject_network_fault(self: &Rc<World>, number: usize, time: Duration) {
         let others = 0..self.gateways.len();
@@ -241,7 +250,7 @@ impl World {
             0 => others.for_each(|other| self.cut(number, other, time)),
             1 => others.for_each(|other| self.cut(other, number, time)),
             2 => self.cut(number, self.any_gateway(), time),
-            3 => *lock(&self.connections.borrow()[&number].cut_until) = self.now() + time,
+            3 => self.cut_from_cluster(number, time),
             _ => {
                 others.for_each(|other| self.cut(number, other, time));
                 self.kill(number);
@@ -256,6 +265,9 @@ impl World {
         let rate = [0, 0, 10, 100][self.between(0, 3) as usize];
         let needed_space = if self.chance(100) { Space::Reserve } else { Space::Free };
         lock(&self.cluster.state).needed_space = needed_space;
+        if self.chance(300) {
+            self.move_log_leader(self.any_gateway());
+        }
         match self.between(0, 14) {
             0..=2 => self.kill(number),
             3 => self.executor.pause(number, time),

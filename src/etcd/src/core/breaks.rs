@@ -109,6 +109,10 @@ impl CheckedStore {
         self.store.cluster_id()
     }
 
+    pub(crate) fn log_leader(&self) -> Option<String> {
+        self.store.log_leader()
+    }
+
     pub(crate) async fn has_space(&self, timestamp: u64) -> Result<bool> {
         self.store.has_space(timestamp).await
     }

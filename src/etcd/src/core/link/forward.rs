@@ -13,7 +13,6 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
-use super::distance::WriterDistances;
 use super::wire;
 use crate::api::link::call_response::Outcome;
 use crate::api::link::to_writer::Kind;
@@ -89,7 +88,6 @@ pub(crate) struct Link {
     pub(crate) state_changed: Notify,
     window: Arc<Semaphore>,
     last_use: Mutex<Use>,
-    pub(crate) distances: Mutex<WriterDistances>,
     /// The first failure since the link was last up.
     failure: Mutex<Option<Failure>>,
 }
@@ -109,7 +107,6 @@ impl Link {
             state_changed: Notify::new(),
             window: Arc::new(Semaphore::new(WINDOW_BYTES as usize)),
             last_use: Mutex::default(),
-            distances: Mutex::default(),
             failure: Mutex::default(),
         }
     }

@@ -8,16 +8,14 @@
 //! `gateway.proto`.
 //!
 //! Nobody is elected. A gateway becomes the writer by writing a record: because its link is down,
-//! or because it is clearly nearer to the log than the writer (`routing::takeover`).
+//! or because it is nearer to the leader of the log than the writer (`routing::takeover`).
 
-pub(super) mod distance;
 pub(super) mod forward;
 pub(super) mod wire;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::mpsc::UnboundedReceiver;
@@ -25,7 +23,6 @@ use futures::stream::BoxStream;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use self::distance::LogCalls;
 use self::forward::{Link, State};
 use crate::api::link::{FromWriter, ToWriter};
 use crate::core::observed::Observed;
@@ -55,7 +52,6 @@ pub(crate) struct Links {
     /// The number of channels that this gateway serves.
     pub(crate) incoming: Observed<usize>,
     pub(crate) is_leaving: AtomicBool,
-    pub(crate) log_calls: Mutex<LogCalls>,
 }
 
 impl Links {
@@ -66,16 +62,11 @@ impl Links {
             created,
             incoming: Observed::new(0),
             is_leaving: AtomicBool::new(false),
-            log_calls: Mutex::default(),
         }
     }
 
     pub(crate) fn is_up(&self, writer: u64) -> bool {
         self.outgoing.lock().get(&writer).is_some_and(|link| link.state() == State::Up)
-    }
-
-    pub(crate) fn note_log_distance(&self, time: Duration) {
-        self.log_calls.lock().add(time);
     }
 
     /// The addresses of the gateways that write out of reach, each once, with the reasons.

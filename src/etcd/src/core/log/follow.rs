@@ -213,7 +213,6 @@ impl<'a> Session<'a> {
             self.bulk_quiet = Duration::ZERO;
         }
         if message.standing.is_some() {
-            self.link.distances.lock().to_log = Duration::from_micros(message.log_distance_us);
             self.on_standing(channel, message.standing());
         } else if self.is_connected() && self.excuses_silence(&message) {
             self.quiet = Duration::ZERO;
@@ -243,13 +242,10 @@ impl<'a> Session<'a> {
             Channel::Bulk if self.has_bulk_channel => return,
             Channel::Bulk => self.has_bulk_channel = true,
         }
-        if self.is_connected()
-            && let Some(pinged_at) = self.pinged_at.take()
-        {
+        if self.is_connected() && self.pinged_at.take().is_some() {
             let now = self.tail.store.now();
             self.quiet = Duration::ZERO;
             self.silence.on_answer(Instant::default() + now, false);
-            self.link.distances.lock().pings.add(now - pinged_at);
         }
     }
 

@@ -92,10 +92,8 @@ impl Tail {
         let (known, position) = self.position()?;
         let rest = ScanOptions::range(known.position().summary(), LOG_END);
         let last_key = ScanOptions { reverse: true, limit: Some(1), ..rest };
-        let began = self.store.now();
         let found = self.store.scan_newest(position, last_key).await?.pairs.pop();
         self.counters.log_checks.increment();
-        self.links.note_log_distance(self.store.now() - began);
         let last = match found {
             Some((key, value)) => Head::read(&key, value)?,
             None => Head::initial(),

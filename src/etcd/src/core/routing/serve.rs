@@ -193,8 +193,6 @@ impl<'a> ServedChannel<'a> {
     }
 
     fn add_standing(&mut self) {
-        let distance = self.gateway.tail.links.log_calls.lock().fastest().unwrap_or_default();
-        self.unsent.log_distance_us = distance.as_micros() as u64;
         self.unsent.set_standing(self.gateway.standing());
     }
 
