@@ -15,7 +15,7 @@
 //! a lease must survive a `burst` of writes, and one of lists. A fourth has `changing_writers`.
 //! Short ones have dead `predecessors`, an `unheard_follower`, `large_deletions`, `users`,
 //! `jumping_timestamps`, `lost_answers`, a `frozen_writer`, `old_timestamps`, a `moving_leader`
-//! of the log, and the snapshots of `survivors`.
+//! of the log, `late_watchers`, and the snapshots of `survivors`.
 
 mod blobs;
 mod breaks;
@@ -26,6 +26,7 @@ mod full_disk;
 mod history;
 mod jumping_timestamps;
 mod large_deletions;
+mod late_watchers;
 mod locks;
 mod lost_answers;
 mod machine_clock;
@@ -100,6 +101,7 @@ pub fn run(seed: u64) -> Result<Counts, Failure> {
         run_world(seed, breaks::frozen_writer::prepare, breaks::frozen_writer::phases)?,
         run_world(seed, breaks::old_timestamps::prepare, breaks::old_timestamps::phases)?,
         run_world(seed, moving_leader::prepare, moving_leader::phases)?,
+        run_world(seed, late_watchers::prepare, late_watchers::phases)?,
     ];
     let hash = others.iter().fold(hash ^ counts.hash, |hash, other| hash ^ other.hash);
     Ok(Counts { hash, breaks, cancelled_watches, ..counts })

@@ -82,6 +82,8 @@ pub(super) struct State {
     pub(super) version_life: Duration,
     /// The number of commits, and of requests for timestamps.
     pub(super) durable_calls: u64,
+    /// The size of the values that were read, for each kind of the parts of records.
+    pub(super) read_bytes: BTreeMap<u8, usize>,
     /// The parts of records that have continued a lost log after its repair had begun. No gateway
     /// knows of them, so they may stay until the next repair.
     late_parts: BTreeSet<Bytes>,
@@ -124,6 +126,7 @@ impl Cluster {
             is_steady: false,
             version_life: Duration::from_secs(40),
             durable_calls: 0,
+            read_bytes: BTreeMap::new(),
             late_parts: BTreeSet::new(),
             last_ts: 0,
             read_ts: 0,
@@ -254,6 +257,14 @@ impl State {
         let applied = self.value(&"applied".into(), u64::MAX).unwrap_or_default();
         let mut later = self.versions.range(summary.clone().."l/g".into());
         applied.starts_with(b"\0repair") || later.any(|(_, all)| visible(all, u64::MAX).is_some())
+    }
+
+    fn count_read(&mut self, pairs: &[Pair]) {
+        for (key, value) in pairs {
+            if let Some(kind) = kind_of_part(key) {
+                *self.read_bytes.entry(kind).or_default() += value.len();
+            }
+        }
     }
 
     fn value(&self, key: &Bytes, timestamp: u64) -> Option<Bytes> {
@@ -508,6 +519,7 @@ impl Transaction for Snapshot {
                 for (_, blob) in pairs.iter().filter(|(key, _)| kind_of_part(key) == Some(b'b')) {
                     self.connection.occupy(state.byte_time * blob.len() as u32);
                 }
+                state.count_read(&pairs);
                 pairs
             };
             self.read(read).await
@@ -527,6 +539,7 @@ impl Transaction for Snapshot {
                 true => found.rev().take(limit).collect(),
                 false => found.take(limit).collect(),
             };
+            state.count_read(&pairs);
             let page = Page { is_last: pairs.len() < limit, pairs };
             self.connection.occupy(state.byte_time * page.bytes() as u32);
             page

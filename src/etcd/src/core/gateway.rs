@@ -30,6 +30,7 @@ use super::state::record::Head;
 use super::state::view::{Base, View};
 use super::store::Store;
 use super::tasks::Tasks;
+use super::watch::StoredLog;
 use super::write::queue::Pending;
 use super::write::writer::Writer;
 use crate::api::{Answer, Op, RangeRequest};
@@ -46,6 +47,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 pub struct Gateway {
     pub(crate) tail: Arc<Tail>,
     pub(crate) writes: mpsc::UnboundedSender<Pending>,
+    pub(crate) stored_log: Arc<StoredLog>,
 }
 
 impl Gateway {
@@ -89,7 +91,8 @@ impl Gateway {
             space: Default::default(),
             counters: Counters::default(),
         });
-        let gateway = Gateway { tail: Arc::clone(&tail), writes };
+        let stored_log = Arc::new(StoredLog::new(&limits));
+        let gateway = Gateway { tail: Arc::clone(&tail), writes, stored_log };
         let work = async move {
             let mut tasks = Tasks::default();
             tasks.start(Writer::new(Arc::clone(&tail)).run(write_requests));

@@ -42,6 +42,10 @@ impl Ranges {
         self.0.keys().map(|(_, id)| *id)
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &RequestedKeys> {
+        self.0.values()
+    }
+
     pub(crate) fn remove(&mut self, id: i64, range: &RequestedKeys) {
         self.0.remove_mut(&(stem(range), id));
     }

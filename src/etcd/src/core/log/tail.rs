@@ -78,7 +78,7 @@ pub(crate) struct Tail {
     pub(crate) catch_ups: mpsc::UnboundedSender<Vec<SyncRequest>>,
     pub(crate) contact: Mutex<Contact>,
     pub(crate) links: Links,
-    /// Limits the watches that read the stored log at one time, and so their memory.
+    /// Limits the watches that read blobs at one time, and so their memory.
     pub(crate) log_reads: Semaphore,
     /// It has a permit for each byte of `Limits::scan_window_bytes`.
     pub(crate) scan_window: Semaphore,

@@ -4,8 +4,13 @@
 //! step reads the log from there, in memory or in the cluster, so a slow client holds only one
 //! step. All responses are sent by one task in the order in which they are made, so a progress
 //! response never overtakes an event.
+//!
+//! All streams share the reads from the cluster (`stored_log`), which fetch only events
+//! (`event_reader`). A `step` then loads the blobs that it sends.
 
+mod event_reader;
 mod step;
+mod stored_log;
 mod watcher;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +21,7 @@ use futures::{Stream, StreamExt};
 use tokio::sync::mpsc;
 
 use self::step::Step;
+pub(crate) use self::stored_log::StoredLog;
 use self::watcher::Watcher;
 use super::error::{Error, Result, require};
 use super::gateway::Gateway;

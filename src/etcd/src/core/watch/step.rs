@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::stored_log::{Piece, StoredHistory};
 use crate::api::Event;
 use crate::core::error::{Error, Result, require};
 use crate::core::gateway::Gateway;
@@ -12,6 +13,7 @@ use crate::core::log::subscriptions::Subscription;
 use crate::core::log::tail::Tail;
 use crate::core::state::record::Record;
 use crate::core::state::stored::{BlobId, Blobs, StoredEvent, StoredKv};
+use crate::core::state::view::History;
 
 /// Records that have all wanted events from some revision up to `last_revision`.
 pub(super) struct Step {
@@ -63,6 +65,25 @@ impl Step {
     }
 }
 
+/// Where a step finds its records.
+enum Source<'a> {
+    Memory(History),
+    Stored(StoredHistory<'a>),
+}
+
+impl Source<'_> {
+    async fn next(&mut self) -> Result<Option<Piece>> {
+        match self {
+            Source::Memory(history) => Ok(history.next().await?.map(Piece::Record)),
+            Source::Stored(history) => history.next().await,
+        }
+    }
+}
+
+fn last_revision_of(record: &Record) -> Option<i64> {
+    record.events.last().map(StoredEvent::revision)
+}
+
 impl Gateway {
     pub(super) fn is_only_stored(&self, revision: i64) -> bool {
         !self.tail.view.borrow().remembers(revision)
@@ -77,43 +98,56 @@ impl Gateway {
         groups: &[&Ranges],
         wants_values: &(dyn Fn() -> bool + Sync),
     ) -> Result<Step> {
-        let Tail { log_reads, limits, .. } = &*self.tail;
-        let is_stored = self.is_only_stored(revision);
-        let _permit = if is_stored { log_reads.acquire().await.ok() } else { None };
         let view = self.tail.view();
-        // A watcher that is only a moment behind survives a compaction, as it does in etcd.
-        if revision < view.head.compacted && !view.remembers(revision) {
-            return Err(Error::Compacted);
-        }
-        let mut history = view.history(revision).await?;
-        let mut records = Vec::new();
+        let mut source = if view.remembers(revision) {
+            Source::Memory(view.history(revision).await?)
+        } else {
+            // A watcher that is only a moment behind survives a compaction, as it does in etcd.
+            require(revision >= view.head.compacted, Error::Compacted)?;
+            Source::Stored(StoredHistory::open(&self.stored_log, &view, revision, groups).await?)
+        };
+        let limits = &self.tail.limits;
+        let mut records: Vec<Arc<Record>> = Vec::new();
         let mut read_weight = 0;
         let mut kept_weight = 0;
-        while let Some(record) = history.next().await? {
-            if record.skips_revisions() && revision < record.head.revision {
-                return Err(Error::Compacted);
-            }
-            let last =
-                record.events.last().map(StoredEvent::revision).filter(|last| *last >= revision);
-            let Some(last_revision) = last else { continue };
-            if last_revision > newest {
-                break;
-            }
-            read_weight += record.events_weight;
-            let is_continued = record.is_continued;
-            if groups.iter().any(|group| group.is_changed_by(&record)) {
-                let drops_values = is_continued && !wants_values();
-                let record = if drops_values { Arc::new(record.without_values()) } else { record };
-                kept_weight += record.events_weight;
-                records.push(record);
-            }
+        while let Some(piece) = source.next().await? {
+            // All revisions up to this one were read whole.
+            let last_revision = match piece {
+                Piece::Skipped { last_revision, weight } => {
+                    read_weight += weight;
+                    last_revision.min(newest)
+                }
+                Piece::Record(record) => {
+                    if record.skips_revisions() && revision < record.head.revision {
+                        return Err(Error::Compacted);
+                    }
+                    let last = last_revision_of(&record).filter(|last| *last >= revision);
+                    let Some(last) = last else { continue };
+                    if last > newest {
+                        break;
+                    }
+                    read_weight += record.events_weight;
+                    let is_continued = record.is_continued;
+                    if groups.iter().any(|group| group.is_changed_by(&record)) {
+                        let drops_values = is_continued && !wants_values();
+                        let record =
+                            if drops_values { Arc::new(record.without_values()) } else { record };
+                        kept_weight += record.events_weight;
+                        records.push(record);
+                    }
+                    if is_continued {
+                        let fits = kept_weight <= limits.watched_revision_weight_max;
+                        require(fits, Error::Compacted)?;
+                        continue;
+                    }
+                    last
+                }
+            };
             // A revision is sent whole or not at all, because clients resume after their last one.
-            if is_continued {
-                require(kept_weight <= limits.watched_revision_weight_max, Error::Compacted)?;
-                continue;
-            }
+            let last_kept = records.last().and_then(|record| last_revision_of(record));
+            let is_whole = last_revision >= last_kept.unwrap_or(revision);
             // A client that reads slowly keeps the step alive.
-            if read_weight.max(8 * kept_weight) >= limits.watch_step_weight {
+            if is_whole && read_weight.max(8 * kept_weight) >= limits.watch_step_weight {
                 return Ok(Step::new(records, last_revision));
             }
         }
