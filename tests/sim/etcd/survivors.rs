@@ -87,7 +87,7 @@ async fn export(world: &World, copy: Values) -> Result<Exported> {
     let gateway = gateway(world);
     let known_revision = gateway.heads().0.revision;
     let mut export = gateway.export_replicas(Arc::new(Replicas(copy)), &anonymous()).await?;
-    let kvs = export.keys.next_chunk(usize::MAX).await?.kvs;
+    let kvs = export.values.load(export.keys.next_chunk(usize::MAX).await?).await?;
     Ok(Exported { revision: export.revision, known_revision, kvs })
 }
 

@@ -8,23 +8,67 @@ use security::Role;
 use super::error::{Error, Result, require};
 use super::gateway::Gateway;
 use super::identity::Identity;
-use super::kv::range::RangeReader;
+use super::keys;
 use super::kv::request::ImportedLease;
 use super::lease::calls::leases_by_time_left;
 use super::state::accounts::StoredAccounts;
-use super::state::view::View;
-use super::store::Transaction;
+use super::state::blobs::read_blobs;
+use super::state::cursor::Cursor;
+use super::state::stored::{Blobs, StoredKv};
+use super::state::view::{View, key_value};
+use super::store::{PAGE_PAIRS_FIRST, Transaction};
 use super::survivor;
-use crate::api::{HashResponse, Header, RangeRequest};
+use crate::api::{HashResponse, Header, KeyValue, RangeRequest};
 
 const HASHED_CHUNK_BYTES: usize = 1 << 20;
 
 /// The state of one revision.
 pub struct Export {
     pub revision: i64,
-    pub keys: RangeReader,
+    pub keys: ExportedKeys,
+    pub values: LargeValues,
     pub leases: Vec<ImportedLease>,
     pub accounts: StoredAccounts,
+}
+
+/// All keys in their order. A large value is only named, and [`LargeValues`] reads it.
+pub struct ExportedKeys(Cursor);
+
+impl ExportedKeys {
+    /// Returns about `bytes` of keys, and none at the end.
+    pub async fn next_chunk(&mut self, bytes: usize) -> Result<Vec<StoredKv>> {
+        let mut kvs = Vec::new();
+        let mut size = 0;
+        while size < bytes
+            && let Some((row, value)) = self.0.next().await?
+        {
+            size += row.len() + value.len();
+            kvs.push(key_value(keys::key_of_value(&row), value)?);
+        }
+        Ok(kvs)
+    }
+}
+
+/// The blobs of an export. Their snapshot keeps garbage collection back while it is held.
+pub struct LargeValues(View);
+
+impl LargeValues {
+    /// Reads the values of keys with one request. They are not cached, because each is read once.
+    pub async fn load(&self, mut kvs: Vec<StoredKv>) -> Result<Vec<KeyValue>> {
+        let mut blobs = Blobs::default();
+        let mut unknown = Vec::new();
+        for id in kvs.iter().filter_map(|kv| kv.blob) {
+            match self.0.known_blob(id) {
+                Some(blob) => _ = blobs.0.insert(id, blob),
+                None => unknown.push(id),
+            }
+        }
+        if !unknown.is_empty() {
+            blobs.0.append(&mut read_blobs(&*self.0.base.txn, unknown).await?.0);
+        }
+        kvs.iter_mut().try_for_each(|kv| blobs.load(kv))?;
+        Ok(kvs.into_iter().map(StoredKv::into_loaded).collect())
+    }
 }
 
 impl Gateway {
@@ -56,9 +100,14 @@ impl Gateway {
     }
 
     async fn export_view(&self, view: &View) -> Result<Export> {
+        require(!view.head.is_deleting, Error::Deleting)?;
+        // A client may take long to receive the values.
+        let mut held = view.clone();
+        held.forget_history();
         Ok(Export {
             revision: view.head.revision,
-            keys: RangeReader::open(view, &[], &RangeRequest::of_all_keys(0)).await?,
+            keys: ExportedKeys(view.scan(keys::all('k'), PAGE_PAIRS_FIRST)),
+            values: LargeValues(held),
             leases: leases_by_time_left(view, self.tail.contact_time()).await?,
             accounts: view.accounts.stored.clone(),
         })

@@ -56,7 +56,7 @@ mod write;
 pub use self::auth::tokens::{Challenge, Tokens};
 pub(crate) use self::breaks::IMPORT_BREAK;
 pub use self::error::{AuthError, Error, MemberError, Result};
-pub use self::export::Export;
+pub use self::export::{Export, ExportedKeys, LargeValues};
 pub use self::gateway::Gateway;
 pub use self::identity::Identity;
 pub use self::inspection::{EARLY_COMMIT_MAX, KeySearch, record_time};
@@ -74,6 +74,9 @@ pub use self::routing::serve::serve_channel;
 pub use self::state::accounts::StoredAccounts;
 pub use self::state::meter::ResultMemory;
 pub use self::state::record::Head;
+#[cfg(test)]
+pub(crate) use self::state::stored::BlobId;
+pub use self::state::stored::StoredKv;
 pub use self::store::{Append, Page, Row, Space, Store, Transaction};
 pub(crate) use self::survivor::check_whole_copy;
 pub use self::upkeep::{keep_revisions, upkeep};

@@ -28,7 +28,7 @@ use crate::api::link::login::Proof;
 use crate::api::{Empty, Header};
 use crate::core::{Error, Gateway, Identity, Result, Tokens};
 
-/// Each snapshot takes 32 MiB, and a temporary file of its size.
+/// Each snapshot takes up to 64 MiB, and temporary files for its keys and small values.
 const SNAPSHOTS_MAX: usize = 2;
 /// etcd's clients do not decide anything by the term.
 pub(super) const TERM: u64 = 1;

@@ -41,7 +41,7 @@ pub(super) fn damaged(reason: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("it is damaged: {reason}"))
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Meta {
     pub(super) page_bytes: u32,
     pub(super) root: u64,

@@ -39,7 +39,7 @@ impl BoltWriter<'_> {
         let mut writer = BoltWriter { out, next_page: 0, levels: Vec::new(), buckets: Vec::new() };
         for transaction in 0..2 {
             let content = meta.map(|meta| Meta { transaction, ..meta }.encode());
-            writer.write_node(META, 0, &content.unwrap_or_default())?;
+            writer.write_node(META, 0, &[&content.unwrap_or_default()])?;
         }
         writer.write_node(FREE_LIST, 0, &[])?;
         Ok(writer)
@@ -101,15 +101,17 @@ impl BoltWriter<'_> {
     }
 
     fn write_leaf(&mut self, pairs: &[Pair], flags: u32) -> io::Result<Child> {
-        let mut content = vec![0; ELEMENT_BYTES * pairs.len()];
-        for (index, (key, value)) in pairs.iter().enumerate() {
-            let mut element = &mut content[ELEMENT_BYTES * index..];
-            for number in [flags, element.len() as u32, key.len() as u32, value.len() as u32] {
-                element.put_u32_le(number);
+        let mut elements = Vec::with_capacity(ELEMENT_BYTES * pairs.len());
+        let mut data_start = ELEMENT_BYTES * pairs.len();
+        for (key, value) in pairs {
+            let offset = data_start - elements.len();
+            for number in [flags, offset as u32, key.len() as u32, value.len() as u32] {
+                elements.put_u32_le(number);
             }
-            content.extend_from_slice(key);
-            content.extend_from_slice(value);
+            data_start += key.len() + value.len();
         }
+        let mut content = vec![&elements[..]];
+        content.extend(pairs.iter().flat_map(|(key, value)| [&key[..], &value[..]]));
         let first_key = pairs.first().map(|(key, _)| key.clone()).unwrap_or_default();
         Ok(Child { first_key, page: self.write_node(LEAF, pairs.len(), &content)? })
     }
@@ -125,21 +127,23 @@ impl BoltWriter<'_> {
             content.extend_from_slice(first_key);
         }
         let first_key = children[0].first_key.clone();
-        Ok(Child { first_key, page: self.write_node(BRANCH, children.len(), &content)? })
+        Ok(Child { first_key, page: self.write_node(BRANCH, children.len(), &[&content])? })
     }
 
-    /// Returns the id of the node, which is the number of its first page.
-    fn write_node(&mut self, kind: u16, elements: usize, content: &[u8]) -> io::Result<u64> {
+    /// Returns the id of the node, which is the number of its first page. The content is not
+    /// copied, so a run that writes nowhere takes no time for the values.
+    fn write_node(&mut self, kind: u16, elements: usize, content: &[&[u8]]) -> io::Result<u64> {
         let id = self.next_page;
-        let pages = (HEADER_BYTES + content.len()).div_ceil(PAGE_BYTES);
-        let mut node = Vec::with_capacity(pages * PAGE_BYTES);
-        node.put_u64_le(id);
-        node.put_u16_le(kind);
-        node.put_u16_le(elements.try_into().expect("the size of a node is limited"));
-        node.put_u32_le(pages as u32 - 1);
-        node.put_slice(content);
-        node.resize(pages * PAGE_BYTES, 0);
-        self.out.write_all(&node)?;
+        let bytes = HEADER_BYTES + content.iter().map(|piece| piece.len()).sum::<usize>();
+        let pages = bytes.div_ceil(PAGE_BYTES);
+        let mut header = Vec::with_capacity(HEADER_BYTES);
+        header.put_u64_le(id);
+        header.put_u16_le(kind);
+        header.put_u16_le(elements.try_into().expect("the size of a node is limited"));
+        header.put_u32_le(pages as u32 - 1);
+        self.out.write_all(&header)?;
+        content.iter().try_for_each(|piece| self.out.write_all(piece))?;
+        self.out.write_all(&[0; PAGE_BYTES][..pages * PAGE_BYTES - bytes])?;
         self.next_page += pages as u64;
         Ok(id)
     }

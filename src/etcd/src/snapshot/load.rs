@@ -257,9 +257,9 @@ mod tests {
     fn saved(kvs: &[KeyValue]) -> Vec<u8> {
         let accounts = StoredAccounts { is_enabled: true, changes: 4, ..StoredAccounts::default() };
         let mut builder = SnapshotBuilder::new(99, &[LEASE], &accounts, std::env::temp_dir());
-        builder.add(kvs).unwrap();
+        builder.add(kvs.to_vec()).unwrap();
         let mut file = Vec::new();
-        builder.finish().unwrap().write(&mut file).unwrap();
+        builder.finish().unwrap().write(&mut file, []).unwrap();
         file
     }
 

@@ -2,11 +2,15 @@
 //!
 //! The snapshot has no history, so its revision counts as compacted. It names no version of its
 //! format either, because etcd refuses a newer one than its own. Each takes it for that of 3.5.
+//!
+//! The file has the keys in the order of their revisions, and begins with its own size. So the keys
+//! are sorted, and the file is laid out before it is written. Large values take part in both only
+//! by their sizes, and are read while the file is written.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use prost::Message;
 use ring::digest::{Context, SHA256};
 
@@ -15,19 +19,22 @@ use super::bolt_writer::BoltWriter;
 use super::buckets::{self, StoredLease, revision_key};
 use super::sorter::{Pair, Sorted, Sorter};
 use crate::api::KeyValue;
-use crate::core::{ImportedLease, StoredAccounts};
+use crate::core::{ImportedLease, StoredAccounts, StoredKv};
 
 /// Collects the keys of a snapshot, in any order.
 pub struct SnapshotBuilder {
     revision: i64,
     /// The revision of the newest key so far, or that of an empty store.
     newest_change: i64,
+    /// The keys that have their values.
     keys: Sorter,
+    /// The keys that only name their large values.
+    large_keys: Sorter,
     other_buckets: Vec<(&'static str, Vec<Pair>)>,
 }
 
 impl SnapshotBuilder {
-    /// More than 32 MiB of keys need a temporary file of their size in `dir`.
+    /// More than 32 MiB of keys and small values need a temporary file of their size in `dir`.
     pub fn new(
         revision: i64,
         leases: &[ImportedLease],
@@ -48,23 +55,29 @@ impl SnapshotBuilder {
         ];
         other_buckets.extend(buckets::OF_CLUSTER.map(|name| (name, Vec::new())));
         other_buckets.iter_mut().for_each(|(_, pairs)| pairs.sort());
-        SnapshotBuilder { revision, newest_change: 1, keys: Sorter::new(dir), other_buckets }
+        let keys = Sorter::new(dir.clone());
+        let large_keys = Sorter::new(dir);
+        SnapshotBuilder { revision, newest_change: 1, keys, large_keys, other_buckets }
     }
 
-    pub fn add(&mut self, kvs: &[KeyValue]) -> io::Result<()> {
-        kvs.iter().try_for_each(|kv| {
+    pub fn add(&mut self, kvs: impl IntoIterator<Item = impl Into<StoredKv>>) -> io::Result<()> {
+        kvs.into_iter().map(Into::into).try_for_each(|kv| {
             self.newest_change = self.newest_change.max(kv.mod_revision);
-            self.keys.push(kv.mod_revision.to_be_bytes().into(), kv.encode_to_vec())
+            let sorter = if kv.blob.is_some() { &mut self.large_keys } else { &mut self.keys };
+            sorter.push(kv.mod_revision.to_be_bytes().into(), kv.encode_to_vec())
         })
     }
 
     pub fn finish(self) -> io::Result<Snapshot> {
         let content = Content {
             keys: self.keys.finish(),
+            large_keys: self.large_keys.finish(),
             last_version: (self.newest_change < self.revision).then(|| deletion_at(self.revision)),
             other_buckets: self.other_buckets,
         };
-        Ok(Snapshot { meta: content.write(&mut io::sink(), None)?, content })
+        let blank = |kv: StoredKv| (kv.mod_revision, vec![0; kv.loaded_len()]);
+        let large = content.large_keys()?.map(|kv| kv.map(blank));
+        Ok(Snapshot { meta: content.write(&mut io::sink(), None, large)?, content })
     }
 }
 
@@ -86,20 +99,47 @@ fn lease_pair(&ImportedLease { id, granted_seconds, .. }: &ImportedLease) -> Pai
     (id.to_be_bytes().into(), lease.encode_to_vec())
 }
 
+/// A revision, and an encoded key of that revision.
+type Version = (i64, Vec<u8>);
+
+/// Merges two sequences that are ordered by revision. An error comes first.
+fn merge(
+    first: impl Iterator<Item = io::Result<Version>>,
+    second: impl Iterator<Item = io::Result<Version>>,
+) -> impl Iterator<Item = io::Result<Version>> {
+    let (mut first, mut second) = (first.peekable(), second.peekable());
+    let revision = |version: &io::Result<Version>| version.as_ref().map_or(i64::MIN, |own| own.0);
+    std::iter::from_fn(move || {
+        let bound = second.peek().map_or(i64::MAX, revision);
+        first.next_if(|version| revision(version) <= bound).or_else(|| second.next())
+    })
+}
+
 struct Content {
     keys: Sorted,
+    large_keys: Sorted,
     last_version: Option<Pair>,
     other_buckets: Vec<(&'static str, Vec<Pair>)>,
 }
 
 impl Content {
-    fn write(&self, out: &mut dyn Write, meta: Option<Meta>) -> io::Result<Meta> {
+    fn large_keys(&self) -> io::Result<impl Iterator<Item = io::Result<StoredKv>> + use<>> {
+        Ok(self.large_keys.merge()?.map(|pair| Ok(StoredKv::decode(Bytes::from(pair?.1))?)))
+    }
+
+    fn write(
+        &self,
+        out: &mut dyn Write,
+        meta: Option<Meta>,
+        large: impl Iterator<Item = io::Result<Version>>,
+    ) -> io::Result<Meta> {
         let mut writer = BoltWriter::start(out, meta)?;
         let mut last_revision = 0;
         let mut index = 0;
-        let of_keys = self.keys.merge()?.map(|pair| {
-            let (revision, kv) = pair?;
-            let revision = (&revision[..]).get_i64();
+        let version_of = |(revision, kv): Pair| ((&revision[..]).get_i64(), kv);
+        let small = self.keys.merge()?.map(|pair| pair.map(version_of));
+        let of_keys = merge(small, large).map(|version| {
+            let (revision, kv) = version?;
             index = if revision == last_revision { index + 1 } else { 0 };
             last_revision = revision;
             Ok((revision_key(revision, index), kv))
@@ -125,9 +165,25 @@ impl Snapshot {
         self.meta.pages * u64::from(self.meta.page_bytes)
     }
 
-    pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+    /// The keys whose values [`Snapshot::write`] needs, in that order. It is about the order of the
+    /// values in the log.
+    pub fn large_keys(&self) -> io::Result<impl Iterator<Item = io::Result<StoredKv>> + use<>> {
+        self.content.large_keys()
+    }
+
+    /// `loaded` has the [large keys](Snapshot::large_keys) with their values.
+    pub fn write(
+        &self,
+        out: &mut dyn Write,
+        loaded: impl IntoIterator<Item = io::Result<KeyValue>>,
+    ) -> io::Result<()> {
         let mut hashing = Hashing::new(&mut *out);
-        self.content.write(&mut hashing, Some(self.meta))?;
+        let encode = |kv: KeyValue| (kv.mod_revision, kv.encode_to_vec());
+        let large = loaded.into_iter().map(|kv| kv.map(encode));
+        // Without its checksum, no client takes the file for whole.
+        if self.content.write(&mut hashing, Some(self.meta), large)? != self.meta {
+            return Err(io::Error::other("a value has another size than its key says"));
+        }
         let checksum = hashing.finish();
         // etcd sends the checksum in a message of its own.
         out.flush()?;
@@ -167,6 +223,38 @@ impl<W: Write> Write for Hashing<W> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::BlobId;
+    use crate::snapshot::EtcdFile;
+
+    fn kv(number: u8, value_bytes: usize) -> KeyValue {
+        let mod_revision = 2 + i64::from(number % 3);
+        let value = vec![number; value_bytes].into();
+        KeyValue { key: vec![number].into(), mod_revision, value, ..KeyValue::default() }
+    }
+
+    /// Every second key has a large value, which has `loaded_bytes` when it is written.
+    fn saved(kvs: &[KeyValue], loaded_bytes: usize) -> io::Result<Vec<u8>> {
+        let stored = |kv: &KeyValue| {
+            let stored = StoredKv::from(kv.clone());
+            let id = BlobId::new(Default::default(), 0, &kv.value);
+            if kv.key[0] % 2 == 1 { stored.with_blob(id) } else { stored }
+        };
+        let mut builder = SnapshotBuilder::new(4, &[], &Default::default(), std::env::temp_dir());
+        builder.add(kvs.iter().map(stored))?;
+        let snapshot = builder.finish()?;
+        let loaded = snapshot.large_keys()?.map(|own| Ok(kv(own?.key[0], loaded_bytes)));
+        let mut file = Vec::new();
+        snapshot.write(&mut file, loaded)?;
+        Ok(file)
+    }
+
+    #[test]
+    fn large_values_are_written_among_the_others_and_must_have_their_size() {
+        let kvs = Vec::from_iter((1..50).map(|number| kv(number, 5_000)));
+        let mut file = EtcdFile::read(io::Cursor::new(saved(&kvs, 5_000).unwrap())).unwrap();
+        assert!(std::iter::from_fn(|| file.next_key().unwrap()).eq(kvs.clone()));
+        assert!(saved(&kvs, 9_000).unwrap_err().to_string().contains("another size"));
+    }
 
     #[test]
     fn a_saved_lease_has_no_remaining_time_that_would_limit_its_renewals() {

@@ -30,10 +30,10 @@ static DATABASE: LazyLock<Vec<u8>> = LazyLock::new(|| {
         lease: i64::from(number % 2),
     };
     let mut builder = SnapshotBuilder::new(30, &[lease], &accounts, std::env::temp_dir());
-    builder.add(&Vec::from_iter((0..10).map(kv))).expect("the keys stay in memory");
+    builder.add((0..10).map(kv)).expect("the keys stay in memory");
     let snapshot = builder.finish().expect("the keys stay in memory");
     let mut file = Vec::new();
-    snapshot.write(&mut file).expect("a vector takes all bytes");
+    snapshot.write(&mut file, []).expect("a vector takes all bytes");
     file.truncate(snapshot.database_bytes() as usize);
     file
 });

@@ -93,7 +93,7 @@ impl BlobId {
 
 /// One version of a key. Without a blob it is encoded like etcd's [`KeyValue`].
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct StoredKv {
+pub struct StoredKv {
     #[prost(bytes = "bytes", tag = 1)]
     pub(crate) key: Bytes,
     #[prost(int64, tag = 2)]
