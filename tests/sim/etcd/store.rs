@@ -73,6 +73,8 @@ pub(super) struct State {
     pub(super) versions: Versions,
     pub(super) breaks: Arc<HistoryBreaks>,
     pub(super) cluster_id: u64,
+    /// The gateway whose node leads the end of the log.
+    pub(super) log_leader: usize,
     /// How far the scheduler's clock has been set forward.
     pub(super) clock_step: Duration,
     /// Delays and pages do not vary, and each record has one phase.
@@ -82,6 +84,8 @@ pub(super) struct State {
     pub(super) durable_calls: u64,
     /// The number of keys and events that gateways have read, by their rows or parts.
     pub(super) data_reads: u64,
+    /// The size of the values that were read, for each kind of the parts of records.
+    pub(super) read_bytes: BTreeMap<u8, usize>,
     /// The parts of records that have continued a lost log after its repair had begun. No gateway
     /// knows of them, so they may stay until the next repair.
     late_parts: BTreeSet<Bytes>,
@@ -119,11 +123,13 @@ impl Cluster {
             versions,
             breaks: Arc::default(),
             cluster_id: 1,
+            log_leader: 0,
             clock_step: Duration::ZERO,
             is_steady: false,
             version_life: Duration::from_secs(40),
             durable_calls: 0,
             data_reads: 0,
+            read_bytes: BTreeMap::new(),
             late_parts: BTreeSet::new(),
             last_ts: 0,
             read_ts: 0,
@@ -261,6 +267,14 @@ impl State {
         applied.starts_with(b"\0repair") || later.any(|(_, all)| visible(all, u64::MAX).is_some())
     }
 
+    fn count_read(&mut self, pairs: &[Pair]) {
+        for (key, value) in pairs {
+            if let Some(kind) = kind_of_part(key) {
+                *self.read_bytes.entry(kind).or_default() += value.len();
+            }
+        }
+    }
+
     fn value(&self, key: &Bytes, timestamp: u64) -> Option<Bytes> {
         visible(self.versions.get(key)?, timestamp)
     }
@@ -292,6 +306,8 @@ pub(super) struct Connection {
     breaks: Arc<Mutex<Arc<HistoryBreaks>>>,
     /// The time at which all pages that are on their way have arrived.
     busy_until: Arc<Mutex<Duration>>,
+    /// The leader of the log when the last read was answered.
+    log_leader: Arc<Mutex<Option<usize>>>,
 }
 
 impl Connection {
@@ -304,6 +320,7 @@ impl Connection {
             cut_until: Arc::default(),
             breaks: Arc::default(),
             busy_until: Arc::default(),
+            log_leader: Arc::default(),
         })
     }
 
@@ -445,6 +462,10 @@ impl Store for Connection {
         lock(&self.cluster.state).cluster_id
     }
 
+    fn log_leader(&self) -> Option<String> {
+        lock(&self.log_leader).map(|number| number.to_string())
+    }
+
     fn has_space(&self, _: u64) -> BoxFuture<'_, Result<bool>> {
         Box::pin(self.request(self.distances.store, |state| Ok(state.needed_space == Space::Free)))
     }
@@ -474,6 +495,7 @@ impl Snapshot {
             if self.timestamp < u64::MAX {
                 state.read_ts = state.read_ts.max(self.timestamp);
             }
+            *lock(&self.connection.log_leader) = Some(state.log_leader);
             Ok((read(state), *lock(&self.connection.busy_until)))
         };
         let distance = self.connection.distances.store;
@@ -506,6 +528,7 @@ impl Transaction for Snapshot {
                 for (_, blob) in pairs.iter().filter(|(key, _)| kind_of_part(key) == Some(b'b')) {
                     self.connection.occupy(state.byte_time * blob.len() as u32);
                 }
+                state.count_read(&pairs);
                 pairs
             };
             self.read(read).await
@@ -526,6 +549,7 @@ impl Transaction for Snapshot {
                 false => found.take(limit).collect(),
             };
             state.data_reads += pairs.iter().filter(|(key, _)| has_data(key)).count() as u64;
+            state.count_read(&pairs);
             let page = Page { is_last: pairs.len() < limit, pairs };
             self.connection.occupy(state.byte_time * page.bytes() as u32);
             page

@@ -13,12 +13,16 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
+use prost::encoding::{encoded_len_varint, key_len, message};
 
 use crate::api::KeyValue;
 use crate::core::error::{Error, Result};
 use crate::core::keys::{BLOB, Position};
 use crate::core::limits::{KEY_BYTES_MAX, STORED_NUMBER_MAX, VALUE_BYTES_MAX};
 
+// The tags of the two fields of a `StoredKv` that can stand for its value.
+const VALUE_TAG: u32 = 5;
+const BLOB_TAG: u32 = 100;
 /// An id with more further pieces is damaged.
 const FURTHER_PIECES_MAX: u32 = 255;
 
@@ -89,7 +93,7 @@ impl BlobId {
 
 /// One version of a key. Without a blob it is encoded like etcd's [`KeyValue`].
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct StoredKv {
+pub struct StoredKv {
     #[prost(bytes = "bytes", tag = 1)]
     pub(crate) key: Bytes,
     #[prost(int64, tag = 2)]
@@ -150,6 +154,13 @@ impl StoredKv {
     /// The size of the key and its value, wherever that is.
     pub(crate) fn data_bytes(&self) -> u64 {
         (self.key.len() + self.blob.map_or(self.value.len(), BlobId::value_bytes)) as u64
+    }
+
+    /// The size of the encoding once the value is loaded.
+    pub(crate) fn loaded_len(&self) -> usize {
+        let Some(id) = self.blob else { return self.encoded_len() };
+        let value_header = key_len(VALUE_TAG) + encoded_len_varint(id.value_bytes.into());
+        self.encoded_len() - message::encoded_len(BLOB_TAG, &id) + value_header + id.value_bytes()
     }
 }
 
