@@ -12,6 +12,7 @@ use etcd::api::{Compare, Op, RangeRequest, RequestOp, SortOrder, SortTarget, Txn
 use etcd::core::{Limits, Request};
 
 use super::clients::{execute_with_memory, put};
+use super::late_watchers::watch;
 use super::world::World;
 use crate::executor::lock;
 
@@ -100,6 +101,11 @@ pub(super) async fn phases_of_large(world: Rc<World>) {
     }
     expect(&world, "an old get", 1, get(500, old)).await;
     expect(&world, "an old page", PAGE_KEYS, page(200, old)).await;
+    let before = lock(&world.cluster.state).data_reads;
+    watch(&world, vec![("quiet".into(), "quiet0".into())], old + 1).await;
+    let reads = lock(&world.cluster.state).data_reads - before;
+    world.require(reads == 0, || format!("a quiet watch reads {reads} parts of the log"));
+    watch(&world, vec![(key(500), key(501)), (key(777), key(800))], old + 1).await;
     // After a garbage collection, the values come from the events that have replaced them.
     world.cluster.collect_garbage();
     world.sleep(SETTLING).await;

@@ -39,6 +39,8 @@ pub(super) fn prepare(world: &mut World) {
         piece_bytes_max,
         watch_step_weight,
         history_weight: 0,
+        // With an index, quiet watchers would read nothing.
+        index_weight: 0,
         blob_cache_weight: 0,
         ..Limits::default()
     };
@@ -55,7 +57,8 @@ pub(super) async fn phases(world: Rc<World>) {
     world.sleep(APPLY_TIME).await;
 
     lock(&world.cluster.state).read_bytes.clear();
-    join_all((0..STREAMS).map(|_| watch(&world, vec![("quiet".into(), "quiet0".into())]))).await;
+    join_all((0..STREAMS).map(|_| watch_late(&world, vec![("quiet".into(), "quiet0".into())])))
+        .await;
     let stored = world.cluster.newest_values();
     let events = stored.iter().filter(|(key, _)| kind_of_part(key) == Some(b'e'));
     let stored_bytes: usize = events.map(|(_, part)| part.len()).sum();
@@ -67,7 +70,7 @@ pub(super) async fn phases(world: Rc<World>) {
 
     let one = |number| (key(number), key(number + 1));
     let both_ends = || vec![one(world.between(0, 5)), one(world.between(KEYS - 6, KEYS - 1))];
-    join_all((0..STREAMS).map(|_| watch(&world, both_ends()))).await;
+    join_all((0..STREAMS).map(|_| watch_late(&world, both_ends()))).await;
     world.outcome.borrow_mut().get_or_insert(Ok(()));
 }
 
@@ -79,10 +82,13 @@ async fn write(world: &World, op: Op) {
     world.require(execute(world, 0, op).await, || "a write fails without faults".to_owned());
 }
 
-/// Watches some ranges in one stream, from an early revision until all have reached the newest.
-async fn watch(world: &World, ranges: Vec<(Bytes, Bytes)>) {
+async fn watch_late(world: &World, ranges: Vec<(Bytes, Bytes)>) {
     world.sleep_ms(0, 200).await;
-    let start_revision = world.between(1, PUTS / 4).cast_signed();
+    watch(world, ranges, world.between(1, PUTS / 4).cast_signed()).await;
+}
+
+/// Watches some ranges in one stream, from a revision until all have reached the newest.
+pub(super) async fn watch(world: &World, ranges: Vec<(Bytes, Bytes)>, start_revision: i64) {
     let create = |(key, range_end): &(Bytes, Bytes)| {
         let (key, range_end) = (key.clone(), range_end.clone());
         let create = WatchCreate {

@@ -33,7 +33,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 
 use self::segment::Segment;
-use self::version::{Change, Version, changes_of};
+use self::version::{Change, NEVER, Version, changes_of};
 use super::keys;
 use super::limits::Limits;
 use super::state::record::{Head, Record};
@@ -63,7 +63,7 @@ pub(crate) struct Index {
 pub(crate) struct IndexedRow {
     pub(crate) row: Bytes,
     pub(crate) version: Version,
-    /// The revision of the row's next change, or [`version::NEVER`].
+    /// The revision of the row's next change, or [`NEVER`].
     pub(crate) replaced_at: i64,
 }
 
@@ -193,6 +193,20 @@ impl Index {
             replaced_at,
         });
         (rows.collect(), Bytes::copy_from_slice(rest))
+    }
+
+    /// The revision of the first change of a range after a revision, or [`NEVER`]. Returns `None` if
+    /// the index cannot tell.
+    pub(crate) fn next_change(&self, (start, end): (&Bytes, &Bytes), revision: i64) -> Option<i64> {
+        let mut first = NEVER;
+        let mut rest = start;
+        for segment in self.overlapping(start, end) {
+            let entries =
+                segment.entries(start, end, revision).filter(|_| segment.start <= rest)?;
+            first = entries.iter().map(|entry| entry.next_change(revision)).fold(first, i64::min);
+            rest = &segment.end;
+        }
+        (rest >= end).then_some(first)
     }
 
     /// Counts the rows of a range at a revision, up to the first part that the index cannot tell.

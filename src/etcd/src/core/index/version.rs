@@ -105,6 +105,13 @@ impl Entry {
         version.exists().then_some((version, replaced_at))
     }
 
+    /// The revision of the row's first change after a revision, or [`NEVER`].
+    pub(super) fn next_change(&self, revision: i64) -> i64 {
+        let later = self.past.partition_point(|own| own.mod_revision <= revision);
+        let next = self.past.get(later).unwrap_or(&self.newest).mod_revision;
+        if next > revision { next } else { NEVER }
+    }
+
     pub(super) fn push(&mut self, version: Version) {
         // Most keys have few versions, so the list begins with room for one.
         if self.past.len() == self.past.capacity() {

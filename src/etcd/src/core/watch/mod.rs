@@ -5,8 +5,9 @@
 //! step. All responses are sent by one task in the order in which they are made, so a progress
 //! response never overtakes an event.
 //!
-//! All streams share the reads from the cluster (`stored_log`), which fetch only events
-//! (`event_reader`). A `step` then loads the blobs that it sends.
+//! A `step` skips the revisions in which the index has no change of its keys. For the others, all
+//! streams share the reads from the cluster (`stored_log`), which fetch only events
+//! (`event_reader`). The step then loads the blobs that it sends.
 
 mod event_reader;
 mod step;

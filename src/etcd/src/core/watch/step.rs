@@ -13,7 +13,7 @@ use crate::core::log::subscriptions::Subscription;
 use crate::core::log::tail::Tail;
 use crate::core::state::record::Record;
 use crate::core::state::stored::{BlobId, Blobs, StoredEvent, StoredKv};
-use crate::core::state::view::History;
+use crate::core::state::view::{History, View};
 
 /// Records that have all wanted events from some revision up to `last_revision`.
 pub(super) struct Step {
@@ -84,6 +84,19 @@ fn last_revision_of(record: &Record) -> Option<i64> {
     record.events.last().map(StoredEvent::revision)
 }
 
+/// The revision up to which the index shows that the groups have no event from `revision` on.
+fn last_quiet_revision(view: &View, revision: i64, groups: &[&Ranges]) -> i64 {
+    let mut quiet_until = view.head.revision;
+    for range in groups.iter().flat_map(|group| group.iter()) {
+        let (start, end) = range.rows();
+        match view.index.read().next_change((&start, &end), revision - 1) {
+            Some(next) if next > revision => quiet_until = quiet_until.min(next - 1),
+            _ => return revision - 1,
+        }
+    }
+    quiet_until
+}
+
 impl Gateway {
     pub(super) fn is_only_stored(&self, revision: i64) -> bool {
         !self.tail.view.borrow().remembers(revision)
@@ -104,6 +117,10 @@ impl Gateway {
         } else {
             // A watcher that is only a moment behind survives a compaction, as it does in etcd.
             require(revision >= view.head.compacted, Error::Compacted)?;
+            let quiet_until = last_quiet_revision(&view, revision, groups).min(newest);
+            if quiet_until >= revision {
+                return Ok(Step::new(Vec::new(), quiet_until));
+            }
             Source::Stored(StoredHistory::open(&self.stored_log, &view, revision, groups).await?)
         };
         let limits = &self.tail.limits;
