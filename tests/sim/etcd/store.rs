@@ -261,7 +261,7 @@ impl State {
 
     fn count_read(&mut self, pairs: &[Pair]) {
         for (key, value) in pairs {
-            if let Some(kind) = kind_of_part(key) {
+            if let Some(kind) = kind_of_part(key).filter(|_| !value.is_empty()) {
                 *self.read_bytes.entry(kind).or_default() += value.len();
             }
         }
