@@ -174,6 +174,7 @@ async fn end(draft: &mut Draft, id: i64, lease: Lease) -> Result<Progress> {
 /// Fails if the caller may not see one of the keys.
 pub(crate) async fn attached_keys(view: &View, id: i64, rights: &Rights) -> Result<Vec<Bytes>> {
     let mut cursor = view.scan(keys::attachments(id), PAGE_PAIRS_FIRST);
+    cursor.omit_values();
     let mut found = Vec::new();
     while let Some((row, _)) = cursor.next().await? {
         let key = keys::key_of_attachment(&row);

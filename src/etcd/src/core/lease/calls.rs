@@ -112,7 +112,8 @@ impl Gateway {
 }
 
 pub(crate) async fn leases_by_time_left(view: &View, now: Duration) -> Result<Vec<ImportedLease>> {
-    let mut cursor = view.scan(keys::all('s'), PAGE_PAIRS_FIRST);
+    // A page with room for one more lease is known to be the last.
+    let mut cursor = view.scan(keys::all('s'), view.head.leases.max(PAGE_PAIRS_FIRST) + 1);
     let mut found = Vec::new();
     while let Some((key, value)) = cursor.next().await? {
         let id = keys::number(&key, 0)?;
