@@ -283,7 +283,7 @@ test-backups: build ## backups in a real S3 server under faults, and the drill o
 test-s3-vendors: build
 	$(TEST_ENV) tests/backups/run --server=minio $(CASES)
 	$(TEST_ENV) tests/backups/run --server=ceph $(CASES)
-test-bench: ## how the benchmarks in Python compute and report their figures
+test-bench: ## how the benchmarks in Python compute their figures, and that each call is timed
 	python3 -B -m unittest discover -s tests/bench
 
 ##@ Stages of the TinyKV course
@@ -432,11 +432,15 @@ cargo-install:
 ##@ Benchmarks
 
 SIZE ?= 1GB
-.PHONY: bench bench-api bench-backup bench-growth bench-logins bench-nodes bench-programs bench-zones bench-raft idle
+.PHONY: bench bench-api bench-backup bench-calls bench-growth bench-logins bench-nodes bench-programs bench-zones bench-raft idle
 bench: build ## beside etcd and the limits of this machine: OPTIONS="--cases put-stream"
 	$(CARGO_BUILD) --bin bench-cases
 	$(TEST_ENV) tests/bench/with-etcd $(BENCH_CASES) $(OPTIONS)
-## others: bench-api|backup|growth|logins|nodes|programs|zones|raft, and idle
+	$(if $(OPTIONS),,@$(TEST_ENV) tests/bench/api/time-calls)
+## others: bench-api|backup|calls|growth|logins|nodes|programs|zones|raft, and idle
+# Each call of the APIs and of the command line, which `bench` without options includes: OPTIONS="--headline"
+bench-calls: build
+	@$(TEST_ENV) tests/bench/api/time-calls $(OPTIONS)
 # Puts beside a follower, a restore beside a load, and their memory: SIZE=1GB OPTIONS="--parts restore --stores 1"
 bench-backup: build
 	@$(TEST_ENV) tests/bench/backup --size $(SIZE) $(OPTIONS)

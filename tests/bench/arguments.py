@@ -1,6 +1,7 @@
 """Parsers for the values of the benchmarks' options."""
 
 import argparse
+import math
 import os
 import shutil
 from collections.abc import Callable, Sequence
@@ -18,6 +19,12 @@ def at_least(minimum: int) -> Callable[[str], int]:
 
 def ascending_numbers(minimum: int) -> Callable[[str], list[int]]:
     return lambda text: sorted(set(map(at_least(minimum), text.split(","))))
+
+
+def seconds(text: str) -> float:
+    if not 0 < float(text) < math.inf:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a positive number")
+    return float(text)
 
 
 def some_of(known: Sequence[str]) -> Callable[[str], list[str]]:
@@ -40,3 +47,11 @@ def directory(text: str) -> Path:
     if os.path.isdir(text):
         return Path(text).absolute()
     raise argparse.ArgumentTypeError(f"{text!r} is not a directory")
+
+
+def add_servers(parser: argparse.ArgumentParser) -> None:
+    """Adds the options for the binaries of both systems, and for their data."""
+    add = parser.add_argument
+    add("--flotilla", type=executable, default=os.environ.get("FLOTILLA_BIN"), help="(default: $FLOTILLA_BIN)")
+    add("--etcd", type=executable, default=os.environ.get("ETCD_BIN"), help="(default: $ETCD_BIN, or else it is built)")
+    add("--dir", type=directory, help="for the clusters' data (default: the temporary directory)")

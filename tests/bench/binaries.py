@@ -35,6 +35,16 @@ def build(name: str, package: str) -> Path:
     return binary
 
 
+def api_program(name: str) -> Path:
+    """Builds a program of the folder `api`. Go decides if it is up to date: `build` would miss changes of clients/go."""
+    binary = CACHE / f"programs/api-{name}"
+    say(f"building {binary}; the first time, this takes some minutes")
+    command = ["env", "CGO_ENABLED=0", "go", "build", "-buildvcs=false", "-o", str(binary), f"./{name}"]
+    if subprocess.run(command, cwd=Path(__file__).resolve().parent / "api", check=False).returncode:
+        raise Failure(f"Go could not build {binary}")
+    return binary
+
+
 def ycsb() -> Path:
     return build("ycsb", ".")
 

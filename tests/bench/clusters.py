@@ -82,6 +82,19 @@ def flotilla(
         yield Cluster(",".join(playground.endpoints), list(servers), addresses)
 
 
+@contextmanager
+def nodes(binary: Path, work: Path) -> Iterator[Cluster]:
+    """Three nodes with default settings, with their data in a folder of `work`."""
+    environment = {**os.environ, "TMPDIR": str(work), "XDG_STATE_HOME": str(work)}
+    try:
+        playground = Playground(WITH_DISK_RESERVE, nodes=REPLICAS, binary=binary, environment=environment)
+    except RuntimeError as error:
+        raise Failure(str(error)) from error
+    with playground:
+        pids = [int(process["pid"]) for process in playground.report["processes"]]
+        yield Cluster(",".join(playground.endpoints), pids)
+
+
 def free_addresses(count: int) -> list[str]:
     # All listeners are open at the same time, so that the ports differ.
     with ExitStack() as stack:

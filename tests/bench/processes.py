@@ -1,6 +1,7 @@
 """Child processes: their lifetime, their output and their processor time."""
 
 import os
+import signal
 import subprocess
 import sys
 import time
@@ -21,6 +22,18 @@ class Failure(Exception):
 
 def say(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
+
+
+def run_main(main: Callable[[], None]) -> None:
+    """Runs a benchmark. A signal raises an exception, which stops the child processes and deletes their data."""
+    for ending in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(ending, lambda number, _: sys.exit(128 + number))
+    try:
+        main()
+    except (Failure, OSError) as failure:
+        sys.exit(f"error: {failure}")
+    except KeyboardInterrupt:
+        sys.exit(128 + signal.SIGINT)
 
 
 def last_lines(output: str) -> str:
