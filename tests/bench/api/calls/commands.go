@@ -31,7 +31,8 @@ var etcdCommandRows = commands([]string{etcdAPI}, []command{
 	{"cli/get/etcd", "time get --etcd $key", "$value", getFloor},
 	{"cli/scan/etcd", "time scan --etcd $start $end", "$range", scan1000Floor},
 	{"cli/put/etcd", "time put --etcd $new $value; get --etcd $new", "$value", putFloor},
-	{"cli/del/etcd", "put --etcd ${new}a a; put --etcd ${new}b b; time del --etcd ${new}a; scan --etcd -l 1 -p $new", "${new}b", putFloor},
+	{"cli/del/etcd", "put --etcd ${new}a a; put --etcd ${new}b b; time del --etcd ${new}a; " +
+		"scan --etcd -l 1 -p $new", "${new}b", putFloor},
 })
 
 var readCommandRows = commands([]string{rawAPI, txnAPI}, []command{
@@ -65,11 +66,14 @@ var writeCommandRows = commands([]string{rawAPI, txnAPI}, []command{
 	{"cli/txn", "time txn if~$new~absent put~$new~$value; get --txn $new", "$value", swapFloor},
 	{"cli/load", "time load $records; count -p $new", "$loaded", loadFloor},
 	{"cli/load/txn", "time load --txn $records; count --txn -p $new", "$loaded", loadFloor},
-	{"cli/del-range", "load $records; put ${new}a a; time del-range --yes $new ${new}a; scan -l 1 -p $new", "${new}a", removalFloor},
-	{"cli/del-range/txn", "load --txn $records; put --txn ${new}a a; time del-range --txn --yes $new ${new}a; scan --txn -l 1 -p $new", "${new}a", removalFloor},
+	{"cli/del-range", "load $records; put ${new}a a; time del-range --yes $new ${new}a; " +
+		"scan -l 1 -p $new", "${new}a", removalFloor},
+	{"cli/del-range/txn", "load --txn $records; put --txn ${new}a a; time del-range --txn --yes $new ${new}a; " +
+		"scan --txn -l 1 -p $new", "${new}a", removalFloor},
 	{"cli/watch", "load $records; time watch -p $new -l 100", "$new", get100Floor},
 	{"cli/watch/from", "load --txn $records; time watch -p $new --from $now -l $loaded", "$new", replayFloor},
-	{"cli/backup/restore", "load $records; load --txn $records; backup save $file --prefix $new; time backup restore $file --replace; count -p $new", "$loaded", restoreFloor},
+	{"cli/backup/restore", "load $records; load --txn $records; backup save $file --prefix $new; " +
+		"time backup restore $file --replace; count -p $new", "$loaded", restoreFloor},
 })
 
 var clusterCommandRows = append(commands([]string{rawAPI, txnAPI}, []command{
@@ -126,7 +130,7 @@ func (c command) run(s *side) {
 	variable, output := s.variables(directory), ""
 	for line := range strings.SplitSeq(os.Expand(c.script, variable), "; ") {
 		line, isTimed := strings.CutPrefix(line, "time ")
-		arguments := mapped(strings.Fields(line), func(word string) string { return strings.ReplaceAll(word, "~", " ") })
+		arguments := mapped(strings.Fields(line), strings.NewReplacer("~", " ").Replace)
 		began := time.Now()
 		if output = execute(arguments...); isTimed {
 			s.result = time.Since(began)
@@ -185,9 +189,10 @@ func (s *side) variables(directory string) func(name string) string {
 func execute(arguments ...string) string {
 	var errors strings.Builder
 	command := exec.Command(settings.Binary, arguments...)
-	command.Env, command.Stderr = []string{"FLOTILLA_ENDPOINTS=" + strings.Join(settings.Flotilla, ","), "TMPDIR=" + settings.Directory}, &errors
+	command.Env = []string{"FLOTILLA_ENDPOINTS=" + strings.Join(settings.Flotilla, ","), "TMPDIR=" + settings.Directory}
+	command.Stderr = &errors
 	output, err := command.Output()
-	require(err == nil, "`flotilla %.100s` has failed with %v: %s%.500s", strings.Join(arguments, " "), err, &errors, output)
+	require(err == nil, "`flotilla %.100s`: %v: %s%.500s", strings.Join(arguments, " "), err, &errors, output)
 	return string(output)
 }
 

@@ -14,7 +14,8 @@ import (
 const (
 	watchingClients = 30
 	// Trials choose among so many old revisions, and among so many quiet keys.
-	pastChoices = 100
+	pastChoices  = 100
+	replayPrefix = "replay/"
 )
 
 var watchRows = []row{
@@ -92,33 +93,27 @@ func receive(channel etcd.WatchChan, count int) answer {
 	return etcdAnswer(rows)
 }
 
-// A replay is a series of commits, with the position before each. A tenth of the size is written in all.
-type replay[Position any] struct {
-	pairs  []pair
-	before []Position
-}
-
-func writeReplay[Position any](db store, prefix string, position func() Position) (r replay[Position]) {
-	r.pairs = numbered(prefix, share(10), itemBytes, 0)
-	for batch := range slices.Chunk(r.pairs, batchKeys) {
-		r.before = append(r.before, position())
-		db.put(batch)
-	}
-	return r
-}
-
-// choose returns a position in the first fifth, and the pairs that follow it.
-func (r replay[Position]) choose(s *side) (Position, []pair) {
-	commit := s.random.IntN(len(r.before)/5 + 1)
-	return r.before[commit], r.pairs[commit*batchKeys:]
+// replay writes a tenth of the size once, and notes the position before each commit. It returns a position in the first
+// fifth, and the pairs that follow it.
+func (s *side) replay[Position any](db store, now func() Position) (after Position, pairs []pair) {
+	s.aside(func() { pairs = numbered(replayPrefix, share(10), itemBytes, 0) })
+	positions := s.fixture("replay", func() (positions []Position) {
+		for batch := range slices.Chunk(pairs, batchKeys) {
+			positions = append(positions, now())
+			db.put(batch)
+		}
+		return positions
+	})
+	commit := s.random.IntN(len(positions)/5 + 1)
+	return positions[commit], pairs[commit*batchKeys:]
 }
 
 func replays(s *side) {
 	db := s.etcd()
-	revision, pairs := s.fixture("replay", func() replay[int64] { return writeReplay(db, "replay/", db.write) }).choose(s)
+	revision, pairs := s.replay(db, db.write)
 	watching, cancel := context.WithCancel(ctx)
 	defer cancel()
-	s.expect(receive(db.Watch(watching, "replay/", etcd.WithPrefix(), etcd.WithRev(revision)), len(pairs)), pairs)
+	s.expect(receive(db.Watch(watching, replayPrefix, etcd.WithPrefix(), etcd.WithRev(revision)), len(pairs)), pairs)
 }
 
 // The past has some old revisions, then ten overwrites of some keys, and then the first writes of the quiet keys.
@@ -173,9 +168,9 @@ func catchUp(s *side) {
 	defer cancel()
 	var watches []func()
 	for number, index := range s.random.Perm(pastChoices)[:watchingClients] {
-		client, revision := s.member(number), s.oldRevision()
+		client, revision, expected := s.member(number), s.oldRevision(), quiet[index:index+1]
 		watches = append(watches, func() {
-			requirePairs(receive(client.Watch(watching, quiet[index].key, etcd.WithRev(revision)), 1)(), quiet[index:index+1])
+			requirePairs(receive(client.Watch(watching, expected[0].key, etcd.WithRev(revision)), 1)(), expected)
 		})
 	}
 	inParallel(watchingClients, watchingClients, func(number int) { watches[number]() })

@@ -87,8 +87,8 @@ var writeRows = []row{
 }
 
 var queueRows = []row{
-	{name: "etcd/range/first-key-of-a-used-queue", target: 1.5, run: takesJob("by-key/", etcd.WithFirstKey())},
-	{name: "etcd/range/oldest-key-of-a-used-queue", run: takesJob("by-revision/", etcd.WithFirstRev())},
+	{name: "etcd/range/first-key-of-a-used-queue", target: 1.5, run: takesJob("by-key/", etcd.WithFirstKey(), 1)},
+	{name: "etcd/range/oldest-key-of-a-used-queue", run: takesJob("by-revision/", etcd.WithFirstRev(), batchKeys)},
 }
 
 var deletionRows = []row{
@@ -148,24 +148,37 @@ func (s *side) list(pairs []pair, revision int64, betweenPages func()) {
 	}
 }
 
-// takesJob finds the next job of a queue and deletes it. The size of 100,000 gives 60,000 past jobs and 3,000 waiting.
-func takesJob(prefix string, first []etcd.OpOption) trial {
+// takesJob finds the next job of a queue and deletes it. So many jobs may be equally far ahead. The size of 100,000
+// gives 60,000 past jobs, and 3,000 that wait.
+func takesJob(prefix string, first []etcd.OpOption, ties int) trial {
 	return func(s *side) {
-		db, passed, waiting := s.etcd(), settings.Size*60/100, settings.Size*3/100
-		s.once(prefix, func() {
-			jobs := numbered(prefix, passed+waiting, 500, 0)
-			for batch := range slices.Chunk(jobs[:passed], 1000) {
-				inBatches(batch, db.put)
-				db.removeRange(bounds(batch))
-			}
-			inBatches(jobs[passed:], db.put)
-			db.compact(etcd.WithCompactPhysical())
+		db := s.etcd()
+		waiting := s.fixture(prefix, func() *[]pair { return new(db.useQueue(prefix)) })
+		head := must(db.Get(ctx, prefix, first...)).Kvs
+		requireEqual("the number of jobs", len(head), 1)
+		requireEqual("the number of deleted keys", must(db.Delete(ctx, string(head[0].Key))).Deleted, 1)
+		s.aside(func() {
+			place := slices.Index(*waiting, etcdAnswer(head)()[0])
+			require(0 <= place && place < ties, "the job %s is not the next one", head[0].Key)
+			next := pair{prefix + s.newName(), string(head[0].Value)}
+			db.put([]pair{next})
+			*waiting = append(slices.Delete(*waiting, place, place+1), next)
 		})
-		head := must(db.Get(ctx, prefix, first...))
-		requireEqual("the length of the queue", int(head.Count), waiting)
-		requireEqual("the number of deleted keys", must(db.Delete(ctx, string(head.Kvs[0].Key))).Deleted, 1)
-		s.aside(func() { must(db.Put(ctx, prefix+s.newName(), string(head.Kvs[0].Value))) })
 	}
+}
+
+func (db etcdStore) useQueue(prefix string) (waiting []pair) {
+	passed := settings.Size * 60 / 100
+	jobs := numbered(prefix, passed+settings.Size*3/100, 500, 0)
+	for batch := range slices.Chunk(jobs[:passed], 1000) {
+		inBatches(batch, db.put)
+		db.removeRange(bounds(batch))
+	}
+	for batch := range slices.Chunk(jobs[passed:], batchKeys) {
+		db.put(batch)
+	}
+	db.compact(etcd.WithCompactPhysical())
+	return jobs[passed:]
 }
 
 // putsBesideDeletion deletes all items. The puts go on for a while, because a server may do the work after its answer.
@@ -181,7 +194,8 @@ func putsBesideDeletion(s *side) {
 			s.result = max(s.result, time.Since(began))
 		}
 	})
-	requireEqual("the number of deleted keys", int(must(db.Delete(ctx, itemPrefix, etcd.WithPrefix())).Deleted), len(items))
+	deleted := must(db.Delete(ctx, itemPrefix, etcd.WithPrefix())).Deleted
+	requireEqual("the number of deleted keys", int(deleted), len(items))
 	time.Sleep(time.Second)
 	hasEnded.Store(true)
 	putter.Wait()

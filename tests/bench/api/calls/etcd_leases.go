@@ -49,7 +49,8 @@ var leaseRows = slices.Concat(
 var lockRows = slices.Concat(
 	undoing("etcd/lock", "etcd/unlock",
 		func(s *side) []byte {
-			return must(s.locks().Lock(ctx, &lock.LockRequest{Name: []byte(s.newName()), Lease: int64(s.anyLease())})).Key
+			request := &lock.LockRequest{Name: []byte(s.newName()), Lease: int64(s.anyLease())}
+			return must(s.locks().Lock(ctx, request)).Key
 		},
 		func(s *side, key []byte) {
 			must(s.locks().Unlock(ctx, &lock.UnlockRequest{Key: key}))
@@ -69,7 +70,8 @@ var lockRows = slices.Concat(
 		{name: "etcd/observe", run: asLeader("first", func(s *side, leader *election.LeaderKey) []byte {
 			observing, cancel := context.WithCancel(ctx)
 			defer cancel()
-			return must(must(s.elections().Observe(observing, &election.LeaderRequest{Name: leader.Name})).Recv()).Kv.Value
+			stream := must(s.elections().Observe(observing, &election.LeaderRequest{Name: leader.Name}))
+			return must(stream.Recv()).Kv.Value
 		})},
 	})
 

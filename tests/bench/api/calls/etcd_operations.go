@@ -32,7 +32,7 @@ var maintenanceRows = []row{
 		require(must(s.maintenance().Status(ctx, &etcdserverpb.StatusRequest{})).Leader != 0, "there is no leader")
 	}},
 	{name: "etcd/alarm", run: func(s *side) {
-		requireEqual("the number of alarms", len(must(s.maintenance().Alarm(ctx, &etcdserverpb.AlarmRequest{})).Alarms), 0)
+		require(len(must(s.maintenance().Alarm(ctx, &etcdserverpb.AlarmRequest{})).Alarms) == 0, "there is an alarm")
 	}},
 	{name: "etcd/member-list", run: func(s *side) {
 		requireEqual("the number of members", len(must(s.etcd().MemberList(ctx)).Members), len(s.endpoints))
@@ -93,7 +93,7 @@ func movesLeader(s *side) {
 		for number := range s.endpoints {
 			member := s.member(number)
 			must(member.Get(ctx, "other"))
-			status := must(etcdserverpb.NewMaintenanceClient(member.ActiveConnection()).Status(ctx, &etcdserverpb.StatusRequest{}))
+			status := must(member.Status(ctx, s.endpoints[number]))
 			if status.Leader == status.Header.MemberId {
 				leader = member
 			} else {
@@ -136,8 +136,12 @@ var authRows = slices.Concat(
 		{name: "etcd/role-list", run: func(s *side) {
 			requireEqual("the number of roles", len(must(s.auth().RoleList(ctx)).Roles), share(1000)+1)
 		}},
-		{name: "etcd/user-change-password", run: func(s *side) { must(s.auth().UserChangePassword(ctx, "root", password)) }},
-		{name: "etcd/auth-status", run: func(s *side) { require(!must(s.auth().AuthStatus(ctx)).Enabled, "a login is needed") }},
+		{name: "etcd/user-change-password", run: func(s *side) {
+			must(s.auth().UserChangePassword(ctx, "root", password))
+		}},
+		{name: "etcd/auth-status", run: func(s *side) {
+			require(!must(s.auth().AuthStatus(ctx)).Enabled, "a login is needed")
+		}},
 		{name: "etcd/authenticate", run: func(s *side) {
 			s.aside(func() { enableAuth(s) })
 			require(must(s.client.Authenticate(ctx, "root", password)).Token != "", "there is no token")

@@ -53,10 +53,8 @@ var keysRows = []row{
 	}},
 	{name: "keys/watch/replay", floor: replayFloor, run: func(s *side) {
 		db := s.keys()
-		at, pairs := s.fixture("replay", func() replay[string] {
-			return writeReplay(db, "replay/", func() string { return must(db.Snapshot(ctx)).At })
-		}).choose(s)
-		s.watchKeys("replay/", at, func(next nextBatch) { s.expect(next.receive(len(pairs)), pairs) })
+		at, pairs := s.replay(db, func() string { return must(db.Snapshot(ctx)).At })
+		s.watchKeys(replayPrefix, at, func(next nextBatch) { s.expect(next.receive(len(pairs)), pairs) })
 	}},
 }
 
@@ -78,7 +76,8 @@ var tikvRows = []row{
 	{name: "txn/timestamp", floor: getFloor, run: func(s *side) {
 		require(must(s.txn().GetTimestamp(ctx)) > 0, "there is no timestamp")
 	}},
-	{name: "txn/put/one-phase", floor: putFloor, run: commits(1, func(t *txnkv.KVTxn, _ []pair) { t.SetEnable1PC(true) })},
+	{name: "txn/put/one-phase", floor: putFloor,
+		run: commits(1, func(t *txnkv.KVTxn, _ []pair) { t.SetEnable1PC(true) })},
 	{name: "txn/put/100-keys-async-commit", floor: onEtcd("a put of 100 keys", overwrites(100, store.put)),
 		run: commits(100, func(t *txnkv.KVTxn, _ []pair) { t.SetEnableAsyncCommit(true) })},
 	{name: "txn/put/pessimistic", floor: swapFloor, run: commits(1, lockFirst)},
@@ -91,12 +90,14 @@ var tikvRows = []row{
 
 // These calls are breaks in history, which would end watches and backups.
 var destructionRows = []row{
-	{name: "txn/delete-range/all-versions", floor: deleteFloor, run: on(txnAPI, removesRange(func(db store, start, end string) {
-		must(db.(txnStore).DeleteRange(ctx, []byte(start), []byte(end), 1))
-	}))},
-	{name: "txn/unsafe-destroy-range", floor: deleteFloor, run: on(txnAPI, removesRange(func(db store, start, end string) {
-		check(db.(txnStore).UnsafeDestroyRange(ctx, []byte(start), []byte(end)))
-	}))},
+	{name: "txn/delete-range/all-versions", floor: deleteFloor,
+		run: on(txnAPI, removesRange(func(db store, start, end string) {
+			must(db.(txnStore).DeleteRange(ctx, []byte(start), []byte(end), 1))
+		}))},
+	{name: "txn/unsafe-destroy-range", floor: deleteFloor,
+		run: on(txnAPI, removesRange(func(db store, start, end string) {
+			check(db.(txnStore).UnsafeDestroyRange(ctx, []byte(start), []byte(end)))
+		}))},
 }
 
 type nextBatch func() flotilla.Batch

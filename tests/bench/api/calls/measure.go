@@ -44,7 +44,8 @@ type side struct {
 }
 
 func newSide(endpoints []string, isFlotilla bool) *side {
-	return &side{isFlotilla: isFlotilla, endpoints: endpoints, client: connectEtcd(endpoints...), fixtures: map[string]any{}}
+	client := connectEtcd(endpoints...)
+	return &side{isFlotilla: isFlotilla, endpoints: endpoints, client: client, fixtures: map[string]any{}}
 }
 
 // measure returns the median seconds of a trial on each side.

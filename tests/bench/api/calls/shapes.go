@@ -17,7 +17,7 @@ var readShapes = []shape{
 	{"get", gets(1)},
 	{"get/absent", func(s *side, db store) { s.expect(db.get([]string{s.anyItem().key + "-deleted"}), nil) }},
 	{"get/100-keys", gets(100)},
-	{"get/120-clients", byManyCallers(func(db store, item []pair) { requirePairs(db.get(keysOf(item))(), item) })},
+	{"get/120-clients", manyGet},
 	{"scan/10-of-100-keys", scans(100, query{limit: 10})},
 	{"scan/1000-keys", scans(1000, query{})},
 	{"scan/1000-keys-reverse", scans(1000, query{isReverse: true})},
@@ -31,7 +31,7 @@ var writeShapes = []shape{
 	{"put/new-key", inserts(1, itemBytes)},
 	{"put/100-new-keys", inserts(100, itemBytes)},
 	{"put/100-kib", inserts(1, 100<<10)},
-	{"put/120-clients", byManyCallers(store.put)},
+	{"put/120-clients", manyPut},
 	{"read-and-swap", swaps},
 	{"delete", deletes(1)},
 	{"delete/100-keys", deletes(100)},
@@ -102,19 +102,28 @@ func (q query) apply(pairs []pair) []pair {
 	return pairs
 }
 
-// byManyCallers gives each caller items of its own, so that no transactions conflict.
-func byManyCallers(call func(db store, item []pair)) func(*side, store) {
-	return func(s *side, db store) {
-		var chosen [callsOfEach][]pair
-		for step := range chosen {
-			chosen[step] = s.scatteredItems(manyCallers)
-		}
-		inParallel(manyCallers, manyCallers, func(caller int) {
-			for _, pairs := range chosen {
-				call(db, pairs[caller:caller+1])
-			}
-		})
+// byManyCallers makes a call for each of some items, and at last for each of these. Each caller has a part of the items
+// to itself, so that no transactions conflict.
+func (s *side) byManyCallers(last []pair, call func(item []pair)) {
+	var steps [][]pair
+	for range callsOfEach - 1 {
+		steps = append(steps, s.scatteredItems(manyCallers))
 	}
+	steps = append(steps, last)
+	inParallel(manyCallers, manyCallers, func(caller int) {
+		for _, pairs := range steps {
+			call(pairs[caller : caller+1])
+		}
+	})
+}
+
+func manyGet(s *side, db store) {
+	s.byManyCallers(s.scatteredItems(manyCallers), func(item []pair) { requirePairs(db.get(keysOf(item))(), item) })
+}
+
+// Only the last put of each caller changes a value, so few items need to be restored.
+func manyPut(s *side, db store) {
+	overwrites(manyCallers, func(db store, last []pair) { s.byManyCallers(last, db.put) })(s, db)
 }
 
 func overwrites(count int, write func(db store, pairs []pair)) func(*side, store) {
