@@ -209,7 +209,8 @@ impl Running {
         // The core compares its data with the record of breaks.
         txn.ignore_breaks();
         let timestamp = txn.start_ts();
-        let (client, keys) = (client.clone(), Arc::clone(keys));
+        let client = client.clone();
+        let keys = Arc::clone(keys);
         Arc::new(Running { txn: RwLock::new(Some(txn)), timestamp, client, keys })
     }
 }

@@ -89,7 +89,8 @@ pub(super) async fn phases_of_large(world: Rc<World>) {
     expect(&world, "a count", 0, Op::Range(RangeRequest { count_only: true, ..from(7) })).await;
     expect(&world, "the keys", 0, Op::Range(RangeRequest { keys_only: true, ..from(7) })).await;
     expect(&world, "ten keys", 10, Op::Range(RangeRequest { limit: 10, ..from(333) })).await;
-    let (sort_order, sort_target) = (SortOrder::Descend.into(), SortTarget::Mod.into());
+    let sort_order = SortOrder::Descend.into();
+    let sort_target = SortTarget::Mod.into();
     let newest = RangeRequest { limit: 1, sort_order, sort_target, ..from(0) };
     expect(&world, "the newest key", 1, Op::Range(newest)).await;
     let compare = vec![Compare { target: Target::Mod.into(), key: key(5), ..Default::default() }];

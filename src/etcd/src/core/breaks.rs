@@ -342,7 +342,8 @@ impl Transaction for CheckedTransaction {
     }
 
     fn at(&self, timestamp: u64) -> Option<Arc<dyn Transaction>> {
-        let (store, txn) = (Arc::clone(&self.store), self.txn.at(timestamp)?);
+        let store = Arc::clone(&self.store);
+        let txn = self.txn.at(timestamp)?;
         Some(Arc::new(CheckedTransaction { store, txn, position: self.position }))
     }
 

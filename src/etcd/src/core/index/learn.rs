@@ -100,11 +100,15 @@ impl Index {
     }
 }
 
+fn bounds(segments: &[Segment]) -> Option<(&Bytes, &Bytes)> {
+    Some((&segments.first()?.start, &segments.last()?.end))
+}
+
 /// The part of the `old` segments that the `new` ones leave. Its count is known if it lies on one
 /// side of them. So the pages of a list divide the segments at their bounds, and need no count.
 fn remainder(old: &[Segment], new: &[Segment]) -> Option<Segment> {
-    let (old_start, old_end) = (&old.first()?.start, &old.last()?.end);
-    let (new_start, new_end) = (&new.first()?.start, &new.last()?.end);
+    let (old_start, old_end) = bounds(old)?;
+    let (new_start, new_end) = bounds(new)?;
     let (start, end) = if old_start == new_start && new_end < old_end {
         (new_end, old_end)
     } else if old_end == new_end && old_start < new_start {

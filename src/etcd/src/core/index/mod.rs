@@ -3,12 +3,12 @@
 //!
 //! It has the rows of keys, and those that attach keys to leases. It divides them into *segments*.
 //! A *loaded* segment has the versions of each of its rows since some revision. A *counted* one has
-//! only the number of its rows, so that a list need not scan all that follows its page. There may be
-//! gaps between segments. What the index cannot tell, its reader scans in a store.
+//! only the number of its rows, so that a list need not scan all that follows its page. There may
+//! be gaps between segments. What the index cannot tell, its reader scans in a store.
 //!
-//! Every such scan adds its range (`learn`), and so does one scan of all rows at the start (`fill`).
-//! From then on the segments follow the log. Where the memory does not suffice, the ranges in use
-//! stay loaded, with their recent history (`budget`).
+//! Every such scan adds its range (`learn`), and so does one scan of all rows at the start
+//! (`fill`). From then on the segments follow the log. Where the memory does not suffice, the
+//! ranges in use stay loaded, with their recent history (`budget`).
 //!
 //! All views of one history share one index. It has the records of the newest view, so each view
 //! names its revision, and a draft adds its own changes.
@@ -195,8 +195,8 @@ impl Index {
         (rows.collect(), Bytes::copy_from_slice(rest))
     }
 
-    /// The revision of the first change of a range after a revision, or [`NEVER`]. Returns `None` if
-    /// the index cannot tell.
+    /// The revision of the first change of a range after a revision, or [`NEVER`]. Returns `None`
+    /// if the index cannot tell.
     pub(crate) fn next_change(&self, (start, end): (&Bytes, &Bytes), revision: i64) -> Option<i64> {
         let mut first = NEVER;
         let mut rest = start;

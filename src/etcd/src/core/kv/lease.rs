@@ -6,14 +6,16 @@ use bytes::Bytes;
 use prost::Message;
 use security::Rights;
 
+use super::cursor::KeyCursor;
 use crate::core::error::{Error, Result, require};
 use crate::core::keys::{self, PRESENT};
 use crate::core::state::clock::CLOCK_STEP_MAX;
 use crate::core::state::draft::{Draft, Progress};
 use crate::core::state::kept::KEPT_TIME_MAX;
 use crate::core::state::lease::{Lease, TTL_SECONDS_MAX, kept_by};
+use crate::core::state::listed::Listed;
 use crate::core::state::view::{View, WantedRow};
-use crate::core::store::{PAGE_PAIRS_FIRST, decode};
+use crate::core::store::decode;
 
 /// etcd raises a shorter time to this, with its default election timeout.
 const TTL_SECONDS_MIN: i64 = 2;
@@ -140,13 +142,13 @@ pub(crate) async fn revoke(draft: &mut Draft, id: i64, rights: &Rights) -> Resul
 
 /// Deletes a lease with its keys, or as many of them as one request may change.
 async fn end(draft: &mut Draft, id: i64, lease: Lease) -> Result<Progress> {
-    let mut attachments = draft.view.scan(keys::attachments(id), PAGE_PAIRS_FIRST);
+    let mut attachments = KeyCursor::of_attachments(keys::attachments(id));
     let mut reader = draft.view.clone();
     let mut group = REVOKE_KEYS_FIRST;
     loop {
         let mut attached = Vec::new();
         while attached.len() < group
-            && let Some((row, _)) = attachments.next().await?
+            && let Some(Listed { row, .. }) = attachments.next(&reader).await?
         {
             attached.push(keys::key_of_attachment(&row));
         }
@@ -174,10 +176,9 @@ async fn end(draft: &mut Draft, id: i64, lease: Lease) -> Result<Progress> {
 
 /// Fails if the caller may not see one of the keys.
 pub(crate) async fn attached_keys(view: &View, id: i64, rights: &Rights) -> Result<Vec<Bytes>> {
-    let mut cursor = view.scan(keys::attachments(id), PAGE_PAIRS_FIRST);
-    cursor.omit_values();
+    let mut cursor = KeyCursor::of_attachments(keys::attachments(id));
     let mut found = Vec::new();
-    while let Some((row, _)) = cursor.next().await? {
+    while let Some(Listed { row, .. }) = cursor.next(view).await? {
         let key = keys::key_of_attachment(&row);
         require(rights.covers_key(&key), Error::PermissionDenied)?;
         found.push(key);

@@ -92,8 +92,8 @@ impl Cursor {
         self.changed.is_none() && self.stored.is_at_end()
     }
 
-    /// Ends the scan early. The index gets the rows before the last one, with which the next page of
-    /// a list begins.
+    /// Ends the scan early. The index gets the rows before the last one, with which the next page
+    /// of a list begins.
     pub(crate) fn stop(&mut self) {
         let Some(mut collected) = self.collected.take() else { return };
         if self.stored.is_at_end() {

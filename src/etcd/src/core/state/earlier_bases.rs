@@ -1,8 +1,8 @@
 //! The timestamps of a view's earlier bases.
 //!
-//! The stores keep old versions of the rows until garbage collection. So the value that a key had at
-//! an old revision can usually be read from its row, at the timestamp of a base near that revision.
-//! Nothing here holds garbage collection back.
+//! The stores keep old versions of the rows until garbage collection. So the value that a key had
+//! at an old revision can usually be read from its row, at the timestamp of a base near that
+//! revision. Nothing here holds garbage collection back.
 
 use std::collections::VecDeque;
 

@@ -130,7 +130,8 @@ impl View {
             return Ok(());
         }
         let logged = self.logged_head().revision;
-        let (mut current, mut replaced) = (Vec::new(), Vec::new());
+        let mut current = Vec::new();
+        let mut replaced = Vec::new();
         for own in listed.iter_mut().filter(|own| own.stored.is_none()) {
             if own.replaced_at <= logged {
                 replaced.push(own);
@@ -200,7 +201,8 @@ impl View {
     ) -> Result<Vec<Pair>> {
         wanted.sort_by(|a, b| a.row.cmp(&b.row));
         if wanted.len() >= SCANNED_ROWS_MIN {
-            let (start, end) = (wanted[0].row.clone(), successor(&wanted[wanted.len() - 1].row));
+            let start = wanted[0].row.clone();
+            let end = successor(&wanted[wanted.len() - 1].row);
             let between = self.index.read().count((&start, &end), revision);
             if between.unknown.is_none() && between.rows <= 2 * wanted.len() as u64 {
                 return scan_rows(Scanner::new(txn, (start, end), between.rows + 1), wanted).await;
@@ -257,8 +259,8 @@ async fn get_rows(txn: &dyn Transaction, wanted: &[&mut Listed]) -> Result<Vec<P
     Ok(found)
 }
 
-/// Gives keys the versions that a record has replaced. The keys are sorted by `replaced_at`. Returns
-/// how many of the first ones need no later record.
+/// Gives keys the versions that a record has replaced. The keys are sorted by `replaced_at`.
+/// Returns how many of the first ones need no later record.
 fn offer_events(wanted: &mut [&mut Listed], record: &Record) -> usize {
     let Some(last) = record.events.last() else { return 0 };
     let reached = wanted.partition_point(|own| own.replaced_at <= last.revision());

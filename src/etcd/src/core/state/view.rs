@@ -325,7 +325,8 @@ impl View {
         prefetched.rows.get(key)
     }
 
-    /// Returns a row that is changed, prefetched or cached. `Some(None)` is one that does not exist.
+    /// Returns a row that is changed, prefetched or cached. `Some(None)` is one that does not
+    /// exist.
     pub(crate) fn in_memory(&self, key: &Bytes) -> Option<Option<Bytes>> {
         let cached = || self.cache.lock().get(self.base.applied.sequence, key);
         self.changed(key).or_else(|| self.fetched(key)).cloned().or_else(cached)
