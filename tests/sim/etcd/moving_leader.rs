@@ -1,5 +1,6 @@
 //! A world of three nodes in one rack, among which the leader of the log moves. The writer must
 //! follow a leader that stays, with one change, and must not follow one that passes or has left.
+//! A writer that an operator has chosen must stay.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -53,6 +54,11 @@ pub(super) async fn phases(world: Rc<World>) {
     world.move_log_leader(0);
     world.sleep(2 * SETTLING).await;
     expect_writer(&world, 0, changes, "after a former leader was cut off");
+
+    let appointed = world.call(2, async |gateway| gateway.appoint().await).await;
+    world.require(appointed.is_ok(), || format!("an appointment gets {appointed:?}"));
+    world.sleep(SETTLING).await;
+    expect_writer(&world, 2, changes + 1, "after an appointment");
     world.outcome.borrow_mut().get_or_insert(Ok(()));
 }
 

@@ -80,7 +80,7 @@ pub trait Store: Send + Sync {
 
     fn cluster_id(&self) -> u64;
 
-    /// The address of the store that has led the end of the log at the last request, if it is known.
+    /// The address of the store that has led the end of the log at the last request, if known.
     fn log_leader(&self) -> Option<String>;
 
     /// Whether the stores accept new data. It writes nothing, and takes any timestamp at which

@@ -18,7 +18,7 @@ use crate::api::Empty;
 use crate::api::link::writer_client::WriterClient;
 use crate::api::link::writer_server::Writer;
 use crate::api::link::{FromWriter, Hello, ToWriter};
-use crate::core::{self, ChannelResponses, Network, serve_channel};
+use crate::core::{ChannelResponses, Network, serve_channel};
 
 pub(super) const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 pub(super) const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
@@ -51,7 +51,7 @@ impl Writer for Service {
                 // The scheduler refuses if this node leads already. The gateway writes in any case.
                 let _ = nodes.attract_log(&self.config.prefix).await;
             }
-            self.gateway.write(core::Request::TakeOver).await
+            self.gateway.appoint().await
         };
         self.finish(&call, Box::pin(taking_over).await).map(|_| Response::new(Empty {}))
     }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures::channel::mpsc::UnboundedSender;
@@ -88,6 +89,8 @@ pub(crate) struct Link {
     pub(crate) state_changed: Notify,
     window: Arc<Semaphore>,
     last_use: Mutex<Use>,
+    /// Whether the gateway at the other end has last said that it is the appointed writer.
+    pub(crate) is_appointed: AtomicBool,
     /// The first failure since the link was last up.
     failure: Mutex<Option<Failure>>,
 }
@@ -107,6 +110,7 @@ impl Link {
             state_changed: Notify::new(),
             window: Arc::new(Semaphore::new(WINDOW_BYTES as usize)),
             last_use: Mutex::default(),
+            is_appointed: AtomicBool::new(false),
             failure: Mutex::default(),
         }
     }

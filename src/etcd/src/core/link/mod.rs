@@ -16,6 +16,7 @@ pub(super) mod wire;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::mpsc::UnboundedReceiver;
@@ -52,6 +53,8 @@ pub(crate) struct Links {
     /// The number of channels that this gateway serves.
     pub(crate) incoming: Observed<usize>,
     pub(crate) is_leaving: AtomicBool,
+    /// Until this time, a gateway that is nearer to the log leaves the role to this one.
+    pub(crate) appointed_until: Mutex<Duration>,
 }
 
 impl Links {
@@ -62,6 +65,7 @@ impl Links {
             created,
             incoming: Observed::new(0),
             is_leaving: AtomicBool::new(false),
+            appointed_until: Mutex::default(),
         }
     }
 

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use client::core::Instant;
@@ -213,6 +214,7 @@ impl<'a> Session<'a> {
             self.bulk_quiet = Duration::ZERO;
         }
         if message.standing.is_some() {
+            self.link.is_appointed.store(message.is_appointed, Relaxed);
             self.on_standing(channel, message.standing());
         } else if self.is_connected() && self.excuses_silence(&message) {
             self.quiet = Duration::ZERO;

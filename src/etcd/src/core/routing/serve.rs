@@ -193,6 +193,7 @@ impl<'a> ServedChannel<'a> {
     }
 
     fn add_standing(&mut self) {
+        self.unsent.is_appointed = self.gateway.is_appointed();
         self.unsent.set_standing(self.gateway.standing());
     }
 

@@ -7,21 +7,27 @@
 //! It takes over only if it is nearer than the writer, and has been so for some time. Gateways that
 //! know the same leader therefore never take the role from each other, and a leader that passes
 //! quickly moves no writer.
+//!
+//! A writer that `move-leader` has *appointed* keeps its role for some minutes in any case. That
+//! command moves the leader of the log too, but balancing may move it again at once.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
 
+use crate::core::error::Result;
 use crate::core::gateway::Gateway;
 use crate::core::kv::request::Request;
 use crate::core::link::forward::State;
 use crate::core::log::tail::Tail;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// A gateway must be nearer in this many checks in a row. That also gives `move-leader`, which
-/// moves the writer first, the time to move the leader of the log.
+/// A gateway must be nearer in this many checks in a row. Meanwhile it hears whether the writer is
+/// appointed.
 const CHECKS_MIN: usize = 10;
+/// An operator has this long to stop the node from which the role was moved.
+const APPOINTMENT_TIME: Duration = Duration::from_secs(300);
 /// The pause after a takeover doubles while another gateway keeps taking the role back, as one does
 /// that cannot reach this one.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -53,6 +59,18 @@ impl Distance {
 
 fn host_of(address: &[u8]) -> &[u8] {
     address.iter().rposition(|byte| *byte == b':').map_or(address, |colon| &address[..colon])
+}
+
+impl Gateway {
+    /// Makes this gateway the writer, also if another is nearer to the log.
+    pub async fn appoint(&self) -> Result {
+        *self.tail.links.appointed_until.lock() = self.tail.store.now() + APPOINTMENT_TIME;
+        self.write(Request::TakeOver).await.map(drop)
+    }
+
+    pub(super) fn is_appointed(&self) -> bool {
+        self.tail.store.now() < *self.tail.links.appointed_until.lock()
+    }
 }
 
 /// Never ends.
@@ -94,7 +112,7 @@ fn is_nearer(tail: &Tail) -> bool {
     let Some(leader) = tail.store.log_leader() else { return false };
     let own = Distance::between(&tail.links.own_address, leader.as_bytes());
     let of_writer = Distance::between(link.address.as_bytes(), leader.as_bytes());
-    own < of_writer && !tail.links.is_leaving.load(Relaxed)
+    own < of_writer && !link.is_appointed.load(Relaxed) && !tail.links.is_leaving.load(Relaxed)
 }
 
 #[cfg(test)]

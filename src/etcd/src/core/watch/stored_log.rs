@@ -2,8 +2,8 @@
 //!
 //! It reads the log in *segments*: the events of some consecutive records. The last segments stay
 //! in memory, so streams that are equally far behind read each of them once. Of many more segments
-//! it keeps a *digest*, which has only their keys. A stream skips a segment whose digest has none of
-//! its keys, so quiet watchers read nothing that any watcher has read before.
+//! it keeps a *digest*, which has only their keys. A stream skips a segment whose digest has none
+//! of its keys, so quiet watchers read nothing that any watcher has read before.
 //!
 //! A segment never changes. The trim deletes only events before the record of the compacted
 //! revision, and no read begins before that record in its own snapshot.
