@@ -140,15 +140,18 @@ class Etcdctl(unittest.TestCase):
         self.assertCountEqual(ids, self.cluster.etcd_endpoints)
         return ids
 
+    def expect_one_leader(self, ids: dict[str, int]) -> None:
+        leaders = {self.json("endpoint status", via)[0]["Status"]["leader"] for via in range(len(ids))}
+        self.assertIn(leaders, [{member} for member in ids.values()])
+
     def test_members_status_and_health(self):
         ids, revision = eventually(self.members), self.put("status", "1")
-        leaders = set()
         for via, url in enumerate(self.cluster.etcd_endpoints):
             [status] = [entry["Status"] for entry in self.json("endpoint status", via)]
             self.assertEqual(status["header"]["member_id"], ids[url])
             self.assertGreaterEqual(status["header"]["revision"], revision)
-            leaders.add(status["leader"])
-        self.assertIn(leaders, [{member} for member in ids.values()])
+        # The writer follows the leader of the log, so it may move between two of the calls.
+        eventually(self.expect_one_leader, ids)
         health = {entry["endpoint"]: entry["health"] for entry in self.json("endpoint health --cluster")}
         self.assertEqual(health, dict.fromkeys(ids, True))
 
