@@ -15,7 +15,7 @@
 //!   (the stages of an upgrade), [`previous_release`] (the forms that it sends and stores),
 //!   [`coverage`] (the stores' answers about changed ranges),
 //!   [`key_set`] (sets of ranges), [`cluster_id`] (which of two clusters is the earlier one), and
-//!   with `grpc` the module `scheduler_calls`.
+//!   with `grpc` the modules `channel` and `scheduler_calls`.
 //!
 //! Invariant: a field number never changes and is never reused. `tests/wire.rs` checks this with
 //! encodings written by hand.
@@ -30,6 +30,8 @@ pub mod addressee;
 pub mod barriers;
 pub mod boundary;
 pub mod catch_ups;
+#[cfg(feature = "grpc")]
+pub mod channel;
 pub mod cluster_id;
 pub mod cluster_version;
 pub mod codec;

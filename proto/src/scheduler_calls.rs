@@ -3,12 +3,12 @@
 //! The client library, the stores and the command line all send these requests with the client's
 //! `Scheduler::call`. They differ only in how often they try.
 
+use crate::channel::Channel;
 use crate::flotillapb::bootstrap_client::BootstrapClient;
 use crate::flotillapb::operations_client::OperationsClient;
 use crate::pdpb::pd_client::PdClient;
 use crate::pdpb::{RequestHeader, ResponseHeader};
 use tonic::codegen::BoxFuture;
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::internalpb::certificates_client::CertificatesClient;

@@ -23,6 +23,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, StreamExt, stream};
 use parking_lot::Mutex;
+use proto::channel::Channel;
 use proto::limits::BATCH_COMMANDS_MAX;
 use proto::tikvpb::batch_commands_request::Request;
 use proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
@@ -34,7 +35,7 @@ use queue::Queue;
 use security::{Security, host_port};
 use tokio::sync::{oneshot, watch};
 use tonic::metadata::MetadataValue;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 use tonic::{Status, Streaming};
 
 use crate::clock::Clock;
@@ -276,6 +277,10 @@ impl Shared {
 
     /// Connects and serves requests until the connection fails. Returns the reason.
     async fn run(&self, address: &str, security: &Security) -> String {
+        // Without a network, a link cannot die unnoticed.
+        if let Some(channel) = security.in_process_channel(address) {
+            return self.serve(channel).await;
+        }
         let received = Arc::default();
         let channel = match connect(address, security, Arc::clone(&received)).await {
             Ok(channel) => channel,
@@ -440,7 +445,7 @@ pub(crate) async fn connect(
         .keep_alive_timeout(LINK_PING_TIMEOUT)
         .keep_alive_while_idle(true);
     let connected = security.connect_counted(&endpoint, received).await;
-    connected.map_err(|error| format!("{address}: {}", root_cause(&error)))
+    connected.map(Channel::Network).map_err(|error| format!("{address}: {}", root_cause(&error)))
 }
 
 /// Connection settings, the same for stores and schedulers.

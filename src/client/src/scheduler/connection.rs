@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use proto::channel::Channel;
 use proto::pdpb::ResponseHeader;
 use proto::scheduler_calls::HasHeader;
 use security::{Security, host_port};
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 use tonic::{Response, Status};
 
 use super::error::SchedulerError;
@@ -71,9 +72,13 @@ impl Connection {
     }
 
     async fn connect(&self) -> Result<Channel, String> {
+        if let Some(channel) = self.security.in_process_channel(&self.address) {
+            return Ok(channel);
+        }
         let endpoint = endpoint(&self.address).map_err(|_| "not a valid address")?;
         let endpoint = endpoint.user_agent(proto::USER_AGENT).map_err(|error| error.to_string())?;
-        self.security.connect(&(self.configure)(endpoint)).await.map_err(|error| root_cause(&error))
+        let connected = self.security.connect(&(self.configure)(endpoint)).await;
+        connected.map(Channel::Network).map_err(|error| root_cause(&error))
     }
 
     /// Makes a call and checks the header of the response. The cluster id 0 matches any.

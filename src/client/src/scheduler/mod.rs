@@ -20,12 +20,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use proto::channel::Channel;
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{GetMembersRequest, GetMembersResponse, RequestHeader};
 use proto::scheduler_calls::{HasHeader, SchedulerCall, rpc};
 use security::Security;
 use tokio::time::Instant;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 use tonic::{Code, Response, Status};
 
 pub use self::connection::{Connection, Rpc};

@@ -12,6 +12,7 @@ use futures::channel::mpsc;
 use futures::future::BoxFuture;
 use proto::REGION_VERSION_KEY;
 use proto::boundary::BOUNDARY_BYTES_MAX;
+use proto::channel::Channel;
 use proto::ids::{RegionId, StoreId};
 use proto::metapb::{Region, Store};
 use proto::pdpb::pd_client::PdClient;
@@ -22,7 +23,6 @@ use proto::pdpb::{
 };
 use proto::scheduler_calls::SchedulerCall;
 use security::Security;
-use tonic::transport::Channel;
 use tonic::{Request, Streaming};
 
 use super::{Connection, REQUEST_TIMEOUT, Scheduler, SchedulerError, get_members};

@@ -2,8 +2,9 @@
 //! one memory budget.
 //!
 //! It only composes the roles. Each keeps its threads and the format of its directory, and calls
-//! the others by gRPC, through the [shared port](admission::SharedPort). Only without a
-//! majority does the gateway read the store's replicas directly.
+//! the others by gRPC, through the [shared port](admission::SharedPort). The relay and the gateway
+//! reach that port [without a socket](admission::InProcessPort). Only without a majority does the
+//! gateway read the store's replicas directly.
 //!
 //! - `options` derives the settings of the roles from the node's `own_settings`.
 //! - `identity` finds the node's address and its name, and `state` is what else it remembers.
@@ -110,6 +111,7 @@ async fn run_roles(
     let Ok(port) = port.await else { return listening.stop().await?.map(|()| Ended::ForGood) };
     let address = identity::own_address(&options.node, port.shared.address).await?;
     options.place_at(&address, &state.get().survivors)?;
+    options.share(port.own_node(options.address()));
     if options.stands_in_for_etcd() {
         // etcd never calls itself, so nobody has had to make that possible.
         security::dial_locally(options.address(), port.shared.address);

@@ -1,10 +1,11 @@
 //! The settings of a node's roles, as they follow from those of the node.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use admin::nodes::founding::Contacts;
 use proto::internalpb::EtcdData;
-use security::{Address, Security, SecurityConfig, host_port};
+use security::{Address, OwnNode, Security, SecurityConfig, host_port};
 use server::LocalReplicas;
 use settings::{Declared, Setting, Table};
 
@@ -152,6 +153,15 @@ impl Options {
         let mut listed: Vec<String> = self.node.join.iter().map(|url| host_port(url)).collect();
         listed.extend(peers.map(|peer| peer.address.to_string()));
         listed
+    }
+
+    /// Tells all roles in which node they run.
+    pub(super) fn share(&mut self, node: OwnNode) {
+        let node = Arc::new(node);
+        let Options { store, scheduler, gateway, .. } = self;
+        for security in [&mut store.security, &mut scheduler.security, &mut gateway.security] {
+            *security = security.in_node(Arc::clone(&node));
+        }
     }
 
     /// Completes the settings of the roles for a node that has this address. `survivors` are

@@ -12,6 +12,7 @@ use admission::{Acceptor, Mount, NodeRole, OpenFiles, Readiness, Schema, SharedP
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use relay::Relay;
+use security::OwnNode;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -24,6 +25,7 @@ use crate::kv::Shutdown;
 #[derive(Clone)]
 pub struct NodePort {
     pub shared: SharedPort,
+    schema: &'static Schema,
     runtimes: Runtimes,
 }
 
@@ -47,12 +49,21 @@ impl NodePort {
             let server = listener.serve(shared.clone(), shared.readiness(), &config, &log);
             let server = server.map_err(no_thread)?;
             // Sending fails only if the node stops already.
-            let _ = opened.send(NodePort { shared, runtimes: server.runtimes.clone() });
+            let _ = opened.send(NodePort { shared, schema, runtimes: server.runtimes.clone() });
             shutdown.await;
             server.stop().await;
             Ok(())
         };
         on_own_thread("network-0", shutdown, log, move |hooks| block_on(serve(hooks))).boxed()
+    }
+
+    /// The node with this address, as the clients in its own process see it.
+    pub fn own_node(&self, address: &str) -> OwnNode {
+        let port = self.shared.in_process(address, self.schema, self.runtimes.clients.clone());
+        OwnNode {
+            address: address.to_owned(),
+            connect: Box::new(move |principal| port.channel(principal)),
+        }
     }
 }
 
@@ -136,7 +147,7 @@ impl StorePort {
     ) -> io::Result<ServedPort> {
         match self.listener {
             Listener::Own(own) => own.serve(routes, readiness, config, log).map(ServedPort::Own),
-            Listener::Node(NodePort { shared, runtimes }) => {
+            Listener::Node(NodePort { shared, runtimes, .. }) => {
                 let mount = shared.mount(NodeRole::Store, routes, readiness);
                 Ok(ServedPort::Node { mount, shutdown: self.shutdown, runtimes })
             }

@@ -22,6 +22,7 @@ use std::time::Duration;
 use client::scheduler::Connection;
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
+use proto::channel::Channel;
 use proto::internalpb::placement_client::PlacementClient;
 use proto::internalpb::{Machine, RegionReport};
 use proto::metapb;
@@ -30,7 +31,6 @@ use raftstore::msg::{Flow, RegionHeartbeat, RegionQuery, SplitRequest};
 use raftstore::worker::{Router, SchedulerSender};
 use raftstore::{Instruction, RegionError, RegionFilter, Reply, StoreMsg};
 use tokio::sync::Notify;
-use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 use transport::{Mailbox, MailboxLimits};
 

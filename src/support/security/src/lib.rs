@@ -8,6 +8,7 @@
 //!   [`revocation`] lists withdraw certificates, and [`revoked_names`] all those of a name.
 //! - [`peer_secret`]: what a member shows in place of a certificate.
 //! - [`connect`]: outgoing connections. Incoming ones are in `admission`. [`pages`] reads by HTTP.
+//! - [`own_node`]: how a node calls itself without a connection.
 //! - [`address`]: where a server is. [`preamble`]: how a connection passes through another server.
 //!
 //! Tests: in the modules, `tests/processes/tokens`, and `tests/processes/tls.rs` with certificates
@@ -26,6 +27,7 @@ mod credentials;
 mod files;
 mod holder;
 mod names;
+mod own_node;
 mod pages;
 mod peer_secret;
 mod peers;
@@ -46,6 +48,7 @@ pub use self::certified_rights::{AUTHORITY_NAME, HOLDERS};
 pub use self::config::{SecurityConfig, SecurityError, TlsMode};
 pub use self::connect::{RESTORE_AGENT, Stream, connect_tcp, host_port, interface_to};
 pub use self::names::{await_any_name, dial_locally};
+pub use self::own_node::OwnNode;
 pub use self::pages::connection_refusal;
 pub use self::peer_secret::{PeerSecret, SECRET_RECEIVED};
 pub use self::peers::Peers;

@@ -17,6 +17,7 @@ use crate::config::{SecurityConfig, SecurityError, TlsMode, is_unset};
 use crate::credentials::{Credentials, anonymous_client};
 use crate::files::Files;
 use crate::holder::Holder;
+use crate::own_node::OwnNode;
 use crate::peer_secret::PeerSecret;
 use crate::peers::Peers;
 use crate::preamble::Principal;
@@ -30,6 +31,7 @@ pub struct Security {
     /// Takes the place of `tls` in a client that has no certificate.
     anonymous: Option<Arc<ClientConfig>>,
     pub(crate) detour: Option<Arc<Detour>>,
+    pub(crate) own_node: Option<Arc<OwnNode>>,
     peer_secret: Option<Arc<PeerSecret>>,
     /// The certificates with these names may not connect, unless they are those of servers.
     #[doc(hidden)]

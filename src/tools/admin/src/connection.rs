@@ -28,7 +28,10 @@ pub fn connect_lazily(address: &str, security: &Security) -> Result<Channel, Str
 
 /// Whether a server answers at this address that is not a scheduler.
 pub async fn is_store(address: &str, security: &Security) -> bool {
-    let members = async { get_members(connect_lazily(address, security).ok()?).await.err() };
+    let members = async {
+        let channel = connect_lazily(address, security).ok()?;
+        get_members(proto::channel::Channel::Network(channel)).await.err()
+    };
     let status = tokio::time::timeout(CALL_TIMEOUT, members).await;
     matches!(status, Ok(Some(status)) if status.code() == Code::Unimplemented)
 }

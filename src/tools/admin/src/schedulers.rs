@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::scheduler::{Retry, Rpc, Scheduler, SchedulerError};
+use proto::channel::Channel;
 use proto::flotillapb::add_operator_request::Wish as OperatorRequest;
 use proto::flotillapb::change_store_request::Change as StoreChange;
 use proto::flotillapb::gc_request::Change;
@@ -20,7 +21,7 @@ use proto::metapb::Region;
 use proto::pdpb::{AskBatchSplitRequest, GetMembersResponse, RequestHeader, SplitId};
 use proto::scheduler_calls::{HasHeader, SchedulerCall, rpc};
 use security::Security;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 
 use crate::connection::CALL_TIMEOUT;
 use crate::error::Error;

@@ -9,7 +9,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-use std::task::Poll;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -113,6 +112,11 @@ impl Acceptor {
         if access == PeerAccess::Closed {
             self.registry.close_where(|caller| caller.is_unwanted(before != access));
         }
+    }
+
+    #[cfg(test)]
+    pub(super) fn close_all(&self) {
+        self.registry.close_where(|_| true);
     }
 
     /// The memory that is reserved for calls, their requests and their responses.
@@ -220,14 +224,10 @@ impl Acceptor {
         readiness: Arc<OnceLock<Readiness>>,
     ) -> Option<Connection> {
         let activity = registration.activity.clone();
-        let closed = std::future::poll_fn(|context| {
-            activity.reader.register(context.waker());
-            if activity.is_closing() { Poll::Ready(()) } else { Poll::Pending }
-        });
         tokio::select! {
             biased;
             connection = Box::pin(self.admit(stream, address, registration, &readiness)) => connection,
-            _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, closed) => {
+            _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, activity.until_closing()) => {
                 let reason = Exceeded::SlowHandshake.to_string();
                 self.accounts.shared.refusals.add(&address, "connection", &reason);
                 None
@@ -301,6 +301,30 @@ impl Acceptor {
         None
     }
 
+    /// Admits a connection that this process makes to its own port, on behalf of `principal`.
+    pub(super) async fn admit_in_process(
+        &self,
+        principal: Principal,
+        address: SocketAddr,
+    ) -> Result<(Caller, Registration), String> {
+        let registration = self.registry.register().await;
+        let rights = self.rights_on_behalf_of(&principal);
+        let rights = rights.inspect_err(|why| self.refusals.add(&address, "connection", why))?;
+        let client = self.client([address; 2], CallerId::Relayed(principal), rights);
+        let caller = Caller(Arc::new(CallerInfo { is_in_process: true, ..client }));
+        let caller = registration.identify(caller);
+        // A reload before the caller was registered has not seen it.
+        if self.has_other_rights(&caller) {
+            return Err("the access rules have just changed".to_owned());
+        }
+        let traffic = &caller.0.traffic;
+        if let Err(exceeded) = registration.admit_client(traffic).await {
+            traffic.account.refuse("connection", exceeded);
+            return Err(exceeded.to_string());
+        }
+        Ok((caller, registration))
+    }
+
     /// The rights of a connection with this certificate, which may be made for another caller.
     fn rights(
         &self,
@@ -316,25 +340,29 @@ impl Acceptor {
                 return Err(format!("the server requires TLS: {remedy}"));
             }
         };
-        match relayed.cloned() {
+        match relayed {
             None => Ok(own),
             Some(_) if own.role != Role::Server => {
                 Err("only a store or scheduler may call on behalf of others".into())
             }
-            Some(Principal::OwnClient) => Ok(Rights::of(Role::Client)),
-            Some(Principal::Certified { name, for_server, rights })
-                if self.security.is_enabled() =>
-            {
+            Some(principal) => self.rights_on_behalf_of(principal),
+        }
+    }
+
+    fn rights_on_behalf_of(&self, principal: &Principal) -> Result<Rights, String> {
+        match principal.clone() {
+            Principal::OwnClient => Ok(Rights::of(Role::Client)),
+            Principal::Certified { name, for_server, rights } if self.security.is_enabled() => {
                 let described = CertificateInfo { name, for_server, rights, ..Default::default() };
                 self.security.rights(&described)
             }
-            Some(Principal::Certified { .. } | Principal::Anonymous) => self.rights(None, None),
+            Principal::Certified { .. } | Principal::Anonymous => self.rights(None, None),
         }
     }
 
     fn identify(
         &self,
-        [address, local_address]: [SocketAddr; 2],
+        ends @ [address, _]: [SocketAddr; 2],
         certificate: Option<CertificateInfo>,
         relayed: Option<Principal>,
         claimed: ConnectionKind,
@@ -349,25 +377,35 @@ impl Acceptor {
         };
         let name = certificate.as_ref().map_or("", |own| &own.name);
         let id = relayed.map_or_else(|| caller_id(kind, name, address), CallerId::Relayed);
-        let traffic = Traffic::new(self.account(id));
+        let client = self.client(ends, id, rights);
         let server_account =
             may_be_server.then(|| self.account(caller_id(ConnectionKind::Server, name, address)));
-        let refusals = self.refusals.clone();
-        Ok(Caller(Arc::new(CallerInfo {
+        Ok(Caller(Arc::new(CallerInfo { certificate, kind, is_http2, server_account, ..client })))
+    }
+
+    /// A client that uses HTTP/2, and has shown no certificate.
+    fn client(
+        &self,
+        [address, local_address]: [SocketAddr; 2],
+        id: CallerId,
+        rights: Rights,
+    ) -> CallerInfo {
+        CallerInfo {
             address,
             local_address,
-            certificate,
+            certificate: None,
             peer_proof: PeerProof::new(&self.peer_guard),
             rights,
-            refusals,
-            kind,
-            is_http2,
-            traffic,
-            server_account,
+            refusals: self.refusals.clone(),
+            kind: ConnectionKind::Client,
+            is_http2: true,
+            is_in_process: false,
+            traffic: Traffic::new(self.account(id)),
+            server_account: None,
             flags: 0.into(),
             reads_safe_point: false.into(),
             attachment: Attachment::default(),
-        })))
+        }
     }
 
     fn account(&self, id: CallerId) -> Arc<Account> {
@@ -395,8 +433,12 @@ impl Acceptor {
     fn has_other_rights(&self, caller: &Caller) -> bool {
         let certificate = caller.0.certificate.as_ref();
         let account = &caller.0.traffic.account;
+        let rights = match caller.relayed() {
+            Some(principal) if caller.0.is_in_process => self.rights_on_behalf_of(principal),
+            relayed => self.rights(certificate, relayed),
+        };
         certificate.is_some_and(|own| !self.security.trusts(own))
-            || self.rights(certificate, caller.relayed()).as_ref() != Ok(caller.rights())
+            || rights.as_ref() != Ok(caller.rights())
             || self.limits(&account.id) != account.limits
     }
 }

@@ -32,6 +32,8 @@ pub(crate) struct CallerInfo {
     pub(crate) refusals: Arc<Refusals>,
     pub(crate) kind: ConnectionKind,
     pub(crate) is_http2: bool,
+    /// Whether the server has made the connection itself, without a socket.
+    pub(crate) is_in_process: bool,
     pub(crate) traffic: Arc<Traffic>,
     /// The account for the calls that only servers make, if the caller may make them.
     pub(crate) server_account: Option<Arc<Account>>,
@@ -47,10 +49,10 @@ impl Caller {
         self.0.traffic.account.lasting_memory()
     }
 
-    /// Whether it has shown a verified certificate, or the secret of a member.
+    /// Whether it is this process, or has shown a verified certificate or the secret of a member.
     pub(crate) fn is_member(&self) -> bool {
         let is_verified = self.0.certificate.as_ref().is_some_and(|own| !own.chain.is_empty());
-        is_verified || self.0.peer_proof.is_recognized()
+        self.0.is_in_process || is_verified || self.0.peer_proof.is_recognized()
     }
 
     /// Whether a closed port ends this connection. When it closes, that ends the streams of all

@@ -3,13 +3,14 @@
 //! [`socket`] opens a port, [`accept`] takes a connection, and [`handshake`] finds out who calls
 //! and its [`kind`]. [`registry`] limits the number of connections, and [`reply`] answers refused
 //! ones. [`probes`] need no role. A [`tunnel`] leads to another server. [`gathered_frames`] saves
-//! system calls, and [`authority`] lets older clients pass h2.
+//! system calls, and [`authority`] lets older clients pass h2. A node calls itself [`in_process`].
 
 pub(crate) mod accept;
 mod authority;
 pub(crate) mod caller;
 mod gathered_frames;
 mod handshake;
+pub(crate) mod in_process;
 pub(crate) mod kind;
 pub(crate) mod probes;
 mod registry;

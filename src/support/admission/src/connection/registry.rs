@@ -12,6 +12,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::task::AtomicWaker;
@@ -146,6 +147,14 @@ pub(super) struct Activity {
 impl Activity {
     pub(super) fn is_closing(&self) -> bool {
         self.closing.load(Ordering::Acquire)
+    }
+
+    pub(super) async fn until_closing(&self) {
+        let closing = |context: &mut Context<'_>| {
+            self.reader.register(context.waker());
+            if self.is_closing() { Poll::Ready(()) } else { Poll::Pending }
+        };
+        std::future::poll_fn(closing).await;
     }
 
     /// Returns `None` until the handshake has ended.

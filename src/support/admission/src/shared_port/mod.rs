@@ -24,6 +24,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use proto::SAFE_POINT_KEY;
 use proto::etcdserverpb::RangeRequest;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
@@ -34,11 +35,15 @@ use tonic::service::Routes;
 pub use self::foreign_calls::{Callers, ForeignCalls, claim_for_cluster};
 pub use self::gate::Gate;
 use self::paths::target;
+use crate::call::authorize::Authorize;
 use crate::call::deadline::Deadline;
+use crate::call::limit::Limit;
+use crate::call::schema::Schema;
 use crate::call::unary::UnaryCall;
 use crate::call_table::declaration;
 use crate::connection::accept::Acceptor;
 use crate::connection::caller::Caller;
+use crate::connection::in_process::{Handler, InProcessPort};
 use crate::connection::probes::Readiness;
 use crate::declaration::{Declaration, Mark, NodeRole, Target};
 use crate::refusals::{is_grpc, plain_response};
@@ -49,8 +54,6 @@ const START_TIMEOUT: Duration = Duration::from_millis(500);
 const GATEWAY_START_TIMEOUT: Duration = Duration::from_secs(7);
 
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-type Handler = dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync;
 
 #[derive(Clone)]
 enum Slot {
@@ -158,6 +161,22 @@ impl SharedPort {
     /// Serves the control of the node from now on. Call it once.
     pub fn mount_control(&self, routes: Routes) {
         self.control.get_or_init(|| handler_of(routes.prepare()));
+    }
+
+    /// The port for the callers in the node's own process. `runtimes` are those of its threads.
+    pub fn in_process(
+        &self,
+        advertised: &str,
+        schema: &'static Schema,
+        runtimes: Vec<Handle>,
+    ) -> Arc<InProcessPort> {
+        Arc::new(InProcessPort {
+            advertised: advertised.to_owned(),
+            listening: self.address,
+            acceptor: self.acceptor.clone(),
+            handler: handler_of(Limit(Authorize(self.clone()), schema)),
+            runtimes,
+        })
     }
 
     async fn dispatch(&self, request: Request<Body>) -> Response<Body> {
