@@ -13,7 +13,7 @@
 //!   [`cursor`] (a moment as text) and [`version`] (the version of a release).
 //! - **Shared by servers and tools**: [`cluster_version`] (the gate for new formats), [`upgrade`]
 //!   (the stages of an upgrade), [`previous_release`] (the forms that it sends and stores),
-//!   [`coverage`] (the stores' answers about changed ranges),
+//!   [`coverage`] (the stores' answers about changed ranges), [`support_ids`] (forwarded support),
 //!   [`key_set`] (sets of ranges), [`cluster_id`] (which of two clusters is the earlier one), and
 //!   with `grpc` the modules `channel` and `scheduler_calls`.
 //!
@@ -49,6 +49,7 @@ pub mod quorum;
 #[cfg(feature = "grpc")]
 pub mod scheduler_calls;
 mod store;
+pub mod support_ids;
 pub mod upgrade;
 pub mod version;
 

@@ -45,6 +45,14 @@ fn b(text: &'static str) -> Bytes {
 }
 
 #[test]
+fn forwarded_support() {
+    let id = 7_u64.to_le_bytes();
+    let context = kvrpcpb::Context { support_id: Some(7), ..Default::default() };
+    same(&[varint(1000 << 3 | 1), id.to_vec()], context);
+    same(&[field(1000, id)], pdpb::TsoRequest { support_ids: vec![7], ..Default::default() });
+}
+
+#[test]
 fn context_and_region() {
     let epoch = metapb::RegionEpoch { conf_ver: 5, version: 6 };
     let peer = metapb::Peer { id: 7, store_id: 8, role: 1, is_witness: true };

@@ -59,7 +59,7 @@ async fn http(process: &ServerProcess, request: &str) -> String {
     String::from_utf8_lossy(&response).into_owned()
 }
 
-async fn metric(process: &ServerProcess, name: &str) -> usize {
+pub(crate) async fn metric(process: &ServerProcess, name: &str) -> usize {
     wait_for_async(name, async || {
         let page = Security::default().get(process.address(), "/metrics").await.ok()?;
         page.lines().find_map(|line| line.split_once(&format!("_{name} "))?.1.parse().ok())

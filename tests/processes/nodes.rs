@@ -2,15 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use client::{Client, Security};
+use client::{Client, Database, Security};
 use etcd::api::kv_client::KvClient;
 use etcd::api::{PutRequest, RangeRequest};
+use futures::future::join_all;
 use prost::Message;
 use prost_types::FileDescriptorSet;
+use proto::keyspb::keys_client::KeysClient;
+use proto::keyspb::{Range, ReadRequest};
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::{Code, Status};
 
+use crate::caller_limits::metric;
 use crate::harness::write_load::WriteLoad;
 use crate::harness::{
     Cluster, Commands, Layout, ServerProcess, free_ports, patient, wait_for, wait_for_async,
@@ -217,4 +221,40 @@ fn a_read_of_a_time_right_after_a_restart_has_the_value_of_that_time() {
     wait_for("that time", || (SystemClock.wall_ms() > time_ms + 10).then_some(()));
     let time = admin::text::time(time_ms << proto::limits::LOGICAL_BITS);
     cluster.run(&format!("get k --output=raw --at {time}")).is(0, "after");
+}
+
+/// The sum of a counter over all nodes.
+async fn total(cluster: &Cluster, counter: &str) -> usize {
+    join_all(cluster.stores.iter().map(|node| metric(node, counter))).await.into_iter().sum()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_support_that_a_node_forwards_saves_the_leader_its_ping() {
+    const READS: &str = "reads_by_forwarded_support_total";
+    const TIMESTAMPS: &str = "timestamp_requests_with_support_total";
+    let cluster = Cluster::start(3).await;
+    let client = cluster.client(patient()).await;
+    await_size(&client, 3).await;
+    Database::from(client).get("k").await.unwrap();
+    assert_eq!(total(&cluster, READS).await, 0, "a direct client has no support");
+
+    wait_for_async("a read and a timestamp without a ping", async || {
+        for address in &cluster.endpoints {
+            let mut keys = KeysClient::connect(format!("http://{address}")).await.unwrap();
+            let ranges = vec![Range { key: Some("k".into()), ..Range::default() }];
+            keys.read(ReadRequest { ranges, ..ReadRequest::default() }).await.ok()?;
+        }
+        (total(&cluster, READS).await > 0 && total(&cluster, TIMESTAMPS).await > 0).then_some(())
+    })
+    .await;
+
+    let before = total(&cluster, READS).await;
+    wait_for_async("a read of etcd's API without a ping", async || {
+        for address in &cluster.endpoints {
+            let get = RangeRequest { key: "k".into(), ..RangeRequest::default() };
+            etcd_client(address).await.range(get).await.ok()?;
+        }
+        (total(&cluster, READS).await > before).then_some(())
+    })
+    .await;
 }

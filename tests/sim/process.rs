@@ -13,6 +13,7 @@ use super::time::Nanos;
 use super::txn::node::{Node, TxnStoreReply};
 use engine::Engine;
 use engine::mem::{MemEngine, SyncToken};
+use proto::support_ids::SupportIds;
 use proto::version::Version;
 use raftstore::apply::{Applier, ApplyTask};
 use raftstore::cluster_clock::ClusterClock;
@@ -89,6 +90,8 @@ pub struct Process {
     /// Number of starts.
     pub incarnation: u64,
     pub running: Option<RunningProcess>,
+    /// The support that its store gives. Like that of a node, the table outlives the store.
+    pub support_ids: SupportIds,
     /// Whether the store has joined the cluster; spare stores have not.
     pub joined: bool,
     /// Whether the store's disk was lost. Such a store never returns.
@@ -146,6 +149,7 @@ impl Process {
             version: None,
             incarnation: 0,
             running: None,
+            support_ids: SupportIds::default(),
             joined: false,
             wiped: false,
             paused: false,

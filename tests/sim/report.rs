@@ -118,7 +118,8 @@ impl fmt::Display for Report {
         writeln!(
             f,
             "  stores   {} starts, {} crashes with {} lost batches, {} disk errors, {} leaders, {} \
-             compactions, {} prefetches, {} snapshots, {} lease reads, {} read-index reads",
+             compactions, {} prefetches, {} snapshots, {} lease reads, {} read-index reads, {} \
+             forwarded reads",
             counts.starts,
             counts.crashes,
             counts.batches_lost,
@@ -128,7 +129,8 @@ impl fmt::Display for Report {
             counts.prefetches,
             counts.snapshots,
             counts.lease_reads,
-            counts.index_reads
+            counts.index_reads,
+            counts.forwarded_reads
         )?;
         self.write_changes(f)?;
         write!(f, "\n  faults  ")?;

@@ -16,7 +16,7 @@ pub struct ClientRequest {
     /// Whether a read may use the leader's lease.
     pub lease: bool,
     /// Index that must be applied before a read: the last one acknowledged when the request
-    /// arrived.
+    /// arrived, or when a node added its support.
     pub position: u64,
     pub what: RequestKind,
 }

@@ -35,6 +35,7 @@ pub enum Stream {
     /// The client library's pauses and session ids.
     Library = 53,
     Guarded = 54,
+    ForwardedSupport = 71,
 }
 
 impl Rng {

@@ -11,6 +11,8 @@ metrics::counters! {
     pub(super) struct Metrics {
         /// Requests for timestamps.
         timestamp_requests,
+        /// The part of them that needed no ping, because another node forwarded it.
+        timestamp_requests_with_support,
         /// Timestamps allocated.
         timestamps,
         /// Changes of the scheduler's records that were committed.

@@ -99,7 +99,10 @@ impl Replica {
         let security = &settings.security;
         let config = store_config(members, settings.reads);
         let tick = config.tick();
-        let store = Store::open(config, engine.clone(), files.as_ref())?;
+        let mut store = Store::open(config, engine.clone(), files.as_ref())?;
+        if let Some(node) = security.own_node() {
+            store.publish_support_in(node.scheduler_support.clone());
+        }
         let counters = Arc::new(transport::Counters::default());
         let router_cell = Arc::new(OnceLock::<Router>::new());
         let role_changed = Arc::new(Notify::new());
@@ -238,6 +241,12 @@ impl Replica {
             return Ok(());
         }
         self.permit(term).await.map(drop)
+    }
+
+    /// Whether these forwarded ids confirm that this member led in `term` when they were taken.
+    pub(super) fn is_confirmed_by(&self, term: Term, support_ids: &[u64]) -> bool {
+        !support_ids.is_empty()
+            && self.reader.permit_by_support(&journal::header(term), support_ids).is_some()
     }
 
     async fn permit(&self, term: Term) -> Result<ReadPermit, RegionError> {

@@ -34,7 +34,9 @@ async fn range(channel: Channel, key: &str, end: &[u8]) -> Result<RangeResponse,
 }
 
 async fn advance(pd: &mut pdpb::pd_client::PdClient<Channel>, header: pdpb::RequestHeader) {
-    let tso = pdpb::TsoRequest { header: Some(header), count: 1, dc_location: "global".into() };
+    let dc_location = "global".into();
+    let tso =
+        pdpb::TsoRequest { header: Some(header), count: 1, dc_location, ..Default::default() };
     pd.tso(tokio_stream::iter([tso])).await.unwrap().into_inner().message().await.unwrap();
     let update = pdpb::UpdateGcSafePointRequest { header: Some(header), safe_point: 4_242 };
     let reached = pd.update_gc_safe_point(update).await.unwrap().into_inner().new_safe_point;

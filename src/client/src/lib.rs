@@ -48,6 +48,8 @@ mod key_range;
 mod key_value;
 mod link;
 mod maintenance;
+#[cfg(test)]
+mod own_node_tests;
 mod previous_release;
 mod raw_calls;
 mod raw_changes;

@@ -73,9 +73,13 @@ impl Stores {
         request: &StoreRequest,
         extension: Option<&RawExtension>,
     ) -> Result<Pending, NoResponse> {
-        let link = self.link(request.peer.store_id.into()).await;
+        let store = StoreId::from(request.peer.store_id);
+        let link = self.link(store).await;
         let link = link.map_err(|reason| NoResponse { sent: false, reason })?;
-        let mut command = encode_for(self.scheduler.cluster_id(), request);
+        // The id is taken anew for each request, which has its timestamps by now.
+        let node = self.scheduler.security.own_node();
+        let support_id = node.and_then(|node| node.store_support.given_to(store));
+        let mut command = encode_for(self.scheduler.cluster_id(), support_id, request);
         if let Some(extension) = extension {
             extension.on_request(&mut command);
         }

@@ -147,7 +147,11 @@ impl Task {
         let TimestampStream { member, requests, responses } = stream;
         let header = self.scheduler.header();
         let count = self.wanted();
-        requests.unbounded_send(TsoRequest { header, count, dc_location: String::new() }).ok()?;
+        // The ids are taken after the last of these calls has begun.
+        let node = self.scheduler.security.own_node();
+        let support_ids = node.map(|node| node.scheduler_support.all()).unwrap_or_default();
+        let request = TsoRequest { header, count, support_ids, ..TsoRequest::default() };
+        requests.unbounded_send(request).ok()?;
         let response = tokio::select! {
             biased;
             response = responses.message() => response.ok()??,

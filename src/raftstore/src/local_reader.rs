@@ -4,10 +4,12 @@
 //! term, and the lease. A read usually asks the store loop ([`crate::msg::ReadRequest`]), which
 //! answers with a [`ReadPermit`] for one engine read once other stores have confirmed the lease.
 //!
-//! A read needs no store loop if its lease holds by itself: that of a region's only voter always
-//! does, and any other for a while if the store trusts its clock. The reader then checks the lease,
-//! reads the engine, and checks the lease *again*. If the lease held at both times, it held during
-//! the read, so no other leader can have acknowledged a write that the engine did not show.
+//! A read that comes with enough forwarded support gets its permit on the caller's thread.
+//!
+//! Nor does a read need the store loop if its lease holds by itself: that of a region's only voter
+//! always does, and any other for a while if the store trusts its clock. The reader then checks the
+//! lease, reads the engine, and checks the lease *again*. If the lease held at both times, it held
+//! during the read, so no other leader can have acknowledged a write that the engine did not show.
 //!
 //! The loop invalidates a delegate before it acts on anything that ends the leadership or makes the
 //! data inconsistent (a vote, a step-down, a snapshot installation).
@@ -122,6 +124,10 @@ impl ReadDelegate {
     /// Whether the answers to the pings after `last_ping` have confirmed the lease.
     pub(crate) fn is_confirmed(&self, last_ping: PingNumber) -> bool {
         self.lease.lock().is_confirmed(&self.region, self.peer, last_ping)
+    }
+
+    fn is_confirmed_by(&self, forwarded: &[u64]) -> bool {
+        self.lease.lock().is_confirmed_by(&self.region, self.peer, forwarded)
     }
 
     pub(crate) fn can_be_confirmed(&self) -> bool {
@@ -376,6 +382,13 @@ impl LocalReader {
     /// Succeeds if a read would need no permit at `now`. It counts as no load.
     pub fn check_lease(&self, header: &RequestHeader, now: Instant) -> Result<(), ReadMiss> {
         self.registry.admit(self.store, header, |delegate| delegate.has_lease(now)).map(drop)
+    }
+
+    /// Permits a read if the support ids that came with its request confirm the lease. The caller
+    /// must know that a server has added them.
+    pub fn permit_by_support(&self, header: &RequestHeader, ids: &[u64]) -> Option<ReadPermit> {
+        let is_confirmed = |delegate: &ReadDelegate| delegate.is_confirmed_by(ids);
+        self.registry.admit(self.store, header, is_confirmed).ok().map(ReadPermit::new)
     }
 
     fn read_while<T>(

@@ -19,6 +19,8 @@ pub struct RequestHeader {
     pub store: Option<StoreId>,
     /// The leader's term, if the client sends it: the request is served only in exactly this term.
     pub term: Option<Term>,
+    /// The support id that the sender claims to forward ([`crate::LocalReader::permit_by_support`]).
+    pub support_id: Option<u64>,
     /// The view of regions that the caller needs, as its request shows.
     pub view: View,
     /// The bounds of the keys, if the request is for ranges of raw keys. Boxed, because most
@@ -29,9 +31,8 @@ pub struct RequestHeader {
 impl RequestHeader {
     /// A header with only a region and its epoch.
     pub fn new(region: RegionId, epoch: metapb::RegionEpoch) -> RequestHeader {
-        let view = View::Exact;
-        let raw_range = None;
-        RequestHeader { region, epoch, peer: None, store: None, term: None, view, raw_range }
+        let (peer, store, term, support_id, raw_range) = Default::default();
+        RequestHeader { region, epoch, peer, store, term, support_id, view: View::Exact, raw_range }
     }
 
     /// The header of a write that must be applied under the leadership under which it has read.

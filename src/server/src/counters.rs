@@ -16,6 +16,8 @@ metrics::counters! {
         reads_by_lease,
         /// Reads for which a quorum confirmed the leadership.
         reads_by_quorum,
+        /// The part of `reads_by_quorum` that needed no ping, because another node forwarded it.
+        reads_by_forwarded_support,
         /// Reads that continued on a read thread.
         long_reads,
         /// Reads and commands that continued on a disk thread, because data were not in memory.

@@ -113,6 +113,8 @@ pub(crate) struct Calls {
     pub(super) clock: ClientClock,
     /// Timestamp requests by attempt, with the largest timestamp known when each was sent.
     pub(super) timestamps: BTreeMap<u64, u64>,
+    /// The support that was forwarded with requests for timestamps, by attempt.
+    pub(super) support_ids: BTreeMap<u64, Vec<u64>>,
     /// Scheduler node believed to lead, counted from the first one.
     pub(super) scheduler_leader: usize,
     pub(super) record: bool,
@@ -130,6 +132,7 @@ impl Calls {
             counter: 0,
             clients: BTreeMap::new(),
             timestamps: BTreeMap::new(),
+            support_ids: BTreeMap::new(),
             scheduler_leader: 0,
             record,
             read_mode: config.read_mode,

@@ -148,6 +148,9 @@ impl Cluster {
 
     /// Sends a client's request to a scheduler node.
     pub(super) fn call_scheduler(&mut self, attempt: u64, node: usize, call: SchedulerCall) {
+        if let SchedulerCall::Timestamps(_) = call {
+            self.forward_to_scheduler(attempt);
+        }
         let delay = self.client_delay();
         let request = Box::new(SchedulerRequest { from: Requester::Client(attempt), call });
         let event = StoreEvent::SchedulerRequest(request);
@@ -174,8 +177,9 @@ impl Cluster {
             line.push_str(&format!("attempt {attempt} → s{}  r{}", store + 1, send.region.get()));
         });
         let delay = self.client_delay();
+        let position = self.forward(attempt, store, &mut header);
         let event =
-            StoreEvent::ClientRequest(ClientRequest { attempt, header, lease, position: 0, what });
+            StoreEvent::ClientRequest(ClientRequest { attempt, header, lease, position, what });
         self.queue.after(delay, Event::Store { store, incarnation: None, event });
     }
 

@@ -194,8 +194,11 @@ impl Cluster {
         };
         raftstore::store::format(engine.as_ref(), config.cluster_id, config.store_id)
             .map_err(|error| refused(error.to_string()))?;
-        let opened = Store::open(config, process.store_engine(), process.files().as_ref())
+        let mut opened = Store::open(config, process.store_engine(), process.files().as_ref())
             .map_err(|error| refused(error.to_string()))?;
+        if self.config.forwards_support {
+            opened.publish_support_in(process.support_ids.clone());
+        }
         let reader = opened.local_reader();
         let change_notes = ChangeNotes::new(self.config.change_notes_bytes.unwrap_or(0));
         process.running = Some(RunningProcess {

@@ -25,6 +25,7 @@ mod call_wire;
 mod calls;
 mod changed_ranges;
 mod connections;
+mod forwarding;
 mod held_messages;
 mod instant_pings;
 mod lease_checks;
@@ -119,6 +120,8 @@ pub struct Counts {
     pub prefetches: u64,
     pub lease_reads: u64,
     pub index_reads: u64,
+    /// Reads and requests for timestamps that forwarded support has confirmed.
+    pub forwarded_reads: u64,
     /// Leaders elected, over all regions and terms.
     pub leaders: u64,
     pub changes: Changes,

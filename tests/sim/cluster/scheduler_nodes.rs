@@ -201,7 +201,10 @@ impl Cluster {
                             | ClientReply::Gc(_)
                             | ClientReply::History(_)),
                         ) if !self.holds_lease(node, term) => {
-                            self.confirm(node, term, attempt, answer);
+                            match self.is_confirmed_by_support(node, term, attempt) {
+                                true => self.on_confirmed(node, attempt, answer),
+                                false => self.confirm(node, term, attempt, answer),
+                            }
                             None
                         }
                         reply => Some(reply),

@@ -342,7 +342,7 @@ impl Cluster {
     }
 
     fn on_client_request(&mut self, store: usize, mut req: ClientRequest) -> Result<(), Failure> {
-        req.position = self.invariants.fresh_reads.position(req.header.region.get());
+        req.position = self.position_on_arrival(&req.header, req.position);
         let reply_sender = self.processes[store].reply_sender();
         match &req.what {
             RequestKind::Write(request) => {
@@ -376,7 +376,10 @@ impl Cluster {
                 let reply = Reply::new(move |result| {
                     let _ = reply_sender.send(StoreReply::ReadPermit(req, result));
                 });
-                self.handle_msg(store, StoreMsg::Read(ReadRequest { header, reply }));
+                match self.permit_by_support(store, &header) {
+                    Some(permit) => reply.send(Ok(permit)),
+                    None => self.handle_msg(store, StoreMsg::Read(ReadRequest { header, reply })),
+                }
             }
         }
         Ok(())

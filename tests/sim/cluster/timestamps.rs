@@ -9,12 +9,14 @@ use crate::scheduler::SchedulerCall;
 impl Cluster {
     /// Requests `count` timestamps, without a retry.
     pub fn request_timestamps(&mut self, count: u32) {
-        if self.scheduler_nodes().is_empty() {
-            return;
+        if !self.scheduler_nodes().is_empty() {
+            self.request_timestamps_from(self.scheduler_leader(), count);
         }
+    }
+
+    pub fn request_timestamps_from(&mut self, node: usize, count: u32) {
         let attempt = self.calls.next_number();
         self.calls.timestamps.insert(attempt, self.invariants.unique.known());
-        let node = self.scheduler_leader();
         self.call_scheduler(attempt, node, SchedulerCall::Timestamps(count));
         let timeout = self.config.election_timeout();
         self.queue.after(timeout, Event::AttemptTimeout { attempt });

@@ -111,6 +111,8 @@ pub struct SimConfig {
     /// Unacknowledged append messages per follower.
     pub inflight_messages_max: usize,
     pub read_mode: ReadMode,
+    /// Whether the requests of clients pass through nodes, which add their support.
+    pub forwards_support: bool,
     /// Number of raw clients.
     pub clients: usize,
     /// Mean pause of a client between two calls.
@@ -221,6 +223,7 @@ impl SimConfig {
             ready_committed_bytes_max: 1 << 20,
             inflight_messages_max: 256,
             read_mode: ReadMode::Lease,
+            forwards_support: false,
             clients: 0,
             think_time: Nanos::millis(5),
             reads_per_mille: 0,
@@ -276,6 +279,7 @@ impl SimConfig {
             message_entries_bytes_max: *rng.pick(&[0, 64, 256, 4096, 1 << 20]),
             ready_committed_bytes_max: *rng.pick(&[1, 64, 256, 4096, 1 << 20]),
             inflight_messages_max: *rng.pick(&[1, 2, 8, 64]),
+            forwards_support: Rng::new(seed, Stream::ForwardedSupport).chance(300),
             read_mode: *rng.pick(&[
                 ReadMode::Lease,
                 ReadMode::ReadIndex,

@@ -10,6 +10,7 @@
 mod boundaries;
 mod clocks;
 mod elections;
+mod forwarding;
 mod idle;
 mod leases;
 mod log;
@@ -30,6 +31,7 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
         elections::ALL,
         leases::ALL,
         pauses::ALL,
+        forwarding::ALL,
         idle::ALL,
         membership::ALL,
         boundaries::ALL,

@@ -29,7 +29,7 @@ fn is_ping(message: Envelope) -> bool {
 }
 
 /// Store 0 is paused until its successor has acknowledged a write.
-fn miss_a_write(run: &mut Run) -> Result {
+pub(super) fn miss_a_write(run: &mut Run) -> Result {
     run.cluster.inject(Fault::Pause(0))?;
     let leader = run.await_new_leader()?;
     run.put(leader, LEFT);
@@ -38,7 +38,7 @@ fn miss_a_write(run: &mut Run) -> Result {
 }
 
 /// Sends a get to store 0, and waits until it has arrived.
-fn ask_first_store(run: &mut Run) -> Result {
+pub(super) fn ask_first_store(run: &mut Run) -> Result {
     run.get(0, &run.region_of(LEFT), LEFT);
     run.run_for(Nanos::millis(1))
 }
@@ -65,7 +65,7 @@ fn late_ping_responses(run: &mut Run) -> Result {
 }
 
 /// A late transfer ends the bindings, while the pings are answered under the same support ids.
-fn pings_after_transfer(run: &mut Run) -> Result {
+pub(super) fn pings_after_transfer(run: &mut Run) -> Result {
     run.await_rest()?;
     run.cluster.hold(|message| message.is(MsgTimeoutNow));
     run.cluster.inject(Fault::Transfer(REGION, 1))?;

@@ -24,7 +24,7 @@ pub struct TxnRequest {
     pub attempt: u64,
     pub header: RequestHeader,
     /// A read must see everything up to this position: the writes acknowledged before it reached
-    /// the store.
+    /// the store, or before a node added its support.
     pub position: u64,
     pub body: RequestBody,
 }

@@ -140,7 +140,7 @@ impl Pd for Service {
         request: Request<Streaming<pdpb::TsoRequest>>,
     ) -> Result<Response<Self::TsoStream>, Status> {
         let driver = Arc::clone(&self.driver);
-        Ok(Response::new(streams::timestamps(driver, request.into_inner())?))
+        Ok(Response::new(streams::timestamps(driver, request)?))
     }
 
     async fn query_region(

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use admission::is_composed_by_server;
 use futures::stream::{self, BoxStream, StreamExt};
 use parking_lot::Mutex;
 use proto::boundary::View;
@@ -12,7 +13,7 @@ use proto::internalpb::{RegionReport, Work};
 use proto::pdpb::{self, ErrorType};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::{Request, Status, Streaming};
 
 use super::check_cluster;
 use crate::core::{AskedKeys, RegionInfo, Scheduler};
@@ -103,10 +104,16 @@ where
 /// earlier responses, so all that have arrived share the round trip of one confirmation.
 pub(crate) fn timestamps(
     driver: Arc<Driver>,
-    requests: Streaming<pdpb::TsoRequest>,
+    call: Request<Streaming<pdpb::TsoRequest>>,
 ) -> Result<Answers<pdpb::TsoResponse>, Status> {
-    let requests =
-        one_to_one(Arc::clone(&driver), requests, |_, request| std::future::ready(Ok(request)))?;
+    let may_forward_support = is_composed_by_server(&call);
+    let receive = move |_, mut request: pdpb::TsoRequest| {
+        if !may_forward_support {
+            request.support_ids.clear();
+        }
+        std::future::ready(Ok(request))
+    };
+    let requests = one_to_one(Arc::clone(&driver), call.into_inner(), receive)?;
     let batches = requests.ready_chunks(TIMESTAMP_BATCH_MAX);
     // The first error ends the call.
     let answers = batches.then(move |batch| timestamp_batch(Arc::clone(&driver), batch));
@@ -187,7 +194,7 @@ async fn allocate(
     let request = request?;
     check_cluster(driver, request.header.as_ref())
         .map_err(|error| Status::failed_precondition(error.message))?;
-    driver.allocate_timestamps(request.count).await.map_err(status)
+    driver.allocate_timestamps(request.count, &request.support_ids).await.map_err(status)
 }
 
 /// Serves a region heartbeat stream: responses are instructions, and errors for refused heartbeats.

@@ -1,4 +1,5 @@
 //! Hands out timestamps: they are allocated first, and the leadership is confirmed afterwards.
+//! Support that a node has forwarded with a request confirms the timestamps of that request alone.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +18,7 @@ const TIMESTAMP_TRIES: usize = 3;
 #[derive(Clone, Copy, Debug)]
 pub(in crate::server) struct Allocation {
     term: Term,
+    is_confirmed: bool,
     pub(in crate::server) count: u32,
     pub(in crate::server) largest: Timestamp,
     pub(in crate::server) breaks_revision: u64,
@@ -26,7 +28,7 @@ pub(in crate::server) struct Allocation {
 impl Driver {
     /// Allocates one timestamp, and confirms it.
     pub(in crate::server) async fn timestamp(self: &Arc<Self>) -> Result<Timestamp, Refusal> {
-        let allocation = self.allocate_timestamps(1).await?;
+        let allocation = self.allocate_timestamps(1, &[]).await?;
         self.confirm_timestamps(&[allocation]).await?;
         Ok(allocation.largest)
     }
@@ -36,13 +38,15 @@ impl Driver {
         &self,
         allocations: &[Allocation],
     ) -> Result<(), Refusal> {
-        let mut terms: Vec<Term> = allocations.iter().map(|allocation| allocation.term).collect();
+        let unconfirmed = allocations.iter().filter(|allocation| !allocation.is_confirmed);
+        let mut terms: Vec<Term> = unconfirmed.map(|allocation| allocation.term).collect();
         terms.dedup();
         for term in terms {
             self.confirm(term).await?;
         }
         for allocation in allocations {
             self.metrics.timestamp_requests.increment();
+            self.metrics.timestamp_requests_with_support.add(allocation.is_confirmed.into());
             self.metrics.timestamps.add(allocation.count.into());
         }
         Ok(())
@@ -52,6 +56,7 @@ impl Driver {
     pub(in crate::server) async fn allocate_timestamps(
         self: &Arc<Self>,
         count: u32,
+        support_ids: &[u64],
     ) -> Result<Allocation, Refusal> {
         let mut tries = 0;
         let mut turn = None;
@@ -72,7 +77,15 @@ impl Driver {
             }
             match allocated {
                 Ok(largest) => {
-                    return Ok(Allocation { term, count, largest, breaks_revision, has_guards });
+                    let is_confirmed = self.replica.is_confirmed_by(term, support_ids);
+                    return Ok(Allocation {
+                        term,
+                        is_confirmed,
+                        count,
+                        largest,
+                        breaks_revision,
+                        has_guards,
+                    });
                 }
                 Err(TimestampError::Invalid(error)) => return Err(error.into()),
                 // Of several concurrent callers, the first extends the window and the others find

@@ -17,12 +17,13 @@ use super::txn_command::{Answer, Command};
 
 /// Like [`encode_for`], for a store of any cluster.
 pub fn encode(send: &StoreRequest) -> RequestCmd {
-    encode_for(0, send)
+    encode_for(0, None, send)
 }
 
-fn context(cluster_id: u64, send: &StoreRequest) -> Option<Context> {
+fn context(cluster_id: u64, support_id: Option<u64>, send: &StoreRequest) -> Option<Context> {
     Some(Context {
         cluster_id,
+        support_id,
         region_id: send.region.get(),
         region_epoch: Some(send.epoch),
         peer: Some(send.peer),
@@ -31,8 +32,9 @@ fn context(cluster_id: u64, send: &StoreRequest) -> Option<Context> {
 }
 
 /// Encodes a request as a command of the batched stream. A store of another cluster refuses it.
-pub fn encode_for(cluster_id: u64, send: &StoreRequest) -> RequestCmd {
-    let context = context(cluster_id, send);
+/// `support_id` is the support that a node forwards with it.
+pub fn encode_for(cluster_id: u64, support_id: Option<u64>, send: &StoreRequest) -> RequestCmd {
+    let context = context(cluster_id, support_id, send);
     match &send.body {
         Payload::OpenSession { client_id } => {
             RequestCmd::OpenSession(flotillapb::OpenSessionRequest {

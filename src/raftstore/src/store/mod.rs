@@ -78,6 +78,7 @@ use std::sync::Arc;
 
 use engine::Engine;
 use proto::ids::{PeerId, RegionId, StoreId};
+use proto::support_ids::SupportIds;
 
 pub use self::ident::{
     IdentError, Identity, admit_store, confirm_start, format, read_ident, record_start,
@@ -192,6 +193,12 @@ impl Store {
     /// usable on any thread.
     pub fn local_reader(&self) -> LocalReader {
         LocalReader::new(self.env.config.store_id, self.env.registry.clone())
+    }
+
+    /// Keeps `ids` current with the support that this store gives, until the store is dropped. It
+    /// must be called before the first input.
+    pub fn publish_support_in(&mut self, ids: SupportIds) {
+        self.given_support.publish_in(ids);
     }
 
     /// The number of idle peers.

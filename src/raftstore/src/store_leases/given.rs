@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use proto::ids::StoreId;
 use proto::internalpb::{Notice, SupportRequest, SupportResponse};
+use proto::support_ids::SupportIds;
 
 use super::lease::SupportId;
 use crate::config::Config;
@@ -43,11 +44,33 @@ pub(crate) struct GivenSupport {
     /// The support of each holder, by its store and its holder id.
     holders: BTreeMap<(StoreId, u64), Given>,
     last_id: u64,
+    /// Where the threads that forward requests find the ids, if this store runs in a node.
+    published: Option<SupportIds>,
+}
+
+/// The node may outlive its store, whose successor is bound under none of these ids.
+impl Drop for GivenSupport {
+    fn drop(&mut self) {
+        self.holders.clear();
+        self.publish();
+    }
 }
 
 impl GivenSupport {
     pub(crate) fn new(config: &Config) -> GivenSupport {
-        GivenSupport { holders: BTreeMap::new(), last_id: config.process_id() }
+        GivenSupport { holders: BTreeMap::new(), last_id: config.process_id(), published: None }
+    }
+
+    pub(crate) fn publish_in(&mut self, ids: SupportIds) {
+        self.published = Some(ids);
+        self.publish();
+    }
+
+    /// A store that has just restarted has two holders. With the wrong one's id, its leaders ping.
+    fn publish(&self) {
+        let Some(published) = &self.published else { return };
+        let ids = self.holders.iter().map(|((store, _), given)| (*store, given.id.0));
+        published.replace(ids.collect());
     }
 
     /// Begins or renews the support for a holder on `store`. Returns the response and the notices
@@ -99,7 +122,8 @@ impl GivenSupport {
         holders.any(|(_, given)| !given.contact.is_live())
     }
 
-    /// Withdraws the support of the holders that have failed, and returns its ids.
+    /// Withdraws the support of the holders that have failed, and returns its ids. They are no
+    /// longer published by then, so no request carries one after its followers have voted.
     pub(crate) fn tick(&mut self, tick: u64, now: Instant, config: &Config) -> Vec<SupportId> {
         let mut withdrawn = Vec::new();
         self.holders.retain(|_, given| {
@@ -110,6 +134,7 @@ impl GivenSupport {
             }
             !has_ended
         });
+        self.publish();
         withdrawn
     }
 }

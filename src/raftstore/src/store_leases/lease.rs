@@ -109,7 +109,26 @@ impl Lease {
         leader: PeerId,
         last_ping: PingNumber,
     ) -> bool {
-        let has_answered = |support: &Support| support.answered_ping() > last_ping;
+        self.is_confirmed_if(region, leader, |support| support.answered_ping() > last_ping)
+    }
+
+    /// Whether `leader` is a majority of `region` together with the followers that are bound under
+    /// these ids. Then there was no later leader when the ids were taken.
+    pub(crate) fn is_confirmed_by(
+        &self,
+        region: &metapb::Region,
+        leader: PeerId,
+        forwarded: &[u64],
+    ) -> bool {
+        self.is_confirmed_if(region, leader, |support| forwarded.contains(&support.id.0))
+    }
+
+    fn is_confirmed_if(
+        &self,
+        region: &metapb::Region,
+        leader: PeerId,
+        has_answered: impl Fn(&Support) -> bool,
+    ) -> bool {
         self.limit == Instant::MAX && self.has_majority(region, leader, has_answered)
     }
 

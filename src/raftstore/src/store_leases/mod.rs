@@ -11,6 +11,9 @@
 //! the read arrived. Only a store that trusts its clock ([`crate::ReadMode::Lease`]) also relies on
 //! earlier answers, for the length of a lease.
 //!
+//! Support is *forwarded* when a node adds the id that its store now gives to the leader's store to
+//! a request ([`proto::support_ids`]). That counts as its answer to a ping, for this request alone.
+//!
 //! | file | |
 //! |---|---|
 //! | `given` | answering pings, and withdrawing support |
@@ -23,6 +26,7 @@
 //! 2. A support id that was withdrawn is never given again, not even after a restart.
 //! 3. Under one support id, notices are handled once and in order.
 //! 4. A later ping has a higher number, whatever the clock does.
+//! 5. A withdrawn id can no longer be forwarded when its followers become free to vote.
 //!
 //! Nothing here is persisted. `docs/internals/failover.md` proves that leases are safe.
 //!

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use proto::ids::StoreId;
 use proto::internalpb::{Notice, SupportRequest, SupportResponse};
 use proto::metapb::{self, PeerRole};
+use proto::support_ids::SupportIds;
 
 use super::{GivenSupport, HeldSupport, Lease, Support, SupportId};
 use crate::config::{Config, ReadMode};
@@ -176,4 +177,28 @@ fn a_lease_needs_a_majority_of_the_voters_in_both_halves() {
     assert_eq!(lease_end(&[Voter, DemotingVoter, IncomingVoter]), Instant::from_ms(3));
     assert_eq!(lease_end(&[Voter, IncomingVoter, DemotingVoter]), Instant::from_ms(3));
     assert_eq!(lease_end(&[Voter; 9]), Instant::ZERO);
+}
+
+#[test]
+fn an_id_is_published_until_it_is_withdrawn_or_its_store_ends() {
+    let published = SupportIds::default();
+    let mut held = holder(1);
+    let mut given = giver(1);
+    given.publish_in(published.clone());
+    let mut give = |given: &mut GivenSupport| {
+        let (response, _) = answer(given, ping(&mut held, 0));
+        given.tick(0, Instant::ZERO, &config());
+        assert_eq!(published.given_to(HOLDER), Some(response.support_id));
+    };
+
+    give(&mut given);
+    let withdraws = |tick: &u64| {
+        !given.tick(*tick, Instant::from_ms(tick * config().tick_ms), &config()).is_empty()
+    };
+    assert!((1..100).find(withdraws).is_some());
+    assert_eq!(published.given_to(HOLDER), None, "the followers may vote now");
+
+    give(&mut given);
+    drop(given);
+    assert_eq!(published.given_to(HOLDER), None);
 }

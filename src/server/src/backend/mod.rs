@@ -1,7 +1,8 @@
 //! The storage behind the services: a replicated store or a local engine, behind one trait.
 //!
 //! - *Read permit*: granted by the store loop once a majority has confirmed the leadership. It is
-//!   used on the thread that sends the response, so the store loop never reads for a client.
+//!   used on the thread that sends the response, so the store loop never reads for a client. That
+//!   thread grants it itself if a node has forwarded enough support with the request.
 //! - *Lease read* ([`Backend::read_now`]): needs no permit, because the leader is the only voter or
 //!   trusts its clock. It runs on the network thread, between two checks of the lease.
 //! - *Long read* ([`LongRead`]): what a network thread has not finished within its slice
@@ -69,6 +70,11 @@ pub(crate) trait Backend: Send + Sync + 'static {
 
     /// See [`raftstore::StoreMsg::ConfirmLeases`].
     fn confirm_leases(&self, reply: Reply<PingNumber>);
+
+    /// Permits a read at once if this forwarded support confirms the leadership.
+    fn permit_by_support(&self, _header: &RequestHeader, _id: u64) -> Option<ReadPermit> {
+        None
+    }
 
     fn request_permit(&self, header: RequestHeader, reply: Reply<ReadPermit>);
 

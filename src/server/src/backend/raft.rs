@@ -92,6 +92,10 @@ impl Backend for RaftBackend {
         self.send(StoreMsg::ConfirmLeases(reply));
     }
 
+    fn permit_by_support(&self, header: &RequestHeader, id: u64) -> Option<ReadPermit> {
+        self.reader.permit_by_support(header, &[id])
+    }
+
     fn request_permit(&self, header: RequestHeader, reply: Reply<ReadPermit>) {
         self.send(StoreMsg::Read(ReadRequest { header, reply }));
     }

@@ -33,6 +33,7 @@ pub(super) fn parse_context(
     if context.term != 0 {
         header.term = Some(raft::Term(context.term));
     }
+    header.support_id = context.support_id;
     if encoding == KeyEncoding::Memcomparable {
         header.view = View::Rounded;
     }

@@ -7,7 +7,7 @@
 //! clients do not: one takes a short page for the end of the region, another an error for an empty
 //! range. They get the whole result in one response, however large it is.
 
-use admission::Caller;
+use admission::{Caller, is_composed_by_server};
 use engine::{Cf, Op};
 use proto::CLIENT_METADATA_KEY;
 use raftstore::RegionError;
@@ -31,11 +31,17 @@ pub(crate) struct Origin {
     pub(crate) client: ClientKind,
     /// `None` for a request that has not come over the network.
     pub(crate) caller: Option<Caller>,
+    /// Whether the support ids in its requests count.
+    pub(crate) may_forward_support: bool,
 }
 
 impl Origin {
     pub(crate) fn of<Q>(call: &tonic::Request<Q>) -> Origin {
-        Origin { client: ClientKind::of(call.metadata()), caller: call.extensions().get().cloned() }
+        Origin {
+            client: ClientKind::of(call.metadata()),
+            caller: call.extensions().get().cloned(),
+            may_forward_support: is_composed_by_server(call),
+        }
     }
 
     /// The caller, if it is read-only or bound to a prefix.

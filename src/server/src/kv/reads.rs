@@ -72,6 +72,12 @@ impl KvHandlers {
         sink: ResponseSink<H::Response>,
     ) {
         self.counters.reads_by_quorum.increment();
+        if let Some(id) = header.support_id.filter(|_| sink.origin().may_forward_support)
+            && let Some(permit) = self.backend.permit_by_support(&header, id)
+        {
+            self.counters.reads_by_forwarded_support.increment();
+            return self.run_permitted_read(&header, &permit, handler, sink);
+        }
         let handlers = self.clone();
         let kept_header = header.clone();
         let reply = Reply::new(move |permit: Result<ReadPermit, RegionError>| match permit {

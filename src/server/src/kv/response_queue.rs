@@ -215,7 +215,7 @@ mod tests {
     use crate::kv::origin::ClientKind;
 
     fn queue() -> ResponseQueue {
-        let origin = Origin { client: ClientKind::Tikv, caller: None };
+        let origin = Origin { client: ClientKind::Tikv, caller: None, may_forward_support: false };
         ResponseQueue::new(origin, Reservation::in_new_pool(0), Arc::default())
     }
 

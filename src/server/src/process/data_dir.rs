@@ -1,12 +1,26 @@
-//! Opens the contents of the data directory: the engine and the received snapshots.
+//! Opens the contents of the data directory: the engine, its regions and the received snapshots.
 
 use std::sync::Arc;
 
 use engine::Engine;
+use raftstore::Store;
 use raftstore::snapshot::SnapshotFiles;
 
 use super::RunError;
 use crate::config::Config;
+
+pub(super) fn open_store(
+    config: &Config,
+    settings: raftstore::Config,
+    engine: &Arc<dyn Engine>,
+    files: &dyn SnapshotFiles,
+) -> Result<Store, RunError> {
+    let mut store = Store::open(settings, engine.clone(), files)?;
+    if let Some(node) = config.security.own_node() {
+        store.publish_support_in(node.store_support.clone());
+    }
+    Ok(store)
+}
 
 #[cfg(feature = "rocksdb")]
 pub(super) fn open_engine(

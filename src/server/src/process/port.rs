@@ -63,6 +63,8 @@ impl NodePort {
         OwnNode {
             address: address.to_owned(),
             connect: Box::new(move |principal| port.channel(principal)),
+            store_support: Default::default(),
+            scheduler_support: Default::default(),
         }
     }
 }

@@ -11,9 +11,9 @@ use proto::flotillapb::RecoveryPlan;
 use proto::flotillapb::deadlock_server::DeadlockServer;
 use proto::metapb;
 use proto::pdpb::ErrorType;
+use raftstore::StoreMsg;
 use raftstore::snapshot::{ReceiveLimits, SnapshotFiles};
 use raftstore::worker::{Clock, Router, StoreParts, Worker, WorkerOptions};
-use raftstore::{Store, StoreMsg};
 use relay::{LocalStore, Relay};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -23,7 +23,7 @@ use transport::{Identity, RateLimiter, Receiver, Slots, SnapshotReceiveOptions};
 use super::checkpoints::{Checkpoints, Inventory};
 use super::cluster_rules::RulesSource;
 use super::connections::{Connections, fatal_error_channel};
-use super::data_dir::{open_engine, open_files};
+use super::data_dir::{open_engine, open_files, open_store};
 use super::disk_reserve::DiskReserve;
 use super::grpc_server::NetworkListener;
 use super::incarnations::{OwnAddress, StoreIncarnations};
@@ -267,7 +267,7 @@ impl Node {
         let settings = config.raftstore_config(identity.cluster_id, identity.store_id);
         let tick = settings.tick();
         let clock = Clock::start();
-        let store = Store::open(settings, engine.clone(), &*files)?;
+        let store = open_store(config, settings, &engine, &*files)?;
         let has_regions = !store.status().regions.is_empty();
 
         // Start the store's threads, and connect them to the other stores.

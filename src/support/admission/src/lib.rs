@@ -51,7 +51,7 @@ pub use self::call::unary::UnaryCall;
 pub use self::call_table::{METHOD_PATHS, ROUTE_PATHS, declaration, has_mark};
 pub use self::connection::Connection;
 pub use self::connection::accept::Acceptor;
-pub use self::connection::caller::Caller;
+pub use self::connection::caller::{Caller, RELAYED, is_composed_by_server};
 pub use self::connection::in_process::InProcessPort;
 pub use self::connection::kind::{ConnectionKind, LINK_WINDOW_BYTES};
 pub use self::connection::probes::{Listener, Readiness, Scrape, until_first_success};

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use admission::{
-    Acceptor, Caller, FORWARD_KEY, Forwarding, UnaryCall, declaration, is_etcd_path, is_grpc,
+    Acceptor, Caller, FORWARD_KEY, Forwarding, RELAYED, UnaryCall, declaration, is_etcd_path,
+    is_grpc,
 };
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either};
@@ -18,7 +19,7 @@ use tonic::service::Routes;
 
 use crate::cluster::Cluster;
 use crate::envelope::{AnyRequest, unary_response};
-use crate::upstream::{Failure, RELAYED, Upstream};
+use crate::upstream::{Failure, Upstream};
 use crate::{batches, gateways, keys, plain, python_scans};
 
 /// The store of the process in which a relay runs.

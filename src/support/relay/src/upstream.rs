@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use admission::{Caller, CallerId, ConnectionKind};
+use admission::{Caller, CallerId, ConnectionKind, RELAYED};
 use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt, TryFutureExt};
 use hyper::client::conn::http2::{Builder, SendRequest};
@@ -18,13 +18,8 @@ use parking_lot::Mutex;
 use security::Security;
 use tonic::body::Body;
 use tonic::codegen::StdError;
-use tonic::codegen::http::{
-    HeaderName, HeaderValue, Request, Response, StatusCode, Uri, Version, header,
-};
+use tonic::codegen::http::{HeaderValue, Request, Response, StatusCode, Uri, Version, header};
 use tonic::{Code, Status};
-
-/// Marks a call that has been passed on on behalf of its caller.
-pub(crate) const RELAYED: HeaderName = HeaderName::from_static("flotilla-relayed");
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection with open calls, or one to the leading scheduler, is pinged after this silence.

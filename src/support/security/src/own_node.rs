@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use proto::channel::Channel;
+use proto::support_ids::SupportIds;
 
 use crate::preamble::Principal;
 use crate::state::{Detour, Security};
@@ -13,6 +14,10 @@ pub struct OwnNode {
     pub address: String,
     /// Opens a channel to the node's roles, whose calls count as those of the principal.
     pub connect: Box<dyn Fn(Principal) -> Channel + Send + Sync>,
+    /// The support that the node's store gives, which clients add to their requests for data.
+    pub store_support: SupportIds,
+    /// The support that its scheduler gives, which clients add to their requests for timestamps.
+    pub scheduler_support: SupportIds,
 }
 
 impl Security {
@@ -24,11 +29,17 @@ impl Security {
         security
     }
 
+    /// The node whose roles have these credentials, if there is one.
+    #[doc(hidden)]
+    pub fn own_node(&self) -> Option<&OwnNode> {
+        self.own_node.as_deref()
+    }
+
     /// The channel that takes the place of a connection to `host:port`, if a node calls itself on
     /// behalf of somebody.
     #[doc(hidden)]
     pub fn in_process_channel(&self, address: &str) -> Option<Channel> {
-        let node = self.own_node.as_ref().filter(|node| node.address == address)?;
+        let node = self.own_node().filter(|node| node.address == address)?;
         let Detour::OnBehalfOf(principal) = self.detour.as_deref()? else { return None };
         Some((node.connect)(principal.clone()))
     }

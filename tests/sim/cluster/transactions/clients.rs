@@ -269,7 +269,9 @@ impl Cluster {
         header.peer = Some(peer.id.into());
         header.store = Some(peer.store_id.into());
         let body = RequestBody::Command(command.clone());
-        self.post(store_index(peer.store_id), TxnRequest { attempt, header, position: 0, body });
+        let store = store_index(peer.store_id);
+        let position = self.forward(attempt, store, &mut header);
+        self.post(store, TxnRequest { attempt, header, position, body });
     }
 
     /// Sends a request, which may get lost. Sometimes it is delivered twice, the second time much

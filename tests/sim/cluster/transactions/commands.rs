@@ -96,7 +96,7 @@ impl Cluster {
     }
 
     fn receive(&mut self, store: usize, mut ask: TxnRequest) -> Result<(), Failure> {
-        ask.position = self.invariants.fresh_reads.position(ask.header.region.get());
+        ask.position = self.position_on_arrival(&ask.header, ask.position);
         let region = ask.header.region.get();
         if let RequestBody::Collect(safe_point, keys) = &mut ask.body {
             *keys = self.garbage(store, region, *safe_point);

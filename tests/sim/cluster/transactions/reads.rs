@@ -47,7 +47,10 @@ impl Cluster {
                 Ok(())
             }
             Err(ReadMiss::NoLease) => {
-                let reply_sender = process.reply_sender();
+                if let Some(permit) = self.permit_by_support(store, &header) {
+                    return self.read_with(store, &read, &permit);
+                }
+                let reply_sender = self.processes[store].reply_sender();
                 let reply = Reply::new(move |permit| {
                     let _ =
                         reply_sender.send(StoreReply::Txn(TxnStoreReply::MayRead(read, permit)));

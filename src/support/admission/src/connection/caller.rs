@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use security::{CertificateInfo, Principal, Rights, Role};
 use tonic::Status;
+use tonic::codegen::http::HeaderName;
 
 use super::kind::ConnectionKind;
 use crate::account::lasting::LastingMemory;
@@ -16,6 +17,16 @@ use crate::account::traffic::Traffic;
 use crate::account::{Account, Attachment, CallerId};
 use crate::peer_guard::PeerProof;
 use crate::refusals::{DENIAL, Refusals};
+
+/// Marks a call that has been passed on on behalf of its caller.
+pub const RELAYED: HeaderName = HeaderName::from_static("flotilla-relayed");
+
+/// Whether the client library within a server has composed the messages of a call. Those of a call
+/// that a server has only passed on are its client's, who may have put anything into them.
+pub fn is_composed_by_server<T>(call: &tonic::Request<T>) -> bool {
+    let is_on_behalf = call.extensions().get().and_then(Caller::relayed).is_some();
+    is_on_behalf && !call.metadata().contains_key(RELAYED.as_str())
+}
 
 /// The other end of a connection. Every request carries it as an extension.
 #[derive(Clone)]

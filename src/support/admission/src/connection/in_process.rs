@@ -37,17 +37,17 @@ use super::registry::Registration;
 const QUEUED_FRAMES_MAX: usize = 4;
 
 /// The routes of a server, behind [`crate::Limit`] and [`crate::Authorize`].
-pub type Handler = dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync;
+pub(crate) type Handler = dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync;
 
 /// A server, as callers in its own process reach it.
 pub struct InProcessPort {
     /// The address that calls name as the one which their client has used.
-    pub advertised: String,
-    pub listening: SocketAddr,
-    pub acceptor: Arc<Acceptor>,
-    pub handler: Arc<Handler>,
+    pub(crate) advertised: String,
+    pub(crate) listening: SocketAddr,
+    pub(crate) acceptor: Arc<Acceptor>,
+    pub(crate) handler: Arc<Handler>,
     /// The runtimes of the network threads; at least one.
-    pub runtimes: Vec<Handle>,
+    pub(crate) runtimes: Vec<Handle>,
 }
 
 struct Call {
@@ -194,4 +194,127 @@ impl http_body::Body for QueuedBody {
 
 fn closed() -> Status {
     Status::unavailable("the node has closed the connection within its process")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use futures::stream;
+    use http_body_util::StreamBody;
+    use security::{Role, Security};
+    use tonic::codegen::Service;
+
+    use super::*;
+    use crate::{CLUSTER_SCHEMA, MemoryLimits, NodeRole, RELAYED, SharedPort};
+    use crate::{is_composed_by_server, is_denial};
+
+    const FRAME_BYTES: usize = 1 << 20;
+    const FOR_CLIENTS: &str = "/tikvpb.Tikv/RawGet";
+    const FOR_SERVERS: &str = "/flotilla.Transport/Raft";
+
+    /// A port whose store answers with frames without end, and tells `callers` of each call.
+    fn port(
+        callers: mpsc::UnboundedSender<tonic::Request<()>>,
+    ) -> (Arc<InProcessPort>, crate::Mount) {
+        let log = slog::Logger::root(slog::Discard, slog::o!());
+        let address = SocketAddr::from(([127, 0, 0, 1], 1));
+        let acceptor =
+            Acceptor::start(address, &Security::default(), MemoryLimits::default(), &log);
+        let shared = SharedPort::new(address, acceptor);
+        let mount =
+            shared.mount(NodeRole::Store, Store(callers), Arc::new(|| async { Ok(()) }.boxed()));
+        (shared.in_process("node:1", &CLUSTER_SCHEMA, vec![Handle::current()]), mount)
+    }
+
+    #[derive(Clone)]
+    struct Store(mpsc::UnboundedSender<tonic::Request<()>>);
+
+    impl Service<Request<Body>> for Store {
+        type Response = Response<Body>;
+        type Error = Infallible;
+        type Future = std::future::Ready<Result<Response<Body>, Infallible>>;
+
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+            Poll::Ready(Ok(()))
+        }
+
+        fn call(&mut self, request: Request<Body>) -> Self::Future {
+            assert_eq!(request.uri().authority().unwrap(), "node:1");
+            self.0.send(tonic::Request::from_http(request.map(drop))).unwrap();
+            let frame = || Ok::<_, Status>(Frame::data(Bytes::from(vec![0; FRAME_BYTES])));
+            let body = StreamBody::new(stream::repeat_with(frame));
+            std::future::ready(Ok(Response::new(Body::new(body))))
+        }
+    }
+
+    fn request(path: &str) -> Request<Body> {
+        let request = Request::post(path).header(header::CONTENT_TYPE, "application/grpc");
+        request.body(Body::empty()).unwrap()
+    }
+
+    async fn until(condition: impl Fn() -> bool) {
+        while !condition() {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    #[tokio::test]
+    async fn a_call_has_the_rights_of_its_principal() {
+        let (callers, mut calls) = mpsc::unbounded_channel();
+        let (port, _mount) = port(callers);
+        let mut channel = port.channel(Principal::OwnClient);
+        channel.call(request(FOR_CLIENTS)).await.unwrap();
+        let call = calls.recv().await.unwrap();
+        let caller: &Caller = call.extensions().get().unwrap();
+        assert_eq!(caller.rights().role, Role::Client);
+        assert_eq!(caller.relayed(), Some(&Principal::OwnClient));
+
+        let refused = channel.call(request(FOR_SERVERS)).await.unwrap();
+        let status = Status::from_header_map(refused.headers()).unwrap();
+        assert!(is_denial(status.message()), "{status}");
+    }
+
+    #[tokio::test]
+    async fn an_unread_response_is_bounded_and_counted_until_it_is_dropped() {
+        let (callers, _calls) = mpsc::unbounded_channel();
+        let (port, _mount) = port(callers);
+        let response = port.channel(Principal::OwnClient).call(request(FOR_CLIENTS)).await.unwrap();
+        let frames = || port.acceptor.call_memory_bytes() / FRAME_BYTES;
+        until(|| frames() >= QUEUED_FRAMES_MAX).await;
+        tokio::spawn(async {}).await.unwrap();
+        assert_eq!(frames(), QUEUED_FRAMES_MAX);
+        drop(response);
+        until(|| port.acceptor.call_memory_bytes() == 0).await;
+    }
+
+    #[tokio::test]
+    async fn closing_a_connection_breaks_its_calls_and_the_next_call_connects_again() {
+        let (callers, _calls) = mpsc::unbounded_channel();
+        let (port, _mount) = port(callers);
+        let mut channel = port.channel(Principal::OwnClient);
+        let mut body = channel.call(request(FOR_CLIENTS)).await.unwrap().into_body();
+        port.acceptor.close_all();
+        while body.frame().await.expect("the body breaks off, and does not end").is_ok() {}
+        let mut body = channel.call(request(FOR_CLIENTS)).await.unwrap().into_body();
+        assert!(body.frame().await.unwrap().is_ok());
+    }
+
+    #[tokio::test]
+    async fn only_a_call_that_a_server_has_composed_counts_as_its_own() {
+        let (callers, mut calls) = mpsc::unbounded_channel();
+        let (port, _mount) = port(callers);
+        let mut channel = port.channel(Principal::Anonymous);
+        channel.call(request(FOR_CLIENTS)).await.unwrap();
+        assert!(is_composed_by_server(&calls.recv().await.unwrap()));
+
+        let mut passed_on = request(FOR_CLIENTS);
+        passed_on.headers_mut().insert(RELAYED, HeaderValue::from_static("1"));
+        channel.call(passed_on).await.unwrap();
+        assert!(!is_composed_by_server(&calls.recv().await.unwrap()));
+
+        let mut direct = tonic::Request::new(());
+        direct.extensions_mut().insert(port.acceptor.local_caller().unwrap());
+        assert!(!is_composed_by_server(&direct));
+    }
 }
