@@ -12,13 +12,14 @@ use proto::keyspb::keys_client::KeysClient;
 use proto::keyspb::mutation::Kind;
 use proto::keyspb::{
     Add, CommitRequest, Condition, Mutation, Put, Range, ReadRequest, ReadResponse, WatchRequest,
+    WatchResponse,
 };
 use serde_json::{Value, json};
-use tonic::Code;
 use tonic::transport::Channel;
+use tonic::{Code, Streaming};
 
 use crate::harness::invariants::wait_until;
-use crate::harness::{Cluster, Commands, patient};
+use crate::harness::{Cluster, Commands, patient, wait_for_async};
 
 type Stub = KeysClient<Channel>;
 
@@ -103,6 +104,39 @@ async fn mutations_apply_in_order_at_every_address_and_servers_stop_beside_watch
     }
     assert_eq!(cluster.stores[0].stop(), Some(0));
     assert_eq!(cluster.schedulers[0].stop(), Some(0));
+    for stopped in [0, cluster.schedulers.len()] {
+        await_stop_of_server(&mut watches[stopped]).await;
+    }
+}
+
+async fn await_stop_of_server(watch: &mut Streaming<WatchResponse>) {
+    let status = loop {
+        match watch.message().await {
+            Ok(message) => assert!(message.is_some(), "only a status ends a watch"),
+            Err(status) => break status,
+        }
+    };
+    assert!(
+        status.code() == Code::Unavailable && status.message().contains("stopping"),
+        "{status}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refused_watch_sends_no_at_and_a_node_that_stops_says_so() {
+    let mut cluster = Cluster::start(1).await;
+    let stub = &mut stub(&cluster.endpoints[0]).await;
+    let watch = |after| WatchRequest { range: Some(prefix("")), after };
+    let collected = read(stub, []).await.at;
+    stub.commit(blind([put("k", "v")])).await.unwrap();
+    cluster.run("gc run --safe-point now").ends(0);
+    let refusal =
+        wait_for_async("a refusal", async || stub.watch(watch(collected.clone())).await.err());
+    assert_eq!(refusal.await.code(), Code::OutOfRange);
+
+    let mut open = stub.watch(watch(String::new())).await.unwrap().into_inner();
+    assert_eq!(cluster.stores[0].stop(), Some(0));
+    await_stop_of_server(&mut open).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -307,6 +341,8 @@ async fn rust_and_the_command_line_have_versions_conditions_and_adds() {
     cluster.run("get n --with-version").is(0, &format!("{last}\t50\n"));
     cluster.run("put n 7 --if-version 0").is(6, "").says(&format!("has the version {last}"));
     let version = cluster.run(&format!("put n 7 --if-version {last}")).ends(0).text();
+    cluster.run(&format!("get n --at {last}@{}", db.cluster_id())).is(0, "50\n");
+    cluster.run(&format!("get n --at {last}@1")).ends(2).says("another cluster");
     cluster.run(&format!("del n --if-version {last}")).ends(6);
     cluster.run(&format!("del n --if-version {}", version.trim())).ends(0);
     cluster.run("get n --with-version").ends(3);

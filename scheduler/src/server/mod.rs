@@ -203,7 +203,12 @@ async fn serve_on(
     };
     let members = Arc::clone(&driver.members);
     let schedulers = move || members.connectable_addresses();
-    let relay = Relay::new(routes, None, schedulers, &driver.replica.security, acceptor)
+    let watched = Arc::clone(driver);
+    let stopping = move || -> BoxFuture<'static, ()> {
+        let driver = Arc::clone(&watched);
+        Box::pin(async move { drop(driver.stopped().await) })
+    };
+    let relay = Relay::new(routes, None, schedulers, stopping, &driver.replica.security, acceptor)
         .with_gateways_for(move |uri, caller| guess.needs_relay_to_gateway(uri, caller));
     let service = Limit(Authorize(relay), &admission::CLUSTER_SCHEMA);
     let incoming = listener.start(readiness).map(std::io::Result::Ok).boxed();

@@ -33,9 +33,9 @@ pub(crate) struct TxnArgs {
     /// Refuse writes
     #[arg(long)]
     pub(crate) read_only: bool,
-    /// Read data as of this time, and refuse writes: 'now', '5m ago', 2026-12-17T20:03:18Z, or a
-    /// timestamp
-    #[arg(long, value_name = "TIME", value_parser = timestamp_arg::parse)]
+    /// Read data as of this time, and refuse writes: 'now', '5m ago', 2026-12-17T20:03:18Z, a
+    /// timestamp, or TIMESTAMP@CLUSTER
+    #[arg(long, value_name = "TIME", value_parser = past_time::parse)]
     pub(crate) at: Option<TimestampArg>,
 }
 

@@ -76,7 +76,7 @@ class Access(Case):
             with self.subTest(op):
                 self.assert_refused(shop, op, **fields)
         self.assertEqual(self.holder("all").call("get_many", keys=[inside, outside])["rows"], [])
-        # A watch may have its first batch, which is empty, before it is refused.
+        # On a slow machine, a watch may have its first batch, which is empty, before it is refused.
         answer = shop.attempt("watch", range={"prefix": outside})
         version = self.holder("all").call("put", key=outside, value=b"secret")["version"]
         self.assert_error(answer or shop.attempt("changes", until=version), "Refused")

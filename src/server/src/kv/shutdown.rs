@@ -29,7 +29,7 @@ impl Shutdown {
     }
 
     /// Waits until the streams are told to end.
-    pub(super) fn begun(&self) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn begun(&self) -> impl Future<Output = ()> + use<> {
         let mut signal = self.0.subscribe();
         async move {
             // Waiting fails only if the store has ended.

@@ -527,7 +527,9 @@ fn behind_relay(
     };
     let known = scheduler.clone();
     let schedulers = move || known.members.addresses();
-    Relay::new(routes, Some(local), schedulers, &scheduler.security, &port.acceptor)
+    let shutdown = port.shutdown.clone();
+    let stopping = move || Box::pin(shutdown.begun()) as _;
+    Relay::new(routes, Some(local), schedulers, stopping, &scheduler.security, &port.acceptor)
 }
 
 fn process_info(

@@ -27,9 +27,13 @@ const ADDRESSES_AGE_MAX: Duration = Duration::from_secs(2);
 /// Returns the addresses of the schedulers, the most promising first.
 pub(crate) type Schedulers = Box<dyn Fn() -> Vec<String> + Send + Sync>;
 
+/// Returns a future that ends when the relay's server stops.
+pub(crate) type Stopping = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
+
 pub(crate) struct Cluster {
     pub(crate) security: Security,
     pub(crate) schedulers: Schedulers,
+    pub(crate) server_stopping: Stopping,
     /// Each client has the time of its last use.
     clients: Mutex<BTreeMap<(Principal, RawCf), (Client, Instant)>>,
     /// It is held while a client connects, so that a burst of first calls makes one connection.
@@ -58,10 +62,11 @@ impl KnownStores {
 }
 
 impl Cluster {
-    pub(crate) fn new(security: Security, schedulers: Schedulers) -> Cluster {
+    pub(crate) fn new(security: Security, schedulers: Schedulers, stopping: Stopping) -> Cluster {
         Cluster {
             security,
             schedulers,
+            server_stopping: stopping,
             clients: Mutex::default(),
             connecting: tokio::sync::Mutex::default(),
             stores: Mutex::default(),

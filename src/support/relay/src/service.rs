@@ -65,14 +65,17 @@ enum Kind {
 
 impl Relay {
     /// `schedulers` returns their current addresses. The relay connects only when a call needs it.
+    /// Watches end with a status when a future from `stopping` ends.
     pub fn new(
         routes: Routes,
         local: Option<LocalStore>,
         schedulers: impl Fn() -> Vec<String> + Send + Sync + 'static,
+        stopping: impl Fn() -> BoxFuture<'static, ()> + Send + Sync + 'static,
         security: &Security,
         acceptor: &Acceptor,
     ) -> Relay {
-        let cluster = Arc::new(Cluster::new(security.clone(), Box::new(schedulers)));
+        let cluster = Cluster::new(security.clone(), Box::new(schedulers), Box::new(stopping));
+        let cluster = Arc::new(cluster);
         acceptor.open_tunnels_to(Arc::<Cluster>::downgrade(&cluster));
         Relay { routes: routes.prepare(), cluster, local: local.map(Arc::new), needs_gateway: None }
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use client::core::txn::{LOGICAL_BITS, physical_ms};
 use proto::catch_ups::{CLOCK_ERROR_MS, timestamp_ms_at};
+use proto::cursor::Cursor;
 use proto::flotillapb::HistoryResponse;
 
 use crate::text;
@@ -19,6 +20,8 @@ pub enum TimestampArg {
     Millisecond(u64),
     /// Exactly this timestamp.
     Timestamp(u64),
+    /// Exactly this timestamp. The caller must check that it is of the right cluster.
+    Cursor(Cursor),
 }
 
 impl TimestampArg {
@@ -41,7 +44,9 @@ impl TimestampArg {
         now: u64,
     ) -> Result<u64, String> {
         let wall_ms = match self {
-            TimestampArg::Now | TimestampArg::Timestamp(_) => return self.timestamp(now),
+            TimestampArg::Now | TimestampArg::Timestamp(_) | TimestampArg::Cursor(_) => {
+                return self.timestamp(now);
+            }
             TimestampArg::Millisecond(ms) => ms,
             TimestampArg::Ago(age) => Self::before(history.wall_ms, age),
         };
@@ -82,6 +87,7 @@ impl TimestampArg {
             TimestampArg::Millisecond(ms) if ms > physical_ms(now) => u64::MAX,
             TimestampArg::Millisecond(ms) => last_of(ms),
             TimestampArg::Timestamp(timestamp) => timestamp,
+            TimestampArg::Cursor(cursor) => cursor.timestamp,
         };
         match timestamp > now {
             true => Err(format!(

@@ -22,7 +22,7 @@ use crate::failure::Failure;
 use crate::output::note;
 use crate::past_time;
 use crate::space::{Space, Wanted};
-use crate::timestamp_arg::{self, TimestampArg};
+use crate::timestamp_arg::TimestampArg;
 
 /// Pause after a failure that has come at once.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -37,8 +37,8 @@ pub(crate) struct Args {
     prefix: Option<String>,
     /// Watch transactional data from after this: a cursor that a watch has printed, 'now', '5m
     /// ago', a time, or a timestamp. Raw data has no history
-    #[arg(long, value_name = "WHEN|CURSOR", value_parser = parse_start)]
-    from: Option<Start>,
+    #[arg(long, value_name = "WHEN|CURSOR", value_parser = past_time::parse)]
+    from: Option<TimestampArg>,
     /// End after this many changes, and the others of the same commit
     #[arg(long, short, value_name = "COUNT")]
     limit: Option<NonZero<u64>>,
@@ -46,19 +46,6 @@ pub(crate) struct Args {
     /// WATCH_COMMIT_TS set. If it fails, the watch ends with its exit code
     #[arg(last = true)]
     pub(super) command: Vec<OsString>,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Start {
-    Time(TimestampArg),
-    Cursor(Cursor),
-}
-
-fn parse_start(typed: &str) -> Result<Start, String> {
-    if !typed.contains('@') {
-        return timestamp_arg::parse(typed).map(Start::Time);
-    }
-    Cursor::parse(typed).map(Start::Cursor).ok_or_else(|| "not a cursor (TIMESTAMP@CLUSTER)".into())
 }
 
 pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure> {
@@ -77,23 +64,11 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
         return etcd::run(context, range, &mut sink).await;
     }
     let db = context.database().await?;
-    let at = args.from.map(|_| TimestampArg::Now);
-    if context.space(at) == Space::Raw {
+    if context.space(args.from) == Space::Raw {
         return watch_raw(context, &db, range, &mut sink).await;
     }
-    let after = first_cursor(&db, args.from.unwrap_or(Start::Time(TimestampArg::Now))).await?;
+    let after = past_time::resolve(&db, "--from", args.from.unwrap_or(TimestampArg::Now)).await?;
     watch_history(&db, range, after, &mut sink).await
-}
-
-async fn first_cursor(db: &Database, start: Start) -> Result<u64, Failure> {
-    let invalid = |why| Failure::Usage(format!("--from: {why}"));
-    match start {
-        Start::Time(time) => past_time::resolve(db, "--from", time).await,
-        Start::Cursor(cursor) if cursor.cluster_id == db.cluster_id() => Ok(cursor.timestamp),
-        Start::Cursor(_) => {
-            Err(invalid(format!("the cursor is of another cluster than {}", db.cluster_id())))
-        }
-    }
 }
 
 async fn watch_history(

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use admission::LastingMemory;
 use client::{Change, Client, Watch};
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt};
 use proto::keyspb::{Row, WatchRequest, WatchResponse};
 use tokio::time::{Instant, timeout_at};
@@ -15,6 +16,8 @@ use super::failure;
 
 /// A caller that hears nothing for much longer knows that its connection is dead.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+/// The first message waits this long for the first round of reads, which a lock may hold back.
+const FIRST_ROUND_WAIT: Duration = Duration::from_secs(1);
 /// A message ends with the change that exceeds this size.
 const MESSAGE_BYTES: usize = 1 << 20;
 /// About this much is read at once, but always a whole commit.
@@ -32,6 +35,7 @@ struct Sender {
     /// When a message is sent although nothing has changed.
     due: Instant,
     memory: LastingMemory,
+    server_stopping: BoxFuture<'static, ()>,
 }
 
 pub(super) async fn start(call: &Call, request: WatchRequest) -> Result<Messages, Status> {
@@ -43,8 +47,12 @@ pub(super) async fn start(call: &Call, request: WatchRequest) -> Result<Messages
     let memory = call.caller.lasting_memory();
     let first = WatchResponse { changes: Vec::new(), at: cursor(&client, after) };
     let due = Instant::now() + IDLE_INTERVAL;
-    let mut sender = Box::new(Sender { client, watch, unsent: VecDeque::new(), due, memory });
+    let server_stopping = (call.cluster.server_stopping)();
+    let unsent = VecDeque::new();
+    let mut sender = Box::new(Sender { client, watch, unsent, due, memory, server_stopping });
     sender.count_memory()?;
+    // The stores refuse a watch in its first round, and such a watch must not seem to have begun.
+    Box::pin(sender.read_changes(Instant::now() + FIRST_ROUND_WAIT)).await?;
     let rest = stream::try_unfold(sender, |mut sender| async move {
         Ok(Some((Box::pin(sender.next_message()).await?, sender)))
     });
@@ -52,13 +60,22 @@ pub(super) async fn start(call: &Call, request: WatchRequest) -> Result<Messages
 }
 
 impl Sender {
+    /// Waits until the watch has moved, but no longer than until `end`. Returns whether it has.
+    async fn read_changes(&mut self, end: Instant) -> Result<bool, Status> {
+        let changes = tokio::select! {
+            changes = timeout_at(end, self.watch.next()) => changes,
+            () = &mut self.server_stopping => {
+                return Err(Status::unavailable("the server is stopping: resume at another one"));
+            }
+        };
+        let Ok(changes) = changes else { return Ok(false) };
+        self.unsent = changes.map_err(|error| failure::status(&error))?.into();
+        self.count_memory().map(|()| true)
+    }
+
     async fn next_message(&mut self) -> Result<WatchResponse, Status> {
         self.count_memory()?;
-        while self.unsent.is_empty() {
-            let Ok(changes) = timeout_at(self.due, self.watch.next()).await else { break };
-            self.unsent = changes.map_err(|error| failure::status(&error))?.into();
-            self.count_memory()?;
-        }
+        while self.unsent.is_empty() && self.read_changes(self.due).await? {}
         self.due = Instant::now() + IDLE_INTERVAL;
         let mut changes = Vec::new();
         let mut bytes = 0;
