@@ -225,7 +225,12 @@ impl SchedulerClient {
     /// A timestamp greater than all allocated before this call.
     pub(crate) async fn timestamp(&self) -> Result<TimeStamp, SchedulerError> {
         let rpc = |channel| async move {
-            let request = TsoRequest { header: self.header(), count: 1, ..TsoRequest::default() };
+            // Without support, this timestamp would be older on arrival than those of nodes. The
+            // store's estimate of the time would lag behind them, and each would cause this call.
+            let node = self.security.own_node();
+            let support_ids = node.map(|node| node.scheduler_support.all()).unwrap_or_default();
+            let header = self.header();
+            let request = TsoRequest { header, count: 1, support_ids, ..TsoRequest::default() };
             // Both directions must end: dropping the responses does not close the requests.
             let responses = PdClient::new(channel).tso(stream::iter([request])).await?.into_inner();
             let mut responses: Vec<_> = responses.try_collect().await?;

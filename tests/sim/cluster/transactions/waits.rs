@@ -113,6 +113,7 @@ impl Cluster {
         let timeout = client::scheduler::REQUEST_TIMEOUT.into();
         let attempt = self.await_event(Requester::Store(fetch), Awaited::Timestamp(known), timeout);
         let node = self.scheduler_leader();
+        self.forward_to_scheduler(attempt);
         let from = scheduler::Requester::Client(attempt);
         let request = SchedulerRequest { from, call: SchedulerCall::Timestamps(1) };
         for at in self.network.deliveries(self.now(), store, node) {

@@ -21,11 +21,13 @@ use crate::refusals::{DENIAL, Refusals};
 /// Marks a call that has been passed on on behalf of its caller.
 pub const RELAYED: HeaderName = HeaderName::from_static("flotilla-relayed");
 
-/// Whether the client library within a server has composed the messages of a call. Those of a call
-/// that a server has only passed on are its client's, who may have put anything into them.
+/// Whether a server has composed the messages of a call, for itself or with the client library.
+/// Those of a call that it has only passed on are its client's, and may contain anything.
 pub fn is_composed_by_server<T>(call: &tonic::Request<T>) -> bool {
-    let is_on_behalf = call.extensions().get().and_then(Caller::relayed).is_some();
-    is_on_behalf && !call.metadata().contains_key(RELAYED.as_str())
+    let is_server = call.extensions().get().is_some_and(|caller: &Caller| {
+        caller.relayed().is_some() || caller.0.kind == ConnectionKind::Server
+    });
+    is_server && !call.metadata().contains_key(RELAYED.as_str())
 }
 
 /// The other end of a connection. Every request carries it as an extension.
