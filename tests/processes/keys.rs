@@ -128,7 +128,9 @@ async fn a_refused_watch_sends_no_at_and_a_node_that_stops_says_so() {
     let stub = &mut stub(&cluster.endpoints[0]).await;
     let watch = |after| WatchRequest { range: Some(prefix("")), after };
     let collected = read(stub, []).await.at;
-    stub.commit(blind([put("k", "v")])).await.unwrap();
+    for value in ["garbage", "kept"] {
+        stub.commit(blind([put("k", value)])).await.unwrap();
+    }
     cluster.run("gc run --safe-point now").ends(0);
     let refusal =
         wait_for_async("a refusal", async || stub.watch(watch(collected.clone())).await.err());

@@ -46,8 +46,9 @@ impl Servers {
             "/pdpb.PD/GetRegion" => unary(call, move |_: GetRegionRequest| {
                 let peer = Peer { id: 3, store_id: STORE, ..Peer::default() };
                 let region_epoch = Some(Default::default());
-                let region = Region { id: 2, region_epoch, peers: vec![peer], ..Region::default() };
-                let (region, leader) = (Some(region), Some(peer));
+                let peers = vec![peer];
+                let region = Some(Region { id: 2, region_epoch, peers, ..Region::default() });
+                let leader = Some(peer);
                 Ok(GetRegionResponse { header: header(), region, leader, ..Default::default() })
             }),
             "/pdpb.PD/Tso" => streaming(call, move |requests| {

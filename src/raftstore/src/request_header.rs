@@ -19,7 +19,7 @@ pub struct RequestHeader {
     pub store: Option<StoreId>,
     /// The leader's term, if the client sends it: the request is served only in exactly this term.
     pub term: Option<Term>,
-    /// The support id that the sender claims to forward ([`crate::LocalReader::permit_by_support`]).
+    /// The support id that came with the request ([`crate::LocalReader::permit_by_support`]).
     pub support_id: Option<u64>,
     /// The view of regions that the caller needs, as its request shows.
     pub view: View,
