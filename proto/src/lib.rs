@@ -13,9 +13,9 @@
 //!   [`cursor`] (a moment as text) and [`version`] (the version of a release).
 //! - **Shared by servers and tools**: [`cluster_version`] (the gate for new formats), [`upgrade`]
 //!   (the stages of an upgrade), [`previous_release`] (the forms that it sends and stores),
-//!   [`coverage`] (the stores' answers about changed ranges),
+//!   [`coverage`] (the stores' answers about changed ranges), [`support_ids`] (forwarded support),
 //!   [`key_set`] (sets of ranges), [`cluster_id`] (which of two clusters is the earlier one), and
-//!   with `grpc` the module `scheduler_calls`.
+//!   with `grpc` the modules `channel` and `scheduler_calls`.
 //!
 //! Invariant: a field number never changes and is never reused. `tests/wire.rs` checks this with
 //! encodings written by hand.
@@ -30,6 +30,8 @@ pub mod addressee;
 pub mod barriers;
 pub mod boundary;
 pub mod catch_ups;
+#[cfg(feature = "grpc")]
+pub mod channel;
 pub mod cluster_id;
 pub mod cluster_version;
 pub mod codec;
@@ -47,6 +49,7 @@ pub mod quorum;
 #[cfg(feature = "grpc")]
 pub mod scheduler_calls;
 mod store;
+pub mod support_ids;
 pub mod upgrade;
 pub mod version;
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use admission::{
-    Acceptor, Caller, FORWARD_KEY, Forwarding, UnaryCall, declaration, is_etcd_path, is_grpc,
+    Acceptor, Caller, FORWARD_KEY, Forwarding, RELAYED, UnaryCall, declaration, is_etcd_path,
+    is_grpc,
 };
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either};
@@ -18,7 +19,7 @@ use tonic::service::Routes;
 
 use crate::cluster::Cluster;
 use crate::envelope::{AnyRequest, unary_response};
-use crate::upstream::{Failure, RELAYED, Upstream};
+use crate::upstream::{Failure, Upstream};
 use crate::{batches, gateways, keys, plain, python_scans};
 
 /// The store of the process in which a relay runs.
@@ -64,14 +65,17 @@ enum Kind {
 
 impl Relay {
     /// `schedulers` returns their current addresses. The relay connects only when a call needs it.
+    /// Watches end with a status when a future from `stopping` ends.
     pub fn new(
         routes: Routes,
         local: Option<LocalStore>,
         schedulers: impl Fn() -> Vec<String> + Send + Sync + 'static,
+        stopping: impl Fn() -> BoxFuture<'static, ()> + Send + Sync + 'static,
         security: &Security,
         acceptor: &Acceptor,
     ) -> Relay {
-        let cluster = Arc::new(Cluster::new(security.clone(), Box::new(schedulers)));
+        let cluster = Cluster::new(security.clone(), Box::new(schedulers), Box::new(stopping));
+        let cluster = Arc::new(cluster);
         acceptor.open_tunnels_to(Arc::<Cluster>::downgrade(&cluster));
         Relay { routes: routes.prepare(), cluster, local: local.map(Arc::new), needs_gateway: None }
     }

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use security::{CertificateInfo, Principal, Rights, Role};
 use tonic::Status;
+use tonic::codegen::http::HeaderName;
 
 use super::kind::ConnectionKind;
 use crate::account::lasting::LastingMemory;
@@ -16,6 +17,18 @@ use crate::account::traffic::Traffic;
 use crate::account::{Account, Attachment, CallerId};
 use crate::peer_guard::PeerProof;
 use crate::refusals::{DENIAL, Refusals};
+
+/// Marks a call that has been passed on on behalf of its caller.
+pub const RELAYED: HeaderName = HeaderName::from_static("flotilla-relayed");
+
+/// Whether a server has composed the messages of a call, for itself or with the client library.
+/// Those of a call that it has only passed on are its client's, and may contain anything.
+pub fn is_composed_by_server<T>(call: &tonic::Request<T>) -> bool {
+    let is_server = call.extensions().get().is_some_and(|caller: &Caller| {
+        caller.relayed().is_some() || caller.0.kind == ConnectionKind::Server
+    });
+    is_server && !call.metadata().contains_key(RELAYED.as_str())
+}
 
 /// The other end of a connection. Every request carries it as an extension.
 #[derive(Clone)]
@@ -32,6 +45,8 @@ pub(crate) struct CallerInfo {
     pub(crate) refusals: Arc<Refusals>,
     pub(crate) kind: ConnectionKind,
     pub(crate) is_http2: bool,
+    /// Whether the server has made the connection itself, without a socket.
+    pub(crate) is_in_process: bool,
     pub(crate) traffic: Arc<Traffic>,
     /// The account for the calls that only servers make, if the caller may make them.
     pub(crate) server_account: Option<Arc<Account>>,
@@ -47,10 +62,10 @@ impl Caller {
         self.0.traffic.account.lasting_memory()
     }
 
-    /// Whether it has shown a verified certificate, or the secret of a member.
+    /// Whether it is this process, or has shown a verified certificate or the secret of a member.
     pub(crate) fn is_member(&self) -> bool {
         let is_verified = self.0.certificate.as_ref().is_some_and(|own| !own.chain.is_empty());
-        is_verified || self.0.peer_proof.is_recognized()
+        self.0.is_in_process || is_verified || self.0.peer_proof.is_recognized()
     }
 
     /// Whether a closed port ends this connection. When it closes, that ends the streams of all
