@@ -1,15 +1,22 @@
 // Lets a thread decide whether it waits for the disk, and tells it how much of a log it has read.
 //
-// A data file is first read with RWF_NOWAIT, which Linux serves only from the page cache, at the
-// cost of a plain read. If that falls short, the thread is asked (`file_reads.rs`). On a file
-// system without that flag it is asked before every read. On other systems than Linux it is asked
-// only before a file is opened.
+// The thread is asked (`file_reads.rs`) unless a read of a data file is served by the page cache.
+// That takes two system calls:
+//
+// 1. `mincore` tells whether the pages are cached. RWF_NOWAIT alone would start to read missing
+//    ones, and so wait for the file's extents and for a place in the queue of the disk.
+// 2. The read has RWF_NOWAIT, because a page may be evicted in between.
+//
+// On a file system that lacks either, the thread is asked before every read. On other systems than
+// Linux it is asked only before a file is opened.
 
 #include <fcntl.h>
+#include <sys/mman.h>
 #include <sys/stat.h>
 #include <sys/uio.h>
 #include <unistd.h>
 
+#include <algorithm>
 #include <atomic>
 #include <cerrno>
 #include <cstdint>
@@ -17,6 +24,7 @@
 #include <string>
 #include <system_error>
 #include <utility>
+#include <vector>
 
 #include "rocksdb/file_system.h"
 
@@ -41,10 +49,47 @@ IOStatus Refusal() { return IOStatus::IOError("the read would wait for the disk"
 #ifdef RWF_NOWAIT
 constexpr size_t kLargeBytes = 256 << 10;
 
+// Tells which parts of a file are in the page cache. `mincore` needs a mapping for that, which is
+// never accessed and so takes no memory.
+class CachedPages {
+ public:
+  explicit CachedPages(int descriptor) {
+    struct stat status = {};
+    if (fstat(descriptor, &status) == 0) {
+      bytes_ = static_cast<size_t>(status.st_size);
+      mapping_ = mmap(nullptr, bytes_, PROT_NONE, MAP_SHARED, descriptor, 0);
+    }
+  }
+  CachedPages(const CachedPages&) = delete;
+  CachedPages& operator=(const CachedPages&) = delete;
+  ~CachedPages() {
+    if (mapping_ != MAP_FAILED) {
+      munmap(mapping_, bytes_);
+    }
+  }
+
+  bool Contain(uint64_t offset, size_t bytes) const {
+    if (mapping_ == MAP_FAILED || offset + bytes > bytes_) {
+      return false;
+    }
+    static const auto page_bytes = static_cast<size_t>(sysconf(_SC_PAGESIZE));
+    const size_t start = offset - offset % page_bytes;
+    const size_t length = offset + bytes - start;
+    std::vector<unsigned char> states((length + page_bytes - 1) / page_bytes);
+    return mincore(static_cast<char*>(mapping_) + start, length, states.data()) == 0 &&
+           std::ranges::all_of(states, [](unsigned char state) { return (state & 1) != 0; });
+  }
+
+ private:
+  void* mapping_ = MAP_FAILED;
+  size_t bytes_ = 0;
+};
+
 // This replaces RocksDB's own file, whose descriptor is private.
 class DataFile final : public rocksdb::FSRandomAccessFile {
  public:
-  DataFile(std::string path, int descriptor) : path_(std::move(path)), descriptor_(descriptor) {}
+  DataFile(std::string path, int descriptor)
+      : path_(std::move(path)), descriptor_(descriptor), cached_pages_(descriptor) {}
   DataFile(const DataFile&) = delete;
   DataFile& operator=(const DataFile&) = delete;
   ~DataFile() override { close(descriptor_); }
@@ -95,9 +140,10 @@ class DataFile final : public rocksdb::FSRandomAccessFile {
   }
 
  private:
-  // Returns how many of the first bytes were in the page cache. Errors are left to a plain read.
+  // Returns how many of the first bytes the page cache has served. Errors are left to a plain read.
   size_t ReadCached(uint64_t offset, iovec buffer) const {
-    if (!has_nowait_.load(std::memory_order_relaxed)) {
+    if (!has_nowait_.load(std::memory_order_relaxed) ||
+        !cached_pages_.Contain(offset, buffer.iov_len)) {
       return 0;
     }
     const ssize_t done = preadv2(descriptor_, &buffer, 1, static_cast<off_t>(offset), RWF_NOWAIT);
@@ -113,6 +159,7 @@ class DataFile final : public rocksdb::FSRandomAccessFile {
 
   const std::string path_;
   const int descriptor_;
+  const CachedPages cached_pages_;
   mutable std::atomic<bool> has_nowait_ = true;
 };
 #endif
@@ -145,6 +192,8 @@ class ReadFileSystem final : public rocksdb::FileSystemWrapper {
 #ifdef RWF_NOWAIT
     // After a failure RocksDB tries itself, because it tells the causes apart.
     if (const int descriptor = open(path.c_str(), O_RDONLY | O_CLOEXEC); descriptor >= 0) {
+      // An update of the access time may wait for the disk. Only the file's owner can turn it off.
+      fcntl(descriptor, F_SETFL, O_NOATIME);
       *file = std::make_unique<DataFile>(path, descriptor);
       return IOStatus::OK();
     }

@@ -100,6 +100,10 @@ const BUDGET_BYTES_PER_COMPACTION: usize = 128 << 20;
 /// more, at six times the size of its live records. RocksDB's default is 1 GiB.
 const MANIFEST_BYTES_MAX: usize = 4 << 20;
 
+/// Each open data file has a memory mapping (`file_reads.cc`). By default, Linux allows a process
+/// 65,530 of them, and the allocator needs some too.
+const OPEN_FILES_MAX: usize = 30_000;
+
 /// Size at which RocksDB's info log is rotated, and the number of files kept.
 const INFO_LOG_BYTES_MAX: usize = 4 << 20;
 const INFO_LOG_FILES_MAX: usize = 4;
@@ -155,6 +159,7 @@ impl std::fmt::Debug for OptionsFactory {
 impl OptionsFactory {
     pub(super) fn new(config: &RocksConfig) -> Self {
         let RocksConfig { memory_budget_bytes, open_files_max, .. } = *config;
+        let open_files_max = open_files_max.min(OPEN_FILES_MAX);
         let shard_bits = (memory_budget_bytes / CACHE_SHARD_BYTES_MIN).max(1).ilog2();
         let mut cache_options = LruCacheOptions::default();
         cache_options.set_capacity(memory_budget_bytes);
@@ -222,6 +227,8 @@ impl OptionsFactory {
         // The indexes and filters of open files are in the cache, so this limits file descriptors,
         // not memory.
         options.set_max_open_files(i32::try_from(self.open_files_max).unwrap_or(i32::MAX));
+        // Otherwise the last reader of replaced files deletes them, even on a network thread.
+        options.set_avoid_unnecessary_blocking_io(true);
         options.set_max_manifest_file_size(MANIFEST_BYTES_MAX);
         options.set_log_level(LogLevel::Warn);
         options.set_max_log_file_size(INFO_LOG_BYTES_MAX);

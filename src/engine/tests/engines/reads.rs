@@ -40,6 +40,13 @@ fn count_rows(engine: &RocksEngine) -> engine::Result<usize> {
     Ok(count)
 }
 
+#[cfg(target_os = "linux")]
+fn data_file(directory: &Path) -> std::path::PathBuf {
+    let entries = std::fs::read_dir(directory).expect("lists");
+    let mut files = entries.map(|entry| entry.expect("lists").path());
+    files.find(|file| file.extension().is_some_and(|end| end == "sst")).expect("has a data file")
+}
+
 #[test]
 fn an_attempt_opens_no_file_and_harms_no_later_read() {
     let directory = tempfile::tempdir().unwrap();
@@ -58,8 +65,7 @@ fn an_attempt_gets_only_what_is_in_memory() {
     let engine = with_rows(directory.path(), 1);
     let get = |number| engine.get(Cf::Raw, &key(number));
     let cached = get(0);
-    let mut files = std::fs::read_dir(directory.path()).unwrap().map(|file| file.unwrap().path());
-    let file = files.find(|file| file.extension().is_some_and(|end| end == "sst")).unwrap();
+    let file = data_file(directory.path());
     let content = std::fs::read(&file).unwrap();
     std::fs::write(&file, b"").unwrap();
 
@@ -72,6 +78,22 @@ fn an_attempt_gets_only_what_is_in_memory() {
     let put_back = move |_| std::fs::write(&file, &content).unwrap();
     let found = reads::observing_waits(put_back, || get(3000));
     assert_eq!(found, Ok(Some(key(3000).repeat(111).into())));
+}
+
+/// The file becomes one hole, of which no page is cached. A file system that is asked for such a
+/// page fills it with zeros at once, so the attempt would find a damaged block.
+#[cfg(target_os = "linux")]
+#[test]
+fn an_attempt_does_not_ask_the_file_system_for_missing_pages() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = with_rows(directory.path(), 1);
+    let get = |number| engine.get(Cf::Raw, &key(number));
+    assert!(get(0).is_ok());
+    let file = std::fs::File::options().write(true).open(data_file(directory.path())).unwrap();
+    let bytes = file.metadata().unwrap().len();
+    file.set_len(0).unwrap();
+    file.set_len(bytes).unwrap();
+    assert_eq!(reads::without_waiting(|| get(3000)), Err(NeedsDisk));
 }
 
 #[cfg(target_os = "linux")]
