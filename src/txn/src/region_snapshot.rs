@@ -123,12 +123,34 @@ impl RegionSnapshot {
 
     /// Iterates over the intersection of the region and `part`.
     pub(crate) fn iter_within(&self, cf: Cf, part: &KeyRange) -> Box<dyn Iter + '_> {
+        self.snapshot.iter(cf, self.intersection(part))
+    }
+
+    /// A snapshot of the intersection of the region and `part`.
+    pub(crate) fn within(&self, part: &KeyRange) -> Self {
+        Self { range: self.intersection(part), ..self.clone() }
+    }
+
+    /// Whether `part` has a lock, or more tombstones than the search for one may pass.
+    pub(crate) fn may_have_locks(
+        &self,
+        part: &KeyRange,
+        tombstones_max: u64,
+    ) -> Result<bool, Error> {
+        let range = self.intersection(part);
+        match self.snapshot.iter_interruptible(Cf::Lock, range, tombstones_max).seek_to_first() {
+            Err(engine::Error::Interrupted) => Ok(true),
+            found => Ok(found?),
+        }
+    }
+
+    fn intersection(&self, part: &KeyRange) -> KeyRange {
         let lower = part.lower.clone().max(self.range.lower.clone());
         let upper = match (&part.upper, &self.range.upper) {
             (Some(a), Some(b)) => Some(a.min(b).clone()),
             (a, b) => a.clone().or_else(|| b.clone()),
         };
-        self.snapshot.iter(cf, KeyRange { lower, upper })
+        KeyRange { lower, upper }
     }
 }
 

@@ -248,11 +248,11 @@ fn count_reads(reader: &RegionReader<'_>, read: &Read, reply: &Reply) {
             reader.count(get.key.encoded(), value.as_ref().map_or(0, |value| value.bytes.len()));
         }
         (_, Reply::BatchGet(Ok(pairs)) | Reply::Scan(Ok(pairs))) => {
+            let mut encoded = Vec::new();
             for (key, value) in pairs {
-                reader.count(
-                    &codec::encode(key),
-                    value.as_ref().map_or(0, |value| value.bytes.len()),
-                );
+                encoded.clear();
+                codec::encode_into(key, &mut encoded);
+                reader.count(&encoded, value.as_ref().map_or(0, |value| value.bytes.len()));
             }
         }
         _ => {}

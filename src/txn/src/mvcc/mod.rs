@@ -6,6 +6,8 @@
 
 mod reader;
 mod scanner;
+mod value_cursor;
+mod walk;
 mod write_cursor;
 
 use std::collections::BTreeSet;
@@ -16,7 +18,7 @@ use crate::time_stamp::TimeStamp;
 
 pub use self::reader::{MvccReader, Overlapped, TxnRecord};
 pub(crate) use self::scanner::{LockScanner, Row, ValueScanner};
-pub use self::write_cursor::TOMBSTONES_MAX;
+pub use self::walk::TOMBSTONES_MAX;
 pub(crate) use self::write_cursor::skip_records;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

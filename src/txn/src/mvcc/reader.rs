@@ -3,12 +3,22 @@
 use bytes::Bytes;
 use engine::Cf;
 
-use super::write_cursor::{Strategy, WriteCursor};
+use super::value_cursor::ValueCursor;
+use super::walk::Direction;
+use super::write_cursor::{Seeks, WriteCursor};
 use crate::error::Error;
 use crate::key::Key;
 use crate::record::{Lock, Write, WriteKind};
 use crate::region_snapshot::RegionSnapshot;
 use crate::time_stamp::TimeStamp;
+
+/// A walk begins with a seek that no bloom filter shortens. If the keys then turn out to lie far
+/// apart, this many of them share the loss.
+const WALK_KEYS_MIN: usize = 64;
+
+/// The same for keys whose values are read, where a walk saves twice as much and passes no
+/// tombstones behind the last key.
+const VALUE_WALK_KEYS_MIN: usize = 16;
 
 /// The outcome of a transaction on one key, by the write records of the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +47,7 @@ pub struct Overlapped(pub Write);
 pub struct MvccReader<'a> {
     snapshot: &'a RegionSnapshot,
     writes: WriteCursor<'a>,
+    values: ValueCursor<'a>,
 }
 
 impl<'a> MvccReader<'a> {
@@ -47,11 +58,31 @@ impl<'a> MvccReader<'a> {
 
     /// A reader for about `count` keys. It is fastest if they ascend.
     pub fn for_keys(snapshot: &'a RegionSnapshot, count: usize) -> Self {
-        Self::with_strategy(snapshot, Strategy::for_keys(count))
+        let writes = match count {
+            0 | 1 => WriteCursor::new(snapshot, Seeks::Bounded),
+            2..WALK_KEYS_MIN => WriteCursor::new(snapshot, Seeks::Shared),
+            _ => return Self::walking(snapshot),
+        };
+        Self { snapshot, writes, values: ValueCursor::new(snapshot) }
     }
 
-    pub(super) fn with_strategy(snapshot: &'a RegionSnapshot, strategy: Strategy) -> Self {
-        Self { snapshot, writes: WriteCursor::new(snapshot, strategy) }
+    /// A reader for the values of `count` keys, to whose range `snapshot` is restricted.
+    pub(crate) fn for_values(snapshot: &'a RegionSnapshot, count: usize) -> Self {
+        match count {
+            ..VALUE_WALK_KEYS_MIN => Self::for_keys(snapshot, count),
+            _ => Self::walking(snapshot),
+        }
+    }
+
+    fn walking(snapshot: &'a RegionSnapshot) -> Self {
+        let values = ValueCursor::walking(snapshot, Direction::Forward);
+        Self { snapshot, writes: WriteCursor::walking(snapshot), values }
+    }
+
+    /// A reader for the values of a scan, and for the few records that the scan seeks.
+    pub(super) fn for_scan(snapshot: &'a RegionSnapshot, direction: Direction) -> Self {
+        let writes = WriteCursor::new(snapshot, Seeks::Shared);
+        Self { snapshot, writes, values: ValueCursor::for_scan(snapshot, direction) }
     }
 
     pub fn safe_point(&self) -> TimeStamp {
@@ -130,7 +161,7 @@ impl<'a> MvccReader<'a> {
     }
 
     /// The value that a write record refers to. `None` for a delete.
-    pub fn value_of(&self, key: &Key, write: &Write) -> Result<Option<Bytes>, Error> {
+    pub fn value_of(&mut self, key: &Key, write: &Write) -> Result<Option<Bytes>, Error> {
         if write.kind != WriteKind::Put {
             return Ok(None);
         }
@@ -138,7 +169,7 @@ impl<'a> MvccReader<'a> {
             return Ok(Some(value.clone()));
         }
         let place = key.at(write.start_ts);
-        match self.snapshot.get(Cf::Default, &place)? {
+        match self.values.get(&place)? {
             Some(value) => Ok(Some(value)),
             None => Err(Error::corrupt(
                 "a long value",

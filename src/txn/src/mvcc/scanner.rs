@@ -8,15 +8,18 @@
 //! read replaces the one found before; the last one is the visible version. After [`STEPS_MAX`]
 //! records the scanner seeks instead: once to the visible version, once to the previous key.
 //!
+//! **Long values** are read in the same direction, by a second iterator ([`super::value_cursor`]).
+//!
 //! Any number of tombstones may follow the last row. So a scanner leaves a row only when the next
 //! one is asked for, and in reverse it finds the version of the last row by a seek.
 
 use bytes::Bytes;
-use engine::{Cf, Iter, KeyRange, reads};
+use engine::{Cf, Iter, KeyRange};
 
 use super::ReadView;
 use super::reader::{MvccReader, skip_target};
-use super::write_cursor::{STEPS_MAX, Strategy, current_ts, skip_records};
+use super::walk::{Direction, STEPS_MAX};
+use super::write_cursor::{current_ts, skip_records};
 use crate::error::Error;
 use crate::key::Key;
 use crate::key_error::KeyError;
@@ -51,8 +54,6 @@ pub(crate) struct ValueScanner<'a> {
     /// Reads long values, and the versions that a reverse scan seeks.
     reader: MvccReader<'a>,
     writes: Box<dyn Iter + 'a>,
-    /// A bulk read finds long values with this, because a look-up would add each to the cache.
-    long_values: Option<Box<dyn Iter + 'a>>,
     /// The key at whose records `writes` was left.
     current: Option<Key>,
 }
@@ -72,9 +73,9 @@ impl<'a> ValueScanner<'a> {
         } else {
             writes.seek_to_first()?
         };
-        let reader = MvccReader::with_strategy(snapshot, Strategy::Seek);
-        let long_values = reads::is_bulk().then(|| snapshot.iter_within(Cf::Default, range));
-        Ok(Self { ts, key_only, reverse, reader, writes, long_values, current: None })
+        let direction = if reverse { Direction::Backward } else { Direction::Forward };
+        let reader = MvccReader::for_scan(snapshot, direction);
+        Ok(Self { ts, key_only, reverse, reader, writes, current: None })
     }
 
     /// `is_last` says that no further row will be asked for.
@@ -113,20 +114,9 @@ impl<'a> ValueScanner<'a> {
         let Some((commit_ts, write)) = found else { return Ok(None) };
         let bytes = match self.key_only {
             true => (write.kind == WriteKind::Put).then(Bytes::new),
-            false => self.value_of(key, &write)?,
+            false => self.reader.value_of(key, &write)?,
         };
         Ok(bytes.map(|bytes| Value { bytes, commit_ts }))
-    }
-
-    fn value_of(&mut self, key: &Key, write: &Write) -> Result<Option<Bytes>, Error> {
-        let is_long = write.kind == WriteKind::Put && write.short_value.is_none();
-        if let Some(values) = self.long_values.as_mut().filter(|_| is_long) {
-            let place = key.at(write.start_ts);
-            if values.seek(&place)? && values.key() == place {
-                return Ok(Some(Bytes::copy_from_slice(values.value())));
-            }
-        }
-        self.reader.value_of(key, write)
     }
 
     /// Finds the visible version, from the newest record of the key on.

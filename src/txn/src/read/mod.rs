@@ -46,6 +46,10 @@ pub const ROWS_BYTES_MAX: usize = 4 << 20;
 /// A read also stops after this many rows, which take far more memory than their keys and values.
 const ROWS_MAX: usize = 16 << 10;
 
+/// A read of many rows looks for the locks of this many keys at once. Each key that was written
+/// lately has a released lock, and the server interrupts a movement that passes 1,000 tombstones.
+const LOCK_BATCH_KEYS: usize = 128;
+
 /// Whether a read has stopped after these rows because of their size or number.
 pub fn is_full_page(rows: &[Pair]) -> bool {
     rows.len() >= ROWS_MAX || rows.iter().map(row_bytes).sum::<usize>() > ROWS_BYTES_MAX

@@ -1,12 +1,12 @@
 //! Scan and ScanLock. The part of a range that is outside of the region is ignored.
 //!
-//! A scan reads nothing beyond its last row: it first finds the values, and then the locks in the
-//! part of the range that these cover.
+//! A scan reads nothing beyond its last row: it first finds a *batch* of values, and then the locks
+//! in the part of the range that these cover.
 
 use bytes::Bytes;
 use engine::{Cf, KeyRange};
 
-use super::{ROWS_BYTES_MAX, ROWS_MAX, Rows, check_safe_point};
+use super::{LOCK_BATCH_KEYS, ROWS_BYTES_MAX, ROWS_MAX, Rows, check_safe_point};
 use crate::concurrency::Concurrency;
 use crate::error::Error;
 use crate::key::Key;
@@ -47,12 +47,16 @@ impl Scan {
             return Ok(Reply::Scan(Err(error)));
         }
         let mut rows = Rows::default();
+        if self.is_complete(&rows) {
+            return Ok(Reply::Scan(Ok(rows.pairs)));
+        }
+        let mut scanner =
+            ValueScanner::new(snapshot, &self.range, self.view.ts, self.key_only, self.reverse)?;
         let mut rest = Some(self.range.clone());
-        // Repeats only if locks have replaced values that filled the page.
         while !self.is_complete(&rows)
             && let Some(mut range) = rest.take()
         {
-            let (values, has_more) = self.values(snapshot, &range, &rows)?;
+            let (values, has_more) = self.next_batch(&mut scanner, &rows)?;
             if let Some(last) = values.last().filter(|_| has_more) {
                 rest = Some(self.split_after(&mut range, last.key()));
             }
@@ -66,19 +70,18 @@ impl Scan {
         rows.pairs.len() >= self.limit || rows.is_full()
     }
 
-    /// The values that complete `rows` if no key is locked, and whether more may follow them.
-    fn values(
+    /// The next values, and whether more may follow them. They end where they would complete `rows`
+    /// if no key is locked.
+    fn next_batch(
         &self,
-        snapshot: &RegionSnapshot,
-        range: &KeyRange,
+        scanner: &mut ValueScanner<'_>,
         rows: &Rows,
     ) -> Result<(Vec<Row>, bool), Error> {
         let wanted = self.limit.min(ROWS_MAX) - rows.pairs.len();
+        let batch_rows = wanted.min(LOCK_BATCH_KEYS);
         let mut bytes = rows.bytes;
-        let mut scanner =
-            ValueScanner::new(snapshot, range, self.view.ts, self.key_only, self.reverse)?;
         let mut values = Vec::new();
-        while values.len() < wanted && bytes <= ROWS_BYTES_MAX {
+        while values.len() < batch_rows && bytes <= ROWS_BYTES_MAX {
             let Some(row) = scanner.next_row(values.len() + 1 == wanted)? else {
                 return Ok((values, false));
             };

@@ -1,8 +1,7 @@
 //! A request for many neighbouring keys steps from one to the next, and finds what seeks find.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-
 use engine::{Iter, Snapshot};
+use parking_lot::Mutex;
 use proptest::prelude::*;
 
 use super::cost::names;
@@ -13,25 +12,38 @@ use crate::mvcc::{MvccReader, TOMBSTONES_MAX};
 
 const KEYS: usize = 200;
 
-/// A snapshot or an iterator that counts seeks.
+/// The operations that search every memtable and level.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Lookups {
+    pub(super) seeks: usize,
+    pub(super) gets: usize,
+}
+
+/// A snapshot or an iterator that counts look-ups.
 struct Counting<T> {
     inner: T,
-    seeks: Arc<AtomicUsize>,
+    lookups: Arc<Mutex<Lookups>>,
 }
 
 impl Snapshot for Counting<Arc<dyn Snapshot>> {
     fn get(&self, cf: Cf, key: &[u8]) -> engine::Result<Option<Bytes>> {
+        self.lookups.lock().gets += 1;
         self.inner.get(cf, key)
     }
 
     fn iter(&self, cf: Cf, range: KeyRange) -> Box<dyn Iter + '_> {
-        Box::new(Counting { inner: self.inner.iter(cf, range), seeks: self.seeks.clone() })
+        self.iter_interruptible(cf, range, 0)
+    }
+
+    fn iter_interruptible(&self, cf: Cf, range: KeyRange, deleted_max: u64) -> Box<dyn Iter + '_> {
+        let inner = self.inner.iter_interruptible(cf, range, deleted_max);
+        Box::new(Counting { inner, lookups: self.lookups.clone() })
     }
 }
 
 impl Iter for Counting<Box<dyn Iter + '_>> {
     fn seek(&mut self, key: &[u8]) -> engine::Result<bool> {
-        self.seeks.fetch_add(1, Ordering::Relaxed);
+        self.lookups.lock().seeks += 1;
         self.inner.seek(key)
     }
 
@@ -40,15 +52,17 @@ impl Iter for Counting<Box<dyn Iter + '_>> {
     }
 
     fn seek_to_last(&mut self) -> engine::Result<bool> {
-        unreachable!("these requests read forward")
+        self.lookups.lock().seeks += 1;
+        self.inner.seek_to_last()
     }
 
-    fn seek_for_prev(&mut self, _: &[u8]) -> engine::Result<bool> {
-        unreachable!("these requests read forward")
+    fn seek_for_prev(&mut self, key: &[u8]) -> engine::Result<bool> {
+        self.lookups.lock().seeks += 1;
+        self.inner.seek_for_prev(key)
     }
 
     fn prev(&mut self) -> engine::Result<bool> {
-        unreachable!("these requests read forward")
+        self.inner.prev()
     }
 
     fn next(&mut self) -> engine::Result<bool> {
@@ -69,11 +83,15 @@ impl Iter for Counting<Box<dyn Iter + '_>> {
 }
 
 impl Store {
-    fn seeks(&self, request: impl FnOnce(&RegionSnapshot)) -> usize {
-        let seeks = Arc::<AtomicUsize>::default();
-        let snapshot = Counting { inner: self.engine.snapshot(), seeks: seeks.clone() };
+    pub(super) fn count(&self, request: impl FnOnce(&RegionSnapshot)) -> Lookups {
+        let lookups = Arc::<Mutex<Lookups>>::default();
+        let snapshot = Counting { inner: self.engine.snapshot(), lookups: lookups.clone() };
         request(&RegionSnapshot::new(Arc::new(snapshot), self.range.clone(), TimeStamp::ZERO));
-        seeks.load(Ordering::Relaxed)
+        *lookups.lock()
+    }
+
+    fn seeks(&self, request: impl FnOnce(&RegionSnapshot)) -> usize {
+        self.count(request).seeks
     }
 
     fn seeks_of(&self, command: &Command) -> usize {

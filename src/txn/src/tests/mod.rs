@@ -12,6 +12,7 @@ mod guards;
 mod history;
 mod large_requests;
 mod many_keys;
+mod many_rows;
 mod model;
 mod optimistic;
 mod pessimistic;

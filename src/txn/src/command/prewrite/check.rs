@@ -279,7 +279,7 @@ impl Prewrite {
 
 /// Whether `write` is what committing the mutation writes.
 fn is_same_change(
-    reader: &MvccReader<'_>,
+    reader: &mut MvccReader<'_>,
     mutation: &Mutation,
     write: &Write,
 ) -> Result<bool, Error> {
