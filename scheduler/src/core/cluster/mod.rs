@@ -301,7 +301,6 @@ impl Scheduler {
             let reason = format!("{count} is not between 1 and {SPLIT_COUNT_MAX}");
             return Err(Error::invalid("split_count", reason));
         }
-        self.note_split_ids(region.id.into());
         self.skip_used_ids(region);
         let peers = region.peers.len() as u64;
         let (change, mut ids) = self.alloc_ids(u64::from(count) * (1 + peers));
@@ -311,6 +310,7 @@ impl Scheduler {
             let new_peer_ids = ids.by_ref().take(region.peers.len()).collect();
             splits.push(pdpb::SplitId { new_region_id, new_peer_ids });
         }
+        self.note_split_ids(region.id.into(), &splits);
         Ok((change, splits))
     }
 }

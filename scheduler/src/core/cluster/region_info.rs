@@ -122,6 +122,14 @@ impl RegionInfo {
         }
     }
 
+    /// Like [`RegionInfo::work_on`], for the [recent](RegionWork::recent) work.
+    pub(crate) fn recent_work_on(&self, store: StoreId) -> u64 {
+        match self.leader_store() == Some(store) {
+            true => self.work.recent().at_leader(),
+            false => self.work.recent().of_each_peer,
+        }
+    }
+
     /// The work of the region on all its stores together.
     pub(crate) fn total_work(&self) -> u64 {
         self.work.of_leader + self.work.of_each_peer * self.meta.peers.len() as u64
@@ -201,11 +209,15 @@ impl RegionInfo {
         };
         let expected = parts.first().and_then(|part| part.expected);
         self.expected = expected.filter(|expected| same_bounds && now_ms < expected.until_ms);
+        // This comes first, because an estimate that is taken over is no second measurement.
+        let age_ms = |part: &Self| now_ms.saturating_sub(part.last_heartbeat_ms);
+        let same_range = if same_bounds { parts } else { &[] };
+        self.work.remember(same_range.iter().map(|part| (&part.work, age_ms(part))));
         match parts {
             [known] if same_bounds && self.work.is_measured => self.work.average_with(&known.work),
             _ if self.work.is_measured => {}
-            [known] if same_bounds => self.work = known.work.clone(),
-            _ => self.work = RegionWork::taken_over(parts.iter().map(|part| &part.work)),
+            [known] if same_bounds => self.work.keep_estimate(&known.work),
+            _ => self.work.take_over(parts.iter().map(|part| &part.work)),
         }
         if self.size_unknown && same_bounds {
             self.approximate_size = sum_estimates(parts, |part| part.approximate_size);

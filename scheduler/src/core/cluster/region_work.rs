@@ -10,6 +10,9 @@ use proto::metapb;
 /// The largest accepted work, so that sums cannot overflow. It is that of ten thousand cores.
 const WORK_MAX: u64 = 1 << 40;
 
+/// The remembered work of a region halves in this time.
+const MEMORY_HALF_LIFE_MS: f64 = 120_000.0;
+
 /// The work of a region in a second.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RegionWork {
@@ -21,6 +24,29 @@ pub struct RegionWork {
     pub(crate) focus: Option<Box<Focus>>,
     /// Whether the work was measured for the present range of the region.
     pub(crate) is_measured: bool,
+    /// The highest work that has lasted for two measurements. It fades with time.
+    remembered: WorkRates,
+}
+
+/// Work in a second, divided as in [`RegionWork`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct WorkRates {
+    pub(crate) of_each_peer: u64,
+    pub(crate) of_leader: u64,
+}
+
+impl WorkRates {
+    /// All that the leader's store does for the region.
+    pub(crate) fn at_leader(self) -> u64 {
+        self.of_each_peer + self.of_leader
+    }
+
+    fn combine(self, other: WorkRates, operation: impl Fn(u64, u64) -> u64) -> WorkRates {
+        WorkRates {
+            of_each_peer: operation(self.of_each_peer, other.of_each_peer),
+            of_leader: operation(self.of_leader, other.of_leader),
+        }
+    }
 }
 
 impl RegionWork {
@@ -37,6 +63,7 @@ impl RegionWork {
             of_leader: work.of_leader.min(WORK_MAX),
             focus: work.focus.filter(is_inside).map(Box::new),
             is_measured: true,
+            remembered: WorkRates::default(),
         }
     }
 
@@ -51,15 +78,48 @@ impl RegionWork {
         }
     }
 
-    /// The estimate for a region that takes the place of others. Of the parts of a split, the
+    /// Keeps the earlier estimate for the same range, because a report has no measurement.
+    pub(super) fn keep_estimate(&mut self, earlier: &RegionWork) {
+        *self = RegionWork { remembered: self.remembered, ..earlier.clone() };
+    }
+
+    /// Makes the estimate for a region that takes the place of others. Of the parts of a split, the
     /// first to report gets all the work, so the sums of the stores stay as they were.
-    pub(super) fn taken_over<'a>(replaced: impl Iterator<Item = &'a RegionWork>) -> RegionWork {
-        let mut sum = RegionWork::default();
+    pub(super) fn take_over<'a>(&mut self, replaced: impl Iterator<Item = &'a RegionWork>) {
+        *self = RegionWork { remembered: self.remembered, ..RegionWork::default() };
         for work in replaced {
-            sum.of_each_peer = (sum.of_each_peer + work.of_each_peer).min(WORK_MAX);
-            sum.of_leader = (sum.of_leader + work.of_leader).min(WORK_MAX);
+            self.of_each_peer = (self.of_each_peer + work.of_each_peer).min(WORK_MAX);
+            self.of_leader = (self.of_leader + work.of_leader).min(WORK_MAX);
         }
-        sum
+    }
+
+    /// Updates the remembered work from the earlier estimates for the parts of the same range. Each
+    /// comes with its age in milliseconds.
+    pub(super) fn remember<'a>(&mut self, parts: impl Iterator<Item = (&'a RegionWork, u64)>) {
+        let mut faded = WorkRates::default();
+        let mut last_measured = WorkRates::default();
+        for (part, age_ms) in parts {
+            let factor = (-(age_ms as f64) / MEMORY_HALF_LIFE_MS).exp2();
+            let add_faded =
+                |sum: u64, work: u64| (sum + (work as f64 * factor) as u64).min(WORK_MAX);
+            faded = faded.combine(part.remembered, add_faded);
+            last_measured = last_measured.combine(part.measured_rates(), u64::saturating_add);
+        }
+        let lasting = self.measured_rates().combine(last_measured, u64::min);
+        self.remembered = faded.combine(lasting, u64::max);
+    }
+
+    /// The work that the region has now, or would have if a load of the last minutes returned.
+    pub(crate) fn recent(&self) -> WorkRates {
+        self.rates().combine(self.remembered, u64::max)
+    }
+
+    fn rates(&self) -> WorkRates {
+        WorkRates { of_each_peer: self.of_each_peer, of_leader: self.of_leader }
+    }
+
+    fn measured_rates(&self) -> WorkRates {
+        if self.is_measured { self.rates() } else { WorkRates::default() }
     }
 
     /// The boundary at which a split would divide the work about equally.
@@ -72,6 +132,6 @@ impl RegionWork {
 
     /// All that the leader's store does for the region.
     pub(crate) fn at_leader(&self) -> u64 {
-        self.of_each_peer + self.of_leader
+        self.rates().at_leader()
     }
 }

@@ -2,6 +2,7 @@
 //! and leader transfers succeed at once. It panics on instructions that a real store could not
 //! execute, so the tests check the instructions as well as the resulting placement.
 
+mod changing_load;
 mod convergence;
 mod directories;
 mod garbage;
@@ -67,6 +68,8 @@ struct ModelRegion {
     /// The leader reports, but neither executes instructions nor splits.
     is_stuck: bool,
     flow: u64,
+    /// The keys that are read in a second.
+    read_keys: u64,
     /// The step from which on the next measurement of the work is due.
     work_step: u64,
 }
@@ -230,6 +233,7 @@ impl Model {
             size_unknown,
             approximate_keys: measured / 100,
             bytes_written: region.flow,
+            keys_read: region.read_keys,
             interval: Some(pdpb::TimeInterval { start_timestamp: 1, end_timestamp: 2 }),
             ..Default::default()
         };

@@ -13,15 +13,15 @@ use crate::overview::{HotSpotKind, Selection};
 
 const MIB: u64 = 1 << 20;
 /// The most work that the busiest store may have, over the mean.
-const EVEN: f64 = 1.25;
+pub(super) const EVEN: f64 = 1.25;
 
 /// A balanced cluster whose regions began on consecutive stores.
-fn cluster(stores: u64, regions: u64) -> Model {
+pub(super) fn cluster(stores: u64, regions: u64) -> Model {
     let ring = |first: u64| (first..first + 3).map(|place| place % stores + 1).collect();
     Model::balanced(stores, &Vec::from_iter((0..regions).map(ring)))
 }
 
-fn uniform(kind: (u64, u64), keys: Range<u64>, rate_of_each: u64) -> Workload {
+pub(super) fn uniform(kind: (u64, u64), keys: Range<u64>, rate_of_each: u64) -> Workload {
     Workload::default().with(kind, keys.map(|key| (key, rate_of_each)))
 }
 

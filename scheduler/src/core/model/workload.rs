@@ -95,12 +95,12 @@ impl Model {
         Some(work)
     }
 
-    /// The true work of the busiest store over the mean.
+    /// The true work of the busiest live store over the mean.
     pub(super) fn busiest_over_mean(&self) -> f64 {
         let mut by_store: BTreeMap<u64, u64> = BTreeMap::new();
         for region in self.regions.values() {
             let work = self.workload.of(&region.meta);
-            for peer in &region.meta.peers {
+            for peer in region.meta.peers.iter().filter(|peer| self.is_alive(peer)) {
                 let leading = if peer.id == region.leader { work.of_leader } else { 0 };
                 *by_store.entry(peer.store_id).or_default() += work.of_each_peer + leading;
             }

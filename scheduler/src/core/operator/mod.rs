@@ -109,6 +109,7 @@ pub(super) struct StoreInfluence {
     pub(super) score: i64,
     pub(super) leaders: i64,
     pub(super) work: i64,
+    pub(super) recent_work: i64,
     /// The peers that are being added or removed. Those of queued operators do not count.
     moves: i64,
     /// The bytes that have yet to be copied to the store.
@@ -120,6 +121,7 @@ impl AddAssign for StoreInfluence {
         self.score += more.score;
         self.leaders += more.leaders;
         self.work += more.work;
+        self.recent_work += more.recent_work;
         self.moves += more.moves;
         self.incoming_bytes += more.incoming_bytes;
     }
@@ -133,6 +135,7 @@ impl Neg for StoreInfluence {
             score: -self.score,
             leaders: -self.leaders,
             work: -self.work,
+            recent_work: -self.recent_work,
             moves: -self.moves,
             incoming_bytes: -self.incoming_bytes,
         }
@@ -313,9 +316,15 @@ impl Operator {
     /// The effects of the remaining steps. A store may have several.
     fn influence(&self, info: &RegionInfo) -> Vec<(StoreId, StoreInfluence)> {
         let none = StoreInfluence::default();
-        let peer_work = info.work.of_each_peer as i64;
-        let peer = StoreInfluence { score: info.score() as i64, work: peer_work, ..none };
-        let leadership = StoreInfluence { leaders: 1, work: info.work.of_leader as i64, ..none };
+        let with_work = |work: u64, recent_work: u64| StoreInfluence {
+            work: work as i64,
+            recent_work: recent_work as i64,
+            ..none
+        };
+        let peer_work = with_work(info.work.of_each_peer, info.work.recent().of_each_peer);
+        let leader_work = with_work(info.work.of_leader, info.work.recent().of_leader);
+        let peer = StoreInfluence { score: info.score() as i64, ..peer_work };
+        let leadership = StoreInfluence { leaders: 1, ..leader_work };
         let removal = StoreInfluence { moves: (!self.is_queued).into(), ..none };
         let incoming_bytes = self.region_at_start.approximate_size.into();
         let copy = StoreInfluence { incoming_bytes, ..removal };

@@ -39,6 +39,7 @@ use proto::metapb::{self, PeerRole};
 use proto::{codec, pdpb};
 
 use self::capacity::{Capacities, KeepFree};
+use self::size_checkers::LoadSplits;
 use super::cluster::hosts::{HOST_LABEL, share_host};
 use super::cluster::region_info::{RegionInfo, can_lead, is_down, region_stores};
 use super::cluster::regions::RegionTree;
@@ -96,6 +97,7 @@ pub(crate) struct ClusterView<'a> {
     pub(super) stores: &'a Stores,
     pub(super) tree: &'a RegionTree,
     pub(super) operators: &'a OperatorController,
+    pub(super) load_splits: &'a LoadSplits,
     /// Replicas of the first regions; if there are more than three, that many are kept.
     pub(super) first_replicas: usize,
     pub(super) now_ms: u64,

@@ -16,7 +16,7 @@ use super::blocked_moves::BlockedMoves;
 use super::checkers::AllocPeerId;
 use super::repair_queue::{QueuedRepair, RepairQueue};
 use super::scatter::SCATTER_ORIGIN;
-use super::size_checkers::DueSplits;
+use super::size_checkers::{DueSplits, LoadSplits};
 use super::{Blocked, ClusterView};
 use crate::core::Scheduler;
 use crate::core::cluster::region_info::RegionInfo;
@@ -102,6 +102,7 @@ pub(crate) struct ScheduleState {
     /// For each draining or lost store, the number of peers when that began.
     pub(crate) drains: BTreeMap<StoreId, u64>,
     pub(super) due_splits: DueSplits,
+    pub(super) load_splits: LoadSplits,
     pub(super) blocked_moves: BlockedMoves,
     repairs: RepairQueue,
     opened_ms: u64,
@@ -119,6 +120,7 @@ impl ScheduleState {
             operators: OperatorController::default(),
             drains: BTreeMap::new(),
             due_splits: DueSplits::default(),
+            load_splits: LoadSplits::default(),
             blocked_moves: BlockedMoves::default(),
             repairs: RepairQueue::default(),
             opened_ms: now_ms,
@@ -151,6 +153,7 @@ impl Scheduler {
             stores: &self.stores,
             tree: &self.regions,
             operators: &self.schedule.operators,
+            load_splits: &self.schedule.load_splits,
             first_replicas: self.config.replicas as usize,
             now_ms,
         }
@@ -168,6 +171,7 @@ impl Scheduler {
             stores: &self.stores,
             tree: &self.regions,
             operators: &self.schedule.operators,
+            load_splits: &self.schedule.load_splits,
             first_replicas: self.config.replicas as usize,
             now_ms,
         };
@@ -257,6 +261,7 @@ impl Scheduler {
     /// Forgets a region that others have replaced, and ends its operator.
     pub(crate) fn on_region_displaced(&mut self, region: RegionId, now_ms: u64) {
         self.schedule.due_splits.forget(region);
+        self.schedule.load_splits.forget(region);
         self.schedule.operators.on_report(region);
         let _ = self.schedule.operators.advance(region, &self.regions, now_ms);
     }

@@ -5,17 +5,21 @@
 //! into it. In both cases the peers of the small region are moved to the stores of the other one
 //! first.
 //!
+//! A region that a split for load has created need not be small: it returns into its left neighbour
+//! once the two have had little work for some minutes ([`LoadSplits`]).
+//!
 //! Stores report the limits at which they split. A merged region stays well below the lowest limit
 //! of any store and of the scheduler, and below the work at which the balancer splits. So no merge
 //! is undone by a split.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::{RegionId, StoreId};
 use proto::metapb::PeerRole;
 use proto::pdpb::SplitLimits;
 
 use super::ClusterView;
+use super::balance::Motive;
 use super::capacity::KeepFree;
 use super::checkers::AllocPeerId;
 use crate::core::cluster::bootstrap::sentinel;
@@ -44,35 +48,41 @@ impl ClusterView<'_> {
         Some(OperatorPlan::new(info.id(), OperatorKind::Split, "split-large", description, steps))
     }
 
-    /// Merges a small region with a neighbour, after moving its peers to the same stores. If the
-    /// larger region is the merge source, the moves are an operator of their own.
+    /// Merges a small region with a neighbour, or undoes a split for load, after moving the
+    /// region's peers to the same stores. If the other region is the merge source, the moves are an
+    /// operator of their own.
     pub(super) fn check_merge(
         &self,
         info: &RegionInfo,
         alloc_peer: AllocPeerId<'_>,
     ) -> Option<OperatorPlan> {
         let settings = self.settings;
-        if info.approximate_size > settings.merge_max_bytes
-            || info.approximate_keys > settings.merge_max_keys
+        let is_small = info.approximate_size <= settings.merge_max_bytes
+            && info.approximate_keys <= settings.merge_max_keys;
+        let is_split_for_load = self.load_splits.0.contains(&info.id());
+        if !(is_small || is_split_for_load)
             || self.operators.count(OperatorKind::Merge) >= settings.merge_schedule_limit
             || !self.can_merge(info)
         {
             return None;
         }
         let held = region_stores(&info.meta);
-        let limits = self.merged_limits();
         let work_max = self.work_scale().grain / 2;
-        let neighbours = self.tree.neighbours(info).into_iter().flatten();
-        let fitting = neighbours.filter(|other| {
+        let [left, right] = self.tree.neighbours(info);
+        let small_limits = is_small.then(|| self.merged_limits());
+        let left_limits = is_split_for_load.then(|| self.rejoined_limits()).or(small_limits);
+        let neighbours = left.zip(left_limits).into_iter().chain(right.zip(small_limits));
+        let fitting = neighbours.filter_map(|(other, limits)| {
             let together = other.approximate_size + info.approximate_size;
             let keys = other.approximate_keys + info.approximate_keys;
             // The merged region must not be split again at once, for its size or for its load.
-            merge_direction(info, other).is_ok()
+            let fits = merge_direction(info, other).is_ok()
                 && self.can_merge(other)
                 && together <= limits.bytes
                 && keys <= limits.keys
                 && other.flow.keys() + info.flow.keys() <= limits.requests_per_second
-                && other.work.at_leader() + info.work.at_leader() <= work_max
+                && other.work.recent().at_leader() + info.work.recent().at_leader() <= work_max;
+            fits.then_some(other)
         });
         // Prefers a neighbour on the same stores, then the smaller one.
         let rank = |other: &&RegionInfo| {
@@ -99,6 +109,30 @@ impl ClusterView<'_> {
             bytes: (bytes / 2).min(self.settings.region_bytes_limit() / 4),
             keys: (keys / 2).min(self.settings.merge_max_keys * 4),
             requests_per_second: requests_per_second / 4,
+        }
+    }
+
+    /// The same for the parts of a split for load. They may be as large as a split by size leaves
+    /// a region by default.
+    fn rejoined_limits(&self) -> SplitLimits {
+        let bytes = self.lowest_split_limit(|limits| limits.bytes);
+        let keys = self.lowest_split_limit(|limits| limits.keys);
+        SplitLimits {
+            bytes: bytes.min(self.settings.region_bytes_limit()) / 4 * 3,
+            keys: keys / 4 * 3,
+            ..self.merged_limits()
+        }
+    }
+
+    /// Whether the reason for the split that a region is about to make is its load. A store splits
+    /// by itself above its limit of requests, of which the last report may show only a part.
+    pub(super) fn splits_for_load(&self, info: &RegionInfo) -> bool {
+        match self.operators.of_region(info.id()) {
+            Some(operator) => operator.plan.origin == Motive::Work.name(),
+            None => {
+                let requests_max = self.lowest_split_limit(|limits| limits.requests_per_second);
+                info.flow.keys() > requests_max / 2
+            }
         }
     }
 
@@ -218,6 +252,21 @@ pub(crate) fn merge_direction<'a>(
         ));
     }
     Ok((left, right))
+}
+
+/// The regions that splits for load have created. A new leader of the scheduler does not know them,
+/// and merges them only if they are small.
+#[derive(Debug, Default)]
+pub(crate) struct LoadSplits(BTreeSet<RegionId>);
+
+impl LoadSplits {
+    pub(super) fn add(&mut self, region: RegionId) {
+        self.0.insert(region);
+    }
+
+    pub(super) fn forget(&mut self, region: RegionId) {
+        self.0.remove(&region);
+    }
 }
 
 /// The regions that their stores should split, each at one version. `stuck_work.rs` reports

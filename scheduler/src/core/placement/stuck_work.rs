@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use proto::flotillapb::stuck_work::Kind;
 use proto::flotillapb::{OperatorState, StuckWork};
 use proto::ids::RegionId;
+use proto::pdpb::SplitId;
 
 use super::ClusterView;
 use super::size_checkers::DueSplit;
@@ -76,9 +77,13 @@ impl ClusterView<'_> {
 
 impl Scheduler {
     /// Notes that a region's leader gets the ids for a split.
-    pub(crate) fn note_split_ids(&mut self, region: RegionId) {
-        if let Some(info) = self.regions.by_id(region) {
-            self.schedule.due_splits.entry(info).has_ids = true;
+    pub(crate) fn note_split_ids(&mut self, region: RegionId, ids: &[SplitId]) {
+        let Some(info) = self.regions.by_id(region) else { return };
+        self.schedule.due_splits.entry(info).has_ids = true;
+        if let [new] = ids
+            && self.cluster_view(self.time.now_ms()).splits_for_load(info)
+        {
+            self.schedule.load_splits.add(new.new_region_id.into());
         }
     }
 

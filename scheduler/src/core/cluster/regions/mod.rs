@@ -395,6 +395,8 @@ pub(crate) struct StoreLoad {
     pub(crate) pending: u64,
     /// The work of `regions` on this store.
     pub(crate) work: u64,
+    /// The same for their [recent](super::region_work::RegionWork::recent) work.
+    pub(crate) recent_work: u64,
     /// The regions that have work on this store, by that work.
     pub(crate) by_work: BTreeSet<(u64, RegionId)>,
 }
@@ -418,6 +420,7 @@ impl StoreLoads {
                 load.score += info.score();
                 let work = info.work_on(peer.store_id.into());
                 load.work += work;
+                load.recent_work += info.recent_work_on(peer.store_id.into());
                 if work > 0 {
                     load.by_work.insert((work, id));
                 }
@@ -443,6 +446,7 @@ impl StoreLoads {
                 load.score -= info.score();
                 let work = info.work_on(peer.store_id.into());
                 load.work -= work;
+                load.recent_work -= info.recent_work_on(peer.store_id.into());
                 load.by_work.remove(&(work, id));
             }
         }

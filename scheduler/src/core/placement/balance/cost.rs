@@ -7,6 +7,9 @@
 //!
 //! Work that goes to another store of the same full machine relieves nobody, so it gains nothing.
 //!
+//! A load may only have paused. So a step for data or leaders is also judged by the *recent* work,
+//! which includes a fading memory of the last minutes: it must not cause an overload by that.
+//!
 //! Sizes and work are estimates. So a gain is computed with the source a little emptier and the
 //! target a little fuller than reported, and with all running operators counted as finished.
 
@@ -35,6 +38,7 @@ const DATA_UNIT_MIN: i64 = 4 << 30;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Burden {
     pub(super) work: i64,
+    recent_work: i64,
     /// The sum of the scores of its regions.
     pub(super) data: i64,
     pub(super) leaders: i64,
@@ -67,6 +71,7 @@ pub(super) struct Shift {
     pub(super) from: StoreId,
     pub(super) to: StoreId,
     pub(super) work: u64,
+    pub(super) recent_work: u64,
     pub(super) data: u64,
 }
 
@@ -88,6 +93,7 @@ pub(super) struct Costs<'a> {
     pub(super) burdens: BTreeMap<StoreId, Burden>,
     pub(super) capacities: Capacities,
     pub(super) scale: WorkScale,
+    recent_scale: WorkScale,
     overloads: &'a Overloads,
     margin: TargetMargin,
     now_ms: u64,
@@ -110,6 +116,7 @@ impl<'a> Costs<'a> {
             burdens: stores.iter().map(|&store| (store, view.burden(store))).collect(),
             capacities: view.capacities(),
             scale: view.work_scale(),
+            recent_scale: view.scale_of(|burden| burden.recent_work),
             overloads,
             margin,
             now_ms: view.now_ms,
@@ -125,6 +132,15 @@ impl<'a> Costs<'a> {
 
     pub(super) fn gain(&self, shift: Shift) -> Gain {
         Gain { work: self.work_gain(shift), data: self.data_gain(shift) }
+    }
+
+    /// Whether the target of a step would need a relief if the recent load returned, and would be
+    /// busier than the source was.
+    pub(super) fn overloads_by_recent_work(&self, shift: Shift) -> bool {
+        let at_target = self.burdens[&shift.to].recent_work + shift.recent_work as i64;
+        shift.recent_work > 0
+            && at_target > self.burdens[&shift.from].recent_work
+            && self.recent_scale.is_overload(at_target, WORK_ERROR)
     }
 
     fn data_gain(&self, Shift { from, to, data, .. }: Shift) -> f64 {
@@ -177,6 +193,7 @@ impl ClusterView<'_> {
         let load = self.tree.load(store);
         Burden {
             work: load.map_or(0, |load| load.work as i64) + coming.work,
+            recent_work: load.map_or(0, |load| load.recent_work as i64) + coming.recent_work,
             data: self.region_score(store),
             leaders: load.map_or(0, |load| load.led.len() as i64) + coming.leaders,
             machine: self.stores.get(store).map(|store| store.machine).unwrap_or_default(),
@@ -184,8 +201,12 @@ impl ClusterView<'_> {
     }
 
     pub(crate) fn work_scale(&self) -> WorkScale {
+        self.scale_of(|burden| burden.work)
+    }
+
+    fn scale_of(&self, work: fn(Burden) -> i64) -> WorkScale {
         let stores = Vec::from_iter(self.up_stores());
-        let total: i64 = stores.iter().map(|&store| self.burden(store).work).sum();
+        let total: i64 = stores.iter().map(|&store| work(self.burden(store))).sum();
         let mean = total.max(0) as u64 / stores.len().max(1) as u64;
         let nearly_idle = self.settings.hot_region_bytes_per_s;
         WorkScale {

@@ -54,7 +54,8 @@ impl<'a> Balancer<'a> {
         let must_leave = self.lacks_space(from);
         let helps = |shift| {
             let gain = self.costs.gain(shift);
-            must_leave || (gain.data >= 0.0 && gain.total() >= 0.0)
+            let gains = gain.data >= 0.0 && gain.total() >= 0.0;
+            must_leave || (gains && !self.costs.overloads_by_recent_work(shift))
         };
         // The regions are listed only if there is a target for a region of the least score.
         let may_help = |to: &StoreId| must_leave || self.costs.data_surplus(0, from, *to) >= 0.0;

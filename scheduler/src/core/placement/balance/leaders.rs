@@ -86,6 +86,7 @@ impl<'a> Balancer<'a> {
             for shift in self.transfers_of(info, from) {
                 if !found.contains_key(&(from, shift.to))
                     && self.costs.gain(shift).total() >= 0.0
+                    && !self.costs.overloads_by_recent_work(shift)
                     && self.view.why_unreachable(info).is_none()
                 {
                     found.insert((from, shift.to), info);

@@ -13,7 +13,9 @@
 //! Each round considers a slice of the regions of a store. The more stores there are, the shorter
 //! are the slices, so that a round takes a bounded time.
 //!
-//! A region is neither moved nor split for balance while the store of one of its peers is silent.
+//! While the store of one of its peers is disconnected, a region is moved or split only for a
+//! relief. That does not wait, because the other stores then have more work than usual.
+//!
 //! With unequal disks, data and work cannot both be even. A percent of excess work then weighs
 //! about as much as a percent of data.
 
@@ -28,7 +30,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use proto::ids::{RegionId, StoreId};
-use proto::metapb::PeerRole;
+use proto::metapb::{Peer, PeerRole};
 
 use self::cost::{Burden, Costs, Shift};
 use self::rest::TargetMargin;
@@ -37,7 +39,7 @@ pub(crate) use self::slices::{SLICE_REGIONS_MAX, Slices};
 use super::ClusterView;
 use super::capacity::KeepFree;
 use super::checkers::AllocPeerId;
-use crate::core::cluster::region_info::RegionInfo;
+use crate::core::cluster::region_info::{RegionInfo, is_down, is_pending};
 use crate::core::cluster::store::StoreCondition;
 use crate::core::operator::builder::{self, Goal};
 use crate::core::operator::step::Step;
@@ -171,22 +173,50 @@ impl Balancer<'_> {
         let is_balanced = |to: &StoreId| self.costs.burdens.contains_key(to);
         let targets = self.view.leader_targets(info).filter(move |&to| to != from);
         let work = info.work.of_leader;
-        targets.filter(is_balanced).map(move |to| Shift { from, to, work, data: 0 })
+        let recent_work = info.work.recent().of_leader;
+        targets.filter(is_balanced).map(move |to| Shift { from, to, work, recent_work, data: 0 })
     }
 
-    /// Whether the peer of a region on `from` can move to `to`. The region must be healthy; only
-    /// that peer may be pending.
+    /// Whether the peer of a region on `from` can move to `to`. The other peers must have the data
+    /// and respond, unless they are [excused](Self::is_excused). A repair comes first.
     fn can_move(&self, info: &RegionInfo, from: StoreId, to: StoreId) -> bool {
         let view = self.view;
+        let is_ready = |peer: &Peer| {
+            let may_be_pending = peer.store_id == from.get();
+            self.responds(info, peer) && (may_be_pending || !is_pending(info, peer.id))
+        };
         let peers = &info.meta.peers;
         i128::from(info.approximate_size) <= view.room_bytes(to, KeepFree::ReserveAndHeadroom)
             && view.can_replace(info, from, to)
-            && view.is_fully_reachable(info)
+            && view.why_unreachable(info).is_none()
             && info.is_measured()
-            && info.down_peers.is_empty()
-            && info.pending_peers.iter().all(|peer| peer.store_id == from.get())
+            && peers.iter().all(|peer| is_ready(peer) || self.is_excused(peer))
+            && !view.has_lost_peer(info)
             && peers.iter().all(|peer| peer.role() == PeerRole::Voter)
             && peers.len() == view.target_replicas()
+    }
+
+    /// Whether all peers of a region are voters that have the data and respond, unless they are
+    /// [excused](Self::is_excused).
+    fn can_split(&self, info: &RegionInfo) -> bool {
+        let is_ready = |peer: &Peer| {
+            self.responds(info, peer)
+                && !is_pending(info, peer.id)
+                && !self.view.is_dead(peer.store_id.into())
+        };
+        let peers = &info.meta.peers;
+        self.view.why_unreachable(info).is_none()
+            && peers.iter().all(|peer| is_ready(peer) || self.is_excused(peer))
+            && peers.iter().all(|peer| peer.role() == PeerRole::Voter)
+    }
+
+    fn responds(&self, info: &RegionInfo, peer: &Peer) -> bool {
+        !self.view.is_disconnected(peer.store_id.into()) && !is_down(info, peer.id)
+    }
+
+    /// Whether a step goes on without this peer: a relief does not wait for a disconnected store.
+    fn is_excused(&self, peer: &Peer) -> bool {
+        self.motive == Motive::Work && self.view.is_disconnected(peer.store_id.into())
     }
 
     fn transfer_plan(&self, info: &RegionInfo, to: StoreId) -> OperatorPlan {
@@ -220,7 +250,8 @@ impl Balancer<'_> {
 
 /// What the move of a peer shifts. A busy leader stays the leader, so no third store gets work.
 fn move_of(info: &RegionInfo, from: StoreId, to: StoreId) -> Shift {
-    Shift { from, to, work: info.work_on(from), data: info.score() }
+    let recent_work = info.recent_work_on(from);
+    Shift { from, to, work: info.work_on(from), recent_work, data: info.score() }
 }
 
 /// The round of a motive whose kind of operator is at its limit.

@@ -5,9 +5,6 @@
 //!
 //! A relief ends `REST_MS` after its last step for an overloaded store. That limit is needed on
 //! saturated stores, where each step stalls the clients and so disturbs the next reports.
-//!
-//! The balancer does not remember a load that has ended. It evens out the leaders again, so a load
-//! that returns needs a new relief.
 
 use std::collections::{BTreeMap, BTreeSet};
 

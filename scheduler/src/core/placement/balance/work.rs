@@ -98,7 +98,7 @@ impl<'a> Balancer<'a> {
     /// Whether a region can be split for load, or has just been. Only the busiest such region of a
     /// store is split, so the store waits for the result of one split before it gets the next.
     fn may_become_smaller(&self, info: &RegionInfo, gateway_prefixes: &[Bytes]) -> bool {
-        self.view.is_healthy(info)
+        self.can_split(info)
             && (!info.work.is_measured || split_key(info, gateway_prefixes).is_some())
     }
 
