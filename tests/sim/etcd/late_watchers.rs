@@ -84,7 +84,8 @@ async fn watch(world: &World, ranges: Vec<(Bytes, Bytes)>) {
     world.sleep_ms(0, 200).await;
     let start_revision = world.between(1, PUTS / 4).cast_signed();
     let create = |(key, range_end): &(Bytes, Bytes)| {
-        let (key, range_end) = (key.clone(), range_end.clone());
+        let key = key.clone();
+        let range_end = range_end.clone();
         let create = WatchCreate {
             key,
             range_end,

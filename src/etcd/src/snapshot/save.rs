@@ -107,7 +107,8 @@ fn merge(
     first: impl Iterator<Item = io::Result<Version>>,
     second: impl Iterator<Item = io::Result<Version>>,
 ) -> impl Iterator<Item = io::Result<Version>> {
-    let (mut first, mut second) = (first.peekable(), second.peekable());
+    let mut first = first.peekable();
+    let mut second = second.peekable();
     let revision = |version: &io::Result<Version>| version.as_ref().map_or(i64::MIN, |own| own.0);
     std::iter::from_fn(move || {
         let bound = second.peek().map_or(i64::MAX, revision);
