@@ -90,7 +90,8 @@ async fn watch_late(world: &World, ranges: Vec<(Bytes, Bytes)>) {
 /// Watches some ranges in one stream, from a revision until all have reached the newest.
 pub(super) async fn watch(world: &World, ranges: Vec<(Bytes, Bytes)>, start_revision: i64) {
     let create = |(key, range_end): &(Bytes, Bytes)| {
-        let (key, range_end) = (key.clone(), range_end.clone());
+        let key = key.clone();
+        let range_end = range_end.clone();
         let create = WatchCreate {
             key,
             range_end,
