@@ -9,6 +9,8 @@ use crate::time::Nanos;
 impl SimConfig {
     pub fn draw_for_backups(seed: u64, rng: &mut Rng) -> SimConfig {
         let mut config = SimConfig::draw_each(seed);
+        // Backup commands call the leaders directly.
+        config.forwards_support = false;
         config.tick = Nanos::millis(50);
         config.election_timeout_ticks = 10;
         let election = config.election_timeout();

@@ -192,10 +192,10 @@ fn an_id_is_published_until_it_is_withdrawn_or_its_store_ends() {
     };
 
     give(&mut given);
-    let withdraws = |tick: &u64| {
-        !given.tick(*tick, Instant::from_ms(tick * config().tick_ms), &config()).is_empty()
+    let withdraws = |tick: u64| {
+        !given.tick(tick, Instant::from_ms(tick * config().tick_ms), &config()).is_empty()
     };
-    assert!((1..100).find(withdraws).is_some());
+    assert!((1..100).any(withdraws));
     assert_eq!(published.given_to(HOLDER), None, "the followers may vote now");
 
     give(&mut given);
