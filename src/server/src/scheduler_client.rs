@@ -225,8 +225,7 @@ impl SchedulerClient {
     /// A timestamp greater than all allocated before this call.
     pub(crate) async fn timestamp(&self) -> Result<TimeStamp, SchedulerError> {
         let rpc = |channel| async move {
-            // Without support, this timestamp would be older on arrival than those of nodes. The
-            // store's estimate of the time would lag behind them, and each would cause this call.
+            // The support saves the leader its ping, while a command waits for this call.
             let node = self.security.own_node();
             let support_ids = node.map(|node| node.scheduler_support.all()).unwrap_or_default();
             let header = self.header();

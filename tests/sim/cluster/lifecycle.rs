@@ -164,15 +164,14 @@ impl Cluster {
         }
         self.check_disk(store)?;
         self.counts.starts += 1;
+        let is_scheduler_node = self.is_scheduler_node(store);
         let process = &mut self.processes[store];
         process.incarnation += 1;
         process.clock.resume(self.queue.now());
         process.state_since = self.queue.now();
-        let is_scheduler_node = self.is_scheduler_node(store);
         let cluster_id =
             if is_scheduler_node { SCHEDULER_CLUSTER } else { self.store_config.cluster_id };
         let hibernate_ticks = if is_scheduler_node { 0 } else { self.store_config.hibernate_ticks };
-        let process = &mut self.processes[store];
         let is_mixed = self.config.mixed_leases && !is_scheduler_node;
         let divisor = if is_mixed { 1 + (store as u64 + process.incarnation) % 4 } else { 1 };
         let config = Config {

@@ -44,6 +44,11 @@ impl Origin {
         }
     }
 
+    /// Whether a server's client library has composed the request on behalf of somebody.
+    pub(super) fn is_relay_or_gateway(&self) -> bool {
+        self.may_forward_support && self.caller.as_ref().and_then(Caller::relayed).is_some()
+    }
+
     /// The caller, if it is read-only or bound to a prefix.
     pub(crate) fn restricted(&self) -> Option<&Caller> {
         self.caller.as_ref().filter(|caller| caller.rights().role == Role::Restricted)

@@ -24,6 +24,11 @@ use super::txn_reads::TxnRead;
 use crate::backend::ResultMemory;
 use crate::limits;
 
+/// A relay or a node's gateway sends only timestamps that the scheduler has reached, and they often
+/// arrive sooner than those which the store fetches. They may be this far ahead of its estimate.
+/// Otherwise each would cause a fetch, and under load the fetches would delay the estimate further.
+const ESTIMATE_LAG_MS_MAX: u64 = 1_000;
+
 /// A transactional request with the context that names its region.
 pub(crate) trait TxnRequest: KvRequest + Rpc + prost::Message + 'static {}
 
@@ -124,7 +129,13 @@ impl KvHandlers {
     ) {
         let (_, timestamp) = latest;
         let scheduler_clock = self.txn_runner.scheduler_clock();
-        match check_timestamp(latest, scheduler_clock.estimate_for(timestamp)) {
+        let mut estimate = scheduler_clock.estimate_for(timestamp);
+        if let SchedulerTime::EstimatedMs(now_ms) = &mut estimate
+            && sink.origin().is_relay_or_gateway()
+        {
+            *now_ms += ESTIMATE_LAG_MS_MAX;
+        }
+        match check_timestamp(latest, estimate) {
             TimestampCheck::Serve => return then(self, sink),
             TimestampCheck::Refuse(refusal) => return self.refuse(respond(refusal), sink),
             TimestampCheck::AskScheduler => {}
