@@ -26,7 +26,7 @@ const FIELDS_BYTES_MAX: usize = 52;
 /// From this number of rows on, a scan is cheaper than a get of each.
 const SCANNED_ROWS_MIN: usize = 64;
 /// The rows of one read enter the cache only if they fill less than this part of it.
-const CACHE_PARTS: u64 = 32;
+const CACHE_PARTS: u64 = 128;
 /// A reader of the log passes up to this many records of the last one's size, rather than seek.
 const PASSED_RECORDS_MAX: i64 = 16;
 
