@@ -81,7 +81,7 @@ fn take(step: &Step, index: &mut Index, states: &mut Vec<State>) {
         Step::Compact { age } => next.head.compacted = next.head.revision - age,
         Step::Scan { start, end, age, has_values } => {
             let base = &states[states.len().saturating_sub(1 + age)];
-            let scanned = |(row, version)| (row, Some(version).filter(|_| has_values));
+            let scanned = |(row, version)| (row, has_values.then_some(version));
             let rows = Vec::from_iter(base.rows(start, end).into_iter().map(scanned));
             return index.learn(&base.head, (row(start), row(end)), &rows);
         }
