@@ -38,6 +38,10 @@ use super::keys;
 use super::limits::Limits;
 use super::state::record::{Head, Record};
 
+/// A reader of the index, or a scan for it, holds about this size of keys at most. No budget counts
+/// them.
+pub(crate) const HELD_KEY_BYTES: usize = 256 << 10;
+
 pub(crate) struct Index {
     segments: Vec<Segment>,
     /// The sum of the segments' weights.
@@ -169,6 +173,7 @@ impl Index {
         rows_max: usize,
     ) -> (Vec<IndexedRow>, Bytes) {
         let mut found = Vec::new();
+        let mut key_bytes = 0;
         let mut rest: &[u8] = start;
         let now = self.tick();
         'segments: for segment in self.overlapping(start, end) {
@@ -177,10 +182,11 @@ impl Index {
             let Some(entries) = entries.filter(|_| segment.start <= rest) else { break };
             for entry in entries {
                 let Some(version) = entry.at(revision) else { continue };
-                if found.len() == rows_max {
+                if found.len() == rows_max || key_bytes >= HELD_KEY_BYTES {
                     rest = &entry.row;
                     break 'segments;
                 }
+                key_bytes += entry.row.len();
                 found.push((&entry.row[..], version));
             }
             rest = end.min(&segment.end);

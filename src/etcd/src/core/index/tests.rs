@@ -162,3 +162,15 @@ fn a_compaction_frees_the_entries_of_deleted_keys() {
     take(&Step::Compact { age: 0 }, &mut index, &mut states);
     assert_eq!(index.weight, empty_weight);
 }
+
+#[test]
+fn a_page_of_long_keys_ends_at_its_size() {
+    let (mut index, states) = new_index(1 << 30, 256);
+    let version = Some(Version { number: 1, ..Version::default() });
+    let rows = Vec::from_iter((0..200).map(|key| (keys::value(&[key; 8_000]), version)));
+    let (start, end) = keys::all('k');
+    index.learn(&states[0].head, (start.clone(), end.clone()), &rows);
+    let (page, rest) = index.list((&start, &end), 1, usize::MAX);
+    assert_eq!(page.len(), HELD_KEY_BYTES.div_ceil(rows[0].0.len()));
+    assert_eq!(rest, rows[page.len()].0);
+}

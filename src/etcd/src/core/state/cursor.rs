@@ -10,12 +10,12 @@ use parking_lot::RwLock;
 use super::record::Head;
 use super::view::{Rows, View};
 use crate::core::error::Result;
-use crate::core::index::Index;
 use crate::core::index::learn::ScannedRow;
 use crate::core::index::version::Version;
+use crate::core::index::{HELD_KEY_BYTES, Index};
 use crate::core::store::{Row, Scanner};
 
-/// A long scan gives its rows to the index in parts of this size.
+/// A long scan gives its rows to the index in parts of at most this many.
 const COLLECTED_ROWS_MAX: usize = 2048;
 
 /// The rows of the base that a cursor has passed, and not yet given to the index.
@@ -24,16 +24,19 @@ struct Collected {
     base: Head,
     start: Bytes,
     rows: Vec<ScannedRow>,
+    /// The size of the keys in `rows`.
+    key_bytes: usize,
     has_values: bool,
 }
 
 impl Collected {
     fn add(&mut self, (row, value): &Pair) {
-        if self.rows.len() == COLLECTED_ROWS_MAX {
+        if self.rows.len() == COLLECTED_ROWS_MAX || self.key_bytes >= HELD_KEY_BYTES {
             self.hand_over(row.clone());
         }
         // A segment with a damaged row is only counted. Its readers scan it, and get the error.
         let version = self.has_values.then(|| Version::of_row(row, value).ok()).flatten();
+        self.key_bytes += row.len();
         // The copy does not keep the page in memory.
         self.rows.push((Bytes::copy_from_slice(row), version));
     }
@@ -43,6 +46,7 @@ impl Collected {
         let start = std::mem::replace(&mut self.start, end.clone());
         self.index.write().learn(&self.base, (start, end), &self.rows);
         self.rows.clear();
+        self.key_bytes = 0;
     }
 }
 
@@ -72,6 +76,7 @@ impl View {
             base: self.base.applied,
             start: bounds.0.clone(),
             rows: Vec::new(),
+            key_bytes: 0,
             has_values: true,
         };
         Cursor { collected: Some(collected), ..self.scan(bounds, first_page_pairs) }
