@@ -94,6 +94,11 @@ impl<'a> Generator<'a> {
                     encode_varint(number, out);
                     continue;
                 }
+                Kind::Fixed64 => {
+                    encode_key(field.number, WireType::SixtyFourBit, out);
+                    out.extend(self.random.odd_number().to_le_bytes());
+                    continue;
+                }
                 Kind::Text => self.text(field, is_odd).into_bytes(),
                 Kind::Bytes if is_odd => self.random.odd_bytes(),
                 Kind::Bytes => self.bytes(field.meaning),

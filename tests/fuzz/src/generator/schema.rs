@@ -35,6 +35,7 @@ pub(crate) struct Field {
 
 pub(crate) enum Kind {
     Number,
+    Fixed64,
     /// An enumeration or a boolean.
     OneOf(Vec<u64>),
     Bytes,
@@ -121,6 +122,7 @@ impl<'a> Types<'a> {
         let kind = match field.r#type() {
             Type::Bool => Kind::OneOf(vec![0, 0, 1]),
             Type::Enum => Kind::OneOf(self.enums[name].clone()),
+            Type::Fixed64 => Kind::Fixed64,
             Type::Bytes => Kind::Bytes,
             Type::String => Kind::Text,
             Type::Message => {
