@@ -23,6 +23,7 @@ mod balance;
 mod blocked_moves;
 mod capacity;
 mod checkers;
+mod load_splits;
 mod repair_queue;
 pub(super) mod scatter;
 pub(super) mod schedule;
@@ -39,7 +40,7 @@ use proto::metapb::{self, PeerRole};
 use proto::{codec, pdpb};
 
 use self::capacity::{Capacities, KeepFree};
-use self::size_checkers::LoadSplits;
+use self::load_splits::LoadSplits;
 use super::cluster::hosts::{HOST_LABEL, share_host};
 use super::cluster::region_info::{RegionInfo, can_lead, is_down, region_stores};
 use super::cluster::regions::RegionTree;

@@ -6,13 +6,13 @@
 //! first.
 //!
 //! A region that a split for load has created need not be small: it returns into its left neighbour
-//! once the two have had little work for some minutes ([`LoadSplits`]).
+//! once the two have had little work for some minutes (`load_splits`).
 //!
 //! Stores report the limits at which they split. A merged region stays well below the lowest limit
 //! of any store and of the scheduler, and below the work at which the balancer splits. So no merge
 //! is undone by a split.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use proto::ids::{RegionId, StoreId};
 use proto::metapb::PeerRole;
@@ -59,7 +59,7 @@ impl ClusterView<'_> {
         let settings = self.settings;
         let is_small = info.approximate_size <= settings.merge_max_bytes
             && info.approximate_keys <= settings.merge_max_keys;
-        let is_split_for_load = self.load_splits.0.contains(&info.id());
+        let is_split_for_load = self.load_splits.contains(info.id());
         if !(is_small || is_split_for_load)
             || self.operators.count(OperatorKind::Merge) >= settings.merge_schedule_limit
             || !self.can_merge(info)
@@ -252,21 +252,6 @@ pub(crate) fn merge_direction<'a>(
         ));
     }
     Ok((left, right))
-}
-
-/// The regions that splits for load have created. A new leader of the scheduler does not know them,
-/// and merges them only if they are small.
-#[derive(Debug, Default)]
-pub(crate) struct LoadSplits(BTreeSet<RegionId>);
-
-impl LoadSplits {
-    pub(super) fn add(&mut self, region: RegionId) {
-        self.0.insert(region);
-    }
-
-    pub(super) fn forget(&mut self, region: RegionId) {
-        self.0.remove(&region);
-    }
 }
 
 /// The regions that their stores should split, each at one version. `stuck_work.rs` reports

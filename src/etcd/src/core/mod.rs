@@ -9,7 +9,7 @@
 //!
 //! The `state` is kept in rows, to which the log is applied later and in bulk. A *view* is a
 //! snapshot of those rows together with the records after it, which every gateway holds in memory.
-//! Requests for keys (`kv`) and leases (`lease`) work on a view. An `index` of the keys and their
+//! Requests for keys (`kv`) and leases (`lease`) work on a view. An index of the keys and their
 //! revisions follows the log, so that a request reads only the values that it returns. The events
 //! of a `watch` are read from the log, until it is compacted. On a full disk only the work that
 //! frees space goes on. Users and roles are a part of the state, and pass the log like keys
@@ -36,7 +36,6 @@ mod error;
 mod export;
 mod gateway;
 mod identity;
-mod index;
 mod inspection;
 mod keys;
 mod kv;

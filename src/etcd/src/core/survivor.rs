@@ -12,7 +12,8 @@ use std::sync::Arc;
 use super::error::{Error, Result, require};
 use super::keys;
 use super::limits::Limits;
-use super::state::view::{View, key_value};
+use super::state::record::key_value;
+use super::state::view::View;
 use super::store::{PAGE_PAIRS_FIRST, Transaction};
 
 /// Fails unless the replicas have a state that the cluster once had. It needs no gateway.

@@ -11,10 +11,10 @@ use slog::{Logger, info, warn};
 
 use super::error::{Error, Result};
 use super::gateway::Gateway;
-use super::index::fill::fill_step;
 use super::kv::request::{Request, is_compaction_due};
 use super::lease::expiry::Expirer;
 use super::log::apply::Applier;
+use super::log::fill_index::fill_step;
 use super::log::tail::Tail;
 use super::log::trim::Trimmer;
 use super::routing::takeover::take_over_when_nearer;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use proto::channel::Channel;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
@@ -367,6 +368,29 @@ impl Security {
 
     fn config(&self) -> Option<&SecurityConfig> {
         self.tls.as_ref().map(|tls| &tls.config)
+    }
+
+    /// The same credentials, for the roles of a node.
+    #[doc(hidden)]
+    pub fn in_node(&self, node: Arc<OwnNode>) -> Security {
+        let mut security = self.clone();
+        security.own_node = Some(node);
+        security
+    }
+
+    /// The node whose roles have these credentials, if there is one.
+    #[doc(hidden)]
+    pub fn own_node(&self) -> Option<&OwnNode> {
+        self.own_node.as_deref()
+    }
+
+    /// The channel that takes the place of a connection to `host:port`, if a node calls itself on
+    /// behalf of somebody.
+    #[doc(hidden)]
+    pub fn in_process_channel(&self, address: &str) -> Option<Channel> {
+        let node = self.own_node().filter(|node| node.address == address)?;
+        let Detour::OnBehalfOf(principal) = self.detour.as_deref()? else { return None };
+        Some((node.connect)(principal.clone()))
     }
 }
 

@@ -5,9 +5,9 @@ use bytes::Bytes;
 
 use super::rewind::{OldRevision, Rewound};
 use crate::core::error::{Error, Result, require};
-use crate::core::index::IndexedRow;
 use crate::core::keys::{RequestedKeys, successor};
 use crate::core::state::cursor::Cursor;
+use crate::core::state::index::IndexedRow;
 use crate::core::state::listed::Listed;
 use crate::core::state::view::View;
 use crate::core::store::PAGE_PAIRS_FIRST;

@@ -7,7 +7,7 @@ use crate::core::error::Result;
 use crate::core::keys::{self, DELETION, RequestedKeys};
 use crate::core::state::deletion::Deletion;
 use crate::core::state::draft::Draft;
-use crate::core::state::view::key_value;
+use crate::core::state::record::key_value;
 
 /// A record of this weight commits in one phase, so renewals of leases do not wait long behind it.
 const STEP_WEIGHT: u64 = 4 << 20;

@@ -16,10 +16,10 @@ use crate::api::{
     RangeRequest, ResponseOp, TxnRequest, TxnResponse,
 };
 use crate::core::error::{Error, Result, require};
-use crate::core::index::version::Version;
 use crate::core::keys::RequestedKeys;
 use crate::core::state::blobs::REQUEST_BYTES;
 use crate::core::state::draft::Draft;
+use crate::core::state::index::version::Version;
 use crate::core::state::lease::Lease;
 use crate::core::state::listed::Listed;
 use crate::core::state::stored::StoredKv;

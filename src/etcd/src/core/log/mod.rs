@@ -2,10 +2,13 @@
 //! shares.
 
 pub(super) mod apply;
+mod event_reader;
+pub(super) mod fill_index;
 pub(super) mod follow;
 pub(super) mod ranges;
 pub(super) mod scan_window;
 pub(super) mod space;
+pub(super) mod stored_log;
 pub(super) mod subscriptions;
 pub(super) mod sync;
 pub(super) mod tail;

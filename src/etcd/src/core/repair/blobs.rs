@@ -13,9 +13,8 @@ use super::revision::Floor;
 use crate::core::error::Result;
 use crate::core::keys::{self, LOG_END, LOG_START};
 use crate::core::state::blobs::{into_requests, read_blobs};
-use crate::core::state::record::value_row;
+use crate::core::state::record::{key_value, value_row};
 use crate::core::state::stored::{BlobId, StoredKv};
-use crate::core::state::view::key_value;
 
 /// Afterwards each row has its value or the mark of a loss, and each blob has its row. Returns the
 /// number of keys that have lost their newest value.

@@ -14,8 +14,7 @@ use super::claim::{Session, Unread, readable, set_aside};
 use super::revision::Floor;
 use crate::core::error::Result;
 use crate::core::keys::{LOG_END, LOG_START, Position};
-use crate::core::state::record::{Head, Record, value_row};
-use crate::core::state::view::key_value;
+use crate::core::state::record::{Head, Record, key_value, value_row};
 use crate::core::store::Row;
 
 /// The last summary is looked for among this many keys at the end of the log.

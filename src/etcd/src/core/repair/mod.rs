@@ -31,8 +31,8 @@ use super::limits::Limits;
 use super::log::tail::Tail;
 use super::log::trim;
 use super::state::accounts::Accounts;
-use super::state::record::Head;
-use super::state::view::{View, key_value};
+use super::state::record::{Head, key_value};
+use super::state::view::View;
 use super::store::{PAGE_PAIRS_FIRST, Scanner, Space, Store};
 use super::write::turns::Slots;
 

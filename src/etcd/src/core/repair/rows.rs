@@ -14,8 +14,8 @@ use crate::core::error::Result;
 use crate::core::keys::{self, PRESENT};
 use crate::core::limits::KEY_BYTES_MAX;
 use crate::core::state::lease::Lease;
+use crate::core::state::record::key_value;
 use crate::core::state::stored::BlobId;
-use crate::core::state::view::key_value;
 use crate::core::store::Row;
 
 /// The numbers of a head.

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use client::Pair;
 use parking_lot::RwLock;
 
+use super::index::learn::ScannedRow;
+use super::index::version::Version;
+use super::index::{HELD_KEY_BYTES, Index};
 use super::record::Head;
 use super::view::{Rows, View};
 use crate::core::error::Result;
-use crate::core::index::learn::ScannedRow;
-use crate::core::index::version::Version;
-use crate::core::index::{HELD_KEY_BYTES, Index};
 use crate::core::store::{Row, Scanner};
 
 /// A long scan gives its rows to the index in parts of at most this many.

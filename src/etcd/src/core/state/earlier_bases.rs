@@ -6,8 +6,6 @@
 
 use std::collections::VecDeque;
 
-use super::view::Base;
-
 /// With two bases a second, this covers an hour.
 const BASES_MAX: usize = 8192;
 
@@ -23,14 +21,13 @@ pub(crate) struct EarlierBase {
 pub(crate) struct EarlierBases(VecDeque<EarlierBase>);
 
 impl EarlierBases {
-    pub(crate) fn add(&mut self, base: &Base) {
-        let revision = base.applied.revision;
+    pub(crate) fn add(&mut self, base: EarlierBase) {
         // Of two bases with one revision, the later one outlasts more garbage collections.
-        self.0.pop_back_if(|last| last.revision == revision);
+        self.0.pop_back_if(|last| last.revision == base.revision);
         if self.0.len() == BASES_MAX {
             self.0.pop_front();
         }
-        self.0.push_back(EarlierBase { revision, timestamp: base.txn.timestamp() });
+        self.0.push_back(base);
     }
 
     /// The last base up to a revision and the first one after it, as far as they exist.

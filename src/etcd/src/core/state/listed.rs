@@ -11,13 +11,13 @@ use bytes::Bytes;
 use client::Pair;
 
 use super::blobs::REQUEST_BYTES;
-use super::record::{ITEM_WEIGHT, Record};
+use super::index::IndexedRow;
+use super::index::version::{NEVER, Version};
+use super::record::{ITEM_WEIGHT, Record, key_value};
 use super::stored::StoredKv;
-use super::view::{View, key_value};
+use super::view::View;
 use crate::api::KeyValue;
 use crate::core::error::{Error, Result};
-use crate::core::index::IndexedRow;
-use crate::core::index::version::{NEVER, Version};
 use crate::core::keys::{self, RequestedKeys, successor};
 use crate::core::store::{Scanner, Transaction};
 

@@ -10,6 +10,7 @@ pub(super) mod cursor;
 pub(super) mod deletion;
 pub(super) mod draft;
 mod earlier_bases;
+pub(super) mod index;
 pub(super) mod kept;
 pub(super) mod lease;
 pub(super) mod limited_reader;

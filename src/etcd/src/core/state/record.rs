@@ -277,6 +277,12 @@ pub(crate) fn value_row(key: &[u8], kv: Option<&StoredKv>) -> Row {
     (keys::value(key), kv.map(encode))
 }
 
+/// Decodes the row of a key.
+pub(crate) fn key_value(key: Bytes, row: Bytes) -> Result<StoredKv> {
+    let kv: StoredKv = decode(&key, row)?;
+    if kv.is_valid() { Ok(StoredKv { key, ..kv }) } else { Err(not_of_gateway(&key)) }
+}
+
 /// The rows that an event changes.
 pub(crate) fn rows_of(event: &StoredEvent) -> impl Iterator<Item = Row> {
     attachments_of(event).chain([value_row(event.key(), event.written())])

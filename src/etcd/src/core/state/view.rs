@@ -15,18 +15,18 @@ use super::accounts::Accounts;
 use super::blob_cache::BlobCache;
 use super::cache::Cache;
 use super::deletion::Deletion;
-use super::earlier_bases::EarlierBases;
+use super::earlier_bases::{EarlierBase, EarlierBases};
+use super::index::Index;
 use super::kept::KeptLeases;
 use super::limited_reader::{LimitedReader, ReadLimit, ReadTimeout};
 use super::meter::{CallMemory, Meter};
-use super::record::{Head, LogReader, Record, not_of_gateway, position_of, writer_address};
+use super::record::{Head, LogReader, Record, key_value, position_of, writer_address};
 use super::stored::{BlobId, StoredKv};
 use crate::core::breaks::{CheckedStore, HistoryPosition};
 use crate::core::error::{Error, Result};
-use crate::core::index::Index;
 use crate::core::keys::{self, ACCOUNTS, APPLIED, CLAIM_TAG, DELETION, LOG_END, Position};
 use crate::core::limits::Limits;
-use crate::core::store::{Row, Transaction, decode};
+use crate::core::store::{Row, Transaction};
 
 const READ_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -62,6 +62,10 @@ impl Base {
             None => Head::initial(),
         };
         Ok(Arc::new(Base { txn, applied }))
+    }
+
+    fn as_earlier(&self) -> EarlierBase {
+        EarlierBase { revision: self.applied.revision, timestamp: self.txn.timestamp() }
     }
 }
 
@@ -115,7 +119,7 @@ impl View {
     /// The state of a base.
     pub(crate) fn new(base: Arc<Base>, limits: &Limits) -> View {
         let mut earlier_bases = EarlierBases::default();
-        earlier_bases.add(&base);
+        earlier_bases.add(base.as_earlier());
         View {
             head: base.applied,
             writer_address: Bytes::new(),
@@ -287,7 +291,7 @@ impl View {
         }
         // Readers of the previous base may still add their scans to the index.
         self.index.write().forget_records(self.base.applied.sequence);
-        self.earlier_bases.lock().add(&base);
+        self.earlier_bases.lock().add(base.as_earlier());
         self.base = base;
     }
 
@@ -428,12 +432,6 @@ impl View {
 
 fn missing_record(sequence: u64) -> Error {
     Error::Damaged(format!("the log lacks its record {sequence}"))
-}
-
-/// Decodes the row of a key.
-pub(crate) fn key_value(key: Bytes, row: Bytes) -> Result<StoredKv> {
-    let kv: StoredKv = decode(&key, row)?;
-    if kv.is_valid() { Ok(StoredKv { key, ..kv }) } else { Err(not_of_gateway(&key)) }
 }
 
 /// Reads the log up to the head of a view.

@@ -6,12 +6,10 @@
 //! response never overtakes an event.
 //!
 //! A `step` skips the revisions in which the index has no change of its keys. For the others, all
-//! streams share the reads from the cluster (`stored_log`), which fetch only events
-//! (`event_reader`). The step then loads the blobs that it sends.
+//! streams share the reads from the cluster (`log::stored_log`), which fetch only events.
+//! The step then loads the blobs that it sends.
 
-mod event_reader;
 mod step;
-mod stored_log;
 mod watcher;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +20,6 @@ use futures::{Stream, StreamExt};
 use tokio::sync::mpsc;
 
 use self::step::Step;
-pub(crate) use self::stored_log::StoredLog;
 use self::watcher::Watcher;
 use super::error::{Error, Result, require};
 use super::gateway::Gateway;

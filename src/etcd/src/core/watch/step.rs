@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::stored_log::{Piece, StoredHistory};
 use crate::api::Event;
 use crate::core::error::{Error, Result, require};
 use crate::core::gateway::Gateway;
 use crate::core::keys::RequestedKeys;
 use crate::core::log::ranges::Ranges;
+use crate::core::log::stored_log::{Piece, StoredHistory};
 use crate::core::log::subscriptions::Subscription;
 use crate::core::log::tail::Tail;
 use crate::core::state::record::Record;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::Index;
 use super::segment::{Count, Segment};
 use super::version::{Entry, Version, changes_of};
+use crate::core::keys;
 use crate::core::state::record::Head;
 
 /// A row of a base. It has no version if it was scanned without its value.
@@ -16,7 +17,7 @@ pub(crate) type ScannedRow = (Bytes, Option<Version>);
 impl Index {
     /// Whether the index can bring the rows of a base up to date. During an import or a large
     /// deletion, they are not those of any revision.
-    pub(super) fn can_learn_from(&self, base: &Head) -> bool {
+    fn can_learn_from(&self, base: &Head) -> bool {
         base.sequence >= self.sequence_before && !base.is_deleting && !base.is_importing()
     }
 
@@ -46,6 +47,29 @@ impl Index {
             start = next;
         }
         self.keep_budget();
+    }
+
+    /// The rows that the scan of all rows reads next from a base; `None` if it has nothing to do.
+    pub(crate) fn next_to_fill(&mut self, base: &Head) -> Option<(Bytes, Bytes)> {
+        if self.weight >= self.relaxed_weight() {
+            self.unfilled = None;
+        }
+        let start = self.unfilled.clone().filter(|_| self.can_learn_from(base))?;
+        let kind = if keys::is_value(&start) { 'k' } else { 't' };
+        Some((start, keys::all(kind).1))
+    }
+
+    /// Takes the first part of those rows.
+    pub(crate) fn fill(&mut self, base: &Head, (start, end): (Bytes, Bytes), rows: &[ScannedRow]) {
+        if !self.can_learn_from(base) {
+            return;
+        }
+        self.learn(base, (start, end.clone()), rows);
+        let (first_attachment, attachments_end) = keys::all('t');
+        self.unfilled = match end == keys::all('k').1 {
+            true => Some(first_attachment),
+            false => (end < attachments_end).then_some(end),
+        };
     }
 
     /// Divides the rows of a range into at least one segment.

@@ -4,9 +4,8 @@ use bytes::Bytes;
 
 use crate::core::error::Result;
 use crate::core::keys;
-use crate::core::state::record::attachments_of;
+use crate::core::state::record::{attachments_of, key_value};
 use crate::core::state::stored::{BlobId, StoredEvent, StoredKv};
-use crate::core::state::view::key_value;
 
 /// The revision that replaces a version which is still the newest one.
 pub(crate) const NEVER: i64 = i64::MAX;

@@ -15,10 +15,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::event_reader::EventReader;
+use super::ranges::Ranges;
 use crate::core::error::Result;
 use crate::core::keys::{Position, RequestedKeys};
 use crate::core::limits::Limits;
-use crate::core::log::ranges::Ranges;
 use crate::core::state::record::{Record, position_of};
 use crate::core::state::view::View;
 
@@ -206,7 +206,7 @@ impl StoredLog {
 }
 
 /// A piece of the log as a stream reads it.
-pub(super) enum Piece {
+pub(crate) enum Piece {
     Record(Arc<Record>),
     /// Records without an event for the stream. All revisions up to this one have ended in them or
     /// before.
@@ -217,7 +217,7 @@ pub(super) enum Piece {
 }
 
 /// The way of one step through the stored log, and then through the records that are not applied.
-pub(super) struct StoredHistory<'a> {
+pub(crate) struct StoredHistory<'a> {
     log: &'a StoredLog,
     view: &'a View,
     groups: &'a [&'a Ranges],
@@ -228,7 +228,7 @@ pub(super) struct StoredHistory<'a> {
 
 impl<'a> StoredHistory<'a> {
     /// Begins at or before a revision that is not compacted.
-    pub(super) async fn open(
+    pub(crate) async fn open(
         log: &'a StoredLog,
         view: &'a View,
         revision: i64,
@@ -238,7 +238,7 @@ impl<'a> StoredHistory<'a> {
         Ok(StoredHistory { log, view, groups, next, records: VecDeque::new() })
     }
 
-    pub(super) async fn next(&mut self) -> Result<Option<Piece>> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Piece>> {
         let applied = &self.view.base.applied;
         // A segment that was read with a newer base may reach beyond this.
         let unapplied = applied.next_position();

@@ -7,8 +7,8 @@
 //! be gaps between segments. What the index cannot tell, its reader scans in a store.
 //!
 //! Every such scan adds its range (`learn`), and so does one scan of all rows at the start
-//! (`fill`). From then on the segments follow the log. Where the memory does not suffice, the
-//! ranges in use stay loaded, with their recent history (`budget`).
+//! (`log::fill_index`). From then on the segments follow the log. Where the memory does not
+//! suffice, the ranges in use stay loaded, with their recent history (`budget`).
 //!
 //! All views of one history share one index. It has the records of the newest view, so each view
 //! names its revision, and a draft adds its own changes.
@@ -18,12 +18,11 @@
 //! 2. A segment has all changes of its range, from its revision `since` up to the last record.
 
 mod budget;
-pub(super) mod fill;
-pub(super) mod learn;
+pub(crate) mod learn;
 mod segment;
 #[cfg(test)]
 mod tests;
-pub(super) mod version;
+pub(crate) mod version;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -34,9 +33,9 @@ use bytes::Bytes;
 
 use self::segment::Segment;
 use self::version::{Change, NEVER, Version, changes_of};
-use super::keys;
-use super::limits::Limits;
-use super::state::record::{Head, Record};
+use super::record::{Head, Record};
+use crate::core::keys;
+use crate::core::limits::Limits;
 
 /// A reader of the index, or a scan for it, holds about this size of keys at most. No budget counts
 /// them.
@@ -57,7 +56,7 @@ pub(crate) struct Index {
     records: VecDeque<Arc<Record>>,
     /// The sequence of the record before those.
     sequence_before: u64,
-    /// The rows from this one on were not yet scanned by `fill`.
+    /// The rows from this one on were not yet scanned at the start.
     unfilled: Option<Bytes>,
     /// Counts reads, in order to find the segments that were least recently used.
     clock: AtomicU64,
