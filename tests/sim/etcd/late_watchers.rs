@@ -39,8 +39,8 @@ pub(super) fn prepare(world: &mut World) {
         piece_bytes_max,
         watch_step_weight,
         history_weight: 0,
-        // With an index, quiet watchers would read nothing.
-        index_weight: 0,
+        // With a large index, quiet watchers read nothing.
+        index_weight: world.limits.index_weight,
         blob_cache_weight: 0,
         ..Limits::default()
     };
@@ -63,7 +63,7 @@ pub(super) async fn phases(world: Rc<World>) {
     let events = stored.iter().filter(|(key, _)| kind_of_part(key) == Some(b'e'));
     let stored_bytes: usize = events.map(|(_, part)| part.len()).sum();
     let read = lock(&world.cluster.state).read_bytes.clone();
-    let is_shared = read.get(&b'e').is_some_and(|bytes| *bytes < 2 * stored_bytes);
+    let is_shared = read.get(&b'e').is_none_or(|bytes| *bytes < 2 * stored_bytes);
     world.require(is_shared && !read.contains_key(&b'b'), || {
         format!("quiet watchers have read {read:?} of a log with {stored_bytes} bytes of events")
     });
