@@ -276,7 +276,8 @@ fn offer_events(wanted: &mut [&mut Listed], record: &Record) -> usize {
 
 /// The revision up to which reading on after a record is cheaper than a seek.
 fn reach_after(record: &Record) -> i64 {
-    let (Some(first), Some(last)) = (record.events.first(), record.events.last()) else { return 0 };
+    let Some(first) = record.events.first() else { return 0 };
+    let Some(last) = record.events.last() else { return 0 };
     let revisions = 1 + last.revision() - first.revision();
     last.revision().saturating_add(revisions.saturating_mul(PASSED_RECORDS_MAX))
 }
