@@ -546,6 +546,13 @@ fn a_machine_is_needed_for_a_scheduler_that_is_not_recorded_yet() {
 }
 
 #[test]
+fn a_new_leader_blames_the_stopped_machine_and_not_one_that_has_yet_to_report() {
+    let mut nodes = Nodes::new("aaa", 3);
+    nodes.stop(2);
+    assert!(nodes.view(3).needed_for.contains("n2 does not answer"), "{:?}", nodes.view(3));
+}
+
+#[test]
 fn a_machine_is_needed_for_a_scheduler_that_is_about_to_vote() {
     let mut nodes = Nodes::settled("aaaa", 3);
     nodes.stop(3);

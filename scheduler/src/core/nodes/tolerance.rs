@@ -421,7 +421,9 @@ impl Survey {
         let link_of = |one: &Voter, other: Option<&Voter>| {
             Some(format!("{} and {} do not reach each other", name(one), name(other?)))
         };
-        let faulty = remaining().find_map(|voter| {
+        // A voter that is gone comes first. Others may only not have reported to a new leader yet.
+        let mut gone_first = remaining().filter(|voter| voter.is_gone).chain(remaining());
+        let faulty = gone_first.find_map(|voter| {
             let fault = voter.fault?;
             // A voter that does not reach its leader seems to lag, or to be silent.
             let unreached = voters.iter().find(|other| self.is_link_broken(voter, other));
