@@ -4,6 +4,10 @@
 //!
 //! The fanout does not interpret answers: it passes them to its owner, which may add commands at
 //! any time.
+//!
+//! A large prewrite locks its primary before it sends the other parts. Otherwise, transactions of
+//! the same keys would each lock some parts and abort each other. Their rollbacks take so long that
+//! the next attempts meet them, and none ever commits.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -58,6 +62,8 @@ pub struct RegionFanout {
     /// Commands that are not yet split by region.
     unsplit: Vec<Command>,
     parts: Vec<Command>,
+    /// The parts of a large prewrite that wait for the lock of its primary.
+    after_primary: Vec<Command>,
     running: BTreeMap<TaskId, Arc<Request>>,
     /// The region lookup in flight.
     lookup: Option<TaskId>,
@@ -92,6 +98,9 @@ impl RegionFanout {
                     if let Some(at) = parts.iter().position(Command::locks_primary) {
                         let last = parts.len() - 1;
                         parts.swap(at, last);
+                        if parts.len() > PARTS_BESIDE_PRIMARY_MAX {
+                            self.after_primary.extend(parts.drain(..last));
+                        }
                     }
                     self.parts = parts;
                 }
@@ -102,6 +111,11 @@ impl RegionFanout {
                 }
             }
         }
+    }
+
+    /// Releases the parts that have waited for the lock of the primary.
+    pub fn on_primary_locked(&mut self) {
+        self.parts.append(&mut self.after_primary);
     }
 
     /// How many requests have been started.
@@ -118,6 +132,7 @@ impl RegionFanout {
     pub fn is_idle(&self) -> bool {
         self.unsplit.is_empty()
             && self.parts.is_empty()
+            && self.after_primary.is_empty()
             && self.running.is_empty()
             && self.lookup.is_none()
     }
@@ -202,6 +217,8 @@ pub fn undetermined_as_timeout(error: Error, budget: std::time::Duration) -> Err
 /// Size of one prewrite part, beyond which the next part begins. Other commands wait for the
 /// latches of a part, so it must not be too large.
 const PART_BYTES_AIM: usize = 32 << 10;
+/// A prewrite of more parts locks its primary first, which costs it one more round trip.
+const PARTS_BESIDE_PRIMARY_MAX: usize = 16;
 /// A transaction in one region stays whole up to this size, so that it commits in one phase. That
 /// is less work than two, and a client that dies leaves no lock.
 const ONE_PC_BYTES_MAX: usize = 6 << 20;

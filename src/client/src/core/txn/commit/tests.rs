@@ -405,3 +405,25 @@ fn a_lost_one_phase_commit_is_undetermined_if_a_part_gets_no_response() {
         assert_eq!(outcome.background, [], "a possible commit is not rolled back");
     }
 }
+
+#[test]
+fn a_large_prewrite_locks_nothing_until_it_has_its_primary() {
+    let keys = Vec::from_iter((10..40).map(|number| number.to_string()));
+    let keys = Vec::from_iter(keys.iter().map(String::as_str));
+    let prewritten_keys = |first_answer: Answer| {
+        let mut driver = TestDriver::new(&keys);
+        let mut answers = [first_answer].into_iter();
+        let outcome = commit(&mut driver, plan(&keys), |command, _| match command {
+            Command::Prewrite(_) => answered(answers.next().unwrap_or(prewritten(0, 0))),
+            _ => answered(committed()),
+        });
+        let prewrites = driver.commands.iter().filter(|it| matches!(it, Command::Prewrite(_)));
+        (prewrites.flat_map(Command::keys).count(), outcome)
+    };
+    let (count, outcome) = prewritten_keys(refused(conflict()));
+    assert_eq!(outcome.result.unwrap_err().class(), Class::Conflict);
+    assert_eq!((count, outcome.background), (1, Vec::new()));
+
+    let (count, outcome) = prewritten_keys(prewritten(0, 0));
+    assert_eq!((count, outcome.result.is_ok()), (keys.len(), true));
+}

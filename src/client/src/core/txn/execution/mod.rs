@@ -170,7 +170,12 @@ impl Execution {
             return self.fail(Error::TooLarge { unit: "bytes", size: self.read_bytes, limit });
         }
         match classify_answer(command.clone(), answer) {
-            CommandResult::Success(answer) => self.done.push((command, *answer)),
+            CommandResult::Success(answer) => {
+                if command.locks_primary() {
+                    self.fanout.on_primary_locked();
+                }
+                self.done.push((command, *answer));
+            }
             // The version that this transaction committed may have been garbage-collected.
             CommandResult::Failed(error @ Error::TooOld(_)) => self.fail_externally(error),
             // The value may be a number again when a delayed copy of the add arrives.
