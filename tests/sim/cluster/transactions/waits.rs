@@ -87,12 +87,12 @@ impl Cluster {
     }
 
     /// The scheduler's time as far as the store knows it: that of the last timestamp it has
-    /// fetched, or else that of its own wall clock.
+    /// fetched. Before the first one, it has to ask for every request.
     pub(super) fn estimated_time(&self, store: usize) -> SchedulerTime {
         let node = self.processes[store].running.as_ref().map(|running| &running.txn);
         SchedulerTime::EstimatedMs(match node.and_then(|node| node.scheduler_offset_ms) {
             Some(offset_ms) => offset_ms + self.local_ms(store) + 1,
-            None => self.wall_ms(store),
+            None => 0,
         })
     }
 
