@@ -349,3 +349,32 @@ async fn rust_and_the_command_line_have_versions_conditions_and_adds() {
     cluster.run(&format!("del n --if-version {}", version.trim())).ends(0);
     cluster.run("get n --with-version").ends(3);
 }
+
+/// A store believes the timestamps of a relay if they are less than a second ahead of its estimate.
+/// So the relay itself must check those of its callers.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_call_is_served_at_a_moment_just_ahead_of_the_cluster() {
+    const AHEAD: u64 = 800 << proto::limits::LOGICAL_BITS;
+    let cluster = Cluster::start(1).await;
+    let stub = &mut stub(&cluster.endpoints[0]).await;
+    let timestamp_of = |at: &str| at.split_once('@').unwrap().0.parse::<u64>().unwrap();
+    for name in ["read", "commit", "watch"] {
+        let now = read(stub, []).await.at;
+        let ahead = timestamp_of(&now) + AHEAD;
+        let at = format!("{ahead}@{}", now.split_once('@').unwrap().1);
+        let ranges = vec![prefix("")];
+        let outcome = match name {
+            "read" => stub.read(ReadRequest { ranges, at, ..Default::default() }).await.map(drop),
+            "commit" => {
+                let request = CommitRequest { at, reads: ranges, ..blind([put("k", "v")]) };
+                stub.commit(request).await.map(drop)
+            }
+            _ => stub.watch(WatchRequest { range: Some(prefix("")), after: at }).await.map(drop),
+        };
+        match outcome {
+            Err(status) => assert!(status.message().contains("ahead"), "{name}: {status}"),
+            // On a slow machine, that moment has come meanwhile.
+            Ok(()) => assert!(timestamp_of(&read(stub, []).await.at) >= ahead, "{name}"),
+        }
+    }
+}
