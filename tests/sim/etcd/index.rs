@@ -24,8 +24,13 @@ const SETTLING: Duration = Duration::from_secs(3);
 
 pub(super) fn prepare_large(world: &mut World) {
     let index_segment_rows = SEGMENT_ROWS as usize;
-    world.limits =
-        Limits { cache_weight: 0, history_weight: 0, index_segment_rows, ..Limits::default() };
+    world.limits = Limits {
+        cache_weight: 0,
+        blob_cache_weight: 0,
+        history_weight: 0,
+        index_segment_rows,
+        ..Limits::default()
+    };
     world.history_age = Duration::ZERO;
     world.gateways.truncate(1);
     lock(&world.cluster.state).is_steady = true;

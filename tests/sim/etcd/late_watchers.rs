@@ -41,6 +41,7 @@ pub(super) fn prepare(world: &mut World) {
         history_weight: 0,
         // With a large index, quiet watchers read nothing.
         index_weight: world.limits.index_weight,
+        cache_weight: 0,
         blob_cache_weight: 0,
         ..Limits::default()
     };

@@ -36,7 +36,7 @@ pub struct Limits {
     pub backlog_weight_max: u64,
     /// This weight of the log stays in memory, for watches and reads of old revisions.
     pub history_weight: u64,
-    /// The weight of the rows that are cached.
+    /// The share of the rows in the cache. They may also use what the blobs leave free.
     pub cache_weight: u64,
     /// The memory of the index of keys.
     pub index_weight: u64,
@@ -47,7 +47,7 @@ pub struct Limits {
     pub blob_bytes_min: usize,
     /// A blob above this size is stored in several pieces.
     pub piece_bytes_max: usize,
-    /// The weight of the blobs that are cached.
+    /// The share of the blobs in the cache. They may also use what the rows leave free.
     pub blob_cache_weight: u64,
     /// The size of a result that is not streamed, and so is held in memory.
     pub result_bytes_max: usize,

@@ -77,7 +77,7 @@ pub(crate) async fn prefetch_values(view: &View, keys: &[Bytes]) -> Result {
     if keys.len() < 2 || !view.head.may_have_blobs() {
         return Ok(());
     }
-    let bytes_max = view.blob_cache.lock().weight_max / CACHE_PARTS;
+    let bytes_max = view.cache.lock().share_of_blobs() / CACHE_PARTS;
     let mut bytes = 0;
     let mut ids = Vec::new();
     for key in keys {

@@ -53,7 +53,7 @@ impl View {
         }
         match self.record_at(id.position()) {
             Some(record) => record.blobs.0.get(&id).cloned(),
-            None => self.blob_cache.lock().get(id),
+            None => self.cache.lock().blob(id),
         }
     }
 
@@ -79,9 +79,9 @@ impl View {
         let requests = stream::iter(into_requests(ids)).map(|ids| read_blobs(txn, ids));
         let mut responses = requests.buffer_unordered(REQUESTS_MAX);
         while let Some(blobs) = responses.try_next().await? {
-            let mut cache = self.blob_cache.lock();
+            let mut cache = self.cache.lock();
             for (id, blob) in blobs.0 {
-                found.0.insert(id, cache.add(id, blob));
+                found.0.insert(id, cache.add_blob(id, blob));
             }
         }
         Ok(())

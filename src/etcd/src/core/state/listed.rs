@@ -153,7 +153,8 @@ impl View {
     /// Reads rows from the base. Few of them enter the cache, but a long list does not displace it.
     async fn read_current(&self, mut wanted: Vec<&mut Listed>) -> Result {
         let weight: u64 = wanted.iter().map(|own| own.row_len() as u64 + ITEM_WEIGHT).sum();
-        let is_cached = weight <= self.cache.lock().weight_max / CACHE_PARTS || wanted.len() == 1;
+        let is_cached =
+            weight <= self.cache.lock().share_of_rows() / CACHE_PARTS || wanted.len() == 1;
         let found = self.fetch(&self.base.txn, self.logged_head().revision, &mut wanted).await?;
         if is_cached {
             let mut cache = self.cache.lock();

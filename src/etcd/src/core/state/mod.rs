@@ -2,7 +2,6 @@
 //! changed.
 
 pub(super) mod accounts;
-mod blob_cache;
 pub(super) mod blobs;
 pub(super) mod cache;
 pub(super) mod clock;

@@ -12,7 +12,6 @@ use prost::Message;
 use rpds::RedBlackTreeMapSync as Map;
 
 use super::accounts::Accounts;
-use super::blob_cache::BlobCache;
 use super::cache::Cache;
 use super::deletion::Deletion;
 use super::earlier_bases::{EarlierBase, EarlierBases};
@@ -107,7 +106,6 @@ pub(crate) struct View {
     pub(crate) cache: Arc<Mutex<Cache>>,
     pub(crate) index: Arc<RwLock<Index>>,
     pub(super) earlier_bases: Arc<Mutex<EarlierBases>>,
-    pub(crate) blob_cache: Arc<Mutex<BlobCache>>,
     /// The blobs of the record that is being drafted on this view.
     pub(crate) drafted_blobs: Map<BlobId, StoredKv>,
     pub(crate) kept: Arc<Mutex<KeptLeases>>,
@@ -128,10 +126,9 @@ impl View {
             kept: Arc::default(),
             accounts: Arc::default(),
             loaded: base.txn.timestamp(),
-            cache: Arc::new(Mutex::new(Cache::new(base.applied.sequence, limits.cache_weight))),
+            cache: Arc::new(Mutex::new(Cache::new(base.applied.sequence, limits))),
             index: Arc::new(RwLock::new(Index::new(&base.applied, limits))),
             earlier_bases: Arc::new(Mutex::new(earlier_bases)),
-            blob_cache: Arc::new(Mutex::new(BlobCache::new(limits.blob_cache_weight))),
             drafted_blobs: Map::default(),
             base,
             layers: vec![Layer::default()],
@@ -286,7 +283,7 @@ impl View {
             && position.sequence <= applied
             && self.head.log_weight - oldest.head.log_weight >= history_weight
         {
-            self.blob_cache.lock().inherit(oldest);
+            self.cache.lock().inherit_blobs(oldest);
             self.records.remove_mut(&position);
         }
         // Readers of the previous base may still add their scans to the index.
