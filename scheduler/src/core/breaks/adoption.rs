@@ -109,7 +109,7 @@ impl Draft {
     fn adopt_registrations(&mut self, theirs: &Registrations) {
         let own = &mut self.registrations;
         own.revision = own.revision.max(theirs.revision);
-        // A backup has ended if the checkpoint is later than its last report, and lacks it.
+        // A backup has ended if a checkpoint from after its last report does not list it.
         let ended = own.backups.extract_if(.., |known| {
             known.reported < theirs.revision && theirs.backups.iter().all(|it| it.id != known.id)
         });

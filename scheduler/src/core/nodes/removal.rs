@@ -119,7 +119,7 @@ impl Scheduler {
         }
         if !is_repeated {
             leave(records, old, report.store_id, change);
-            // The new node also takes the place that the old one was about to take.
+            // If the old node was itself replacing another, the new node takes that over too.
             for earlier in records.nodes.iter_mut().filter(|node| node.successor == old.meta.id) {
                 earlier.successor = report.store_id;
             }

@@ -23,13 +23,14 @@ pub(crate) struct Nodes {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Contact {
     pub(super) heard_ms: u64,
-    /// The member in its directory, or 0. It is [`FOREIGN_MEMBER`] for one of another group.
+    /// The id of the scheduler in the node's directory: 0 if there is none, and [`FOREIGN_MEMBER`]
+    /// if it belongs to another group.
     pub(super) member_id: u64,
     /// Whether it has been told to join, and has no id yet.
     pub(super) is_joining: bool,
     /// How often its scheduler was given up while it joined.
     pub(super) failed_joins: u32,
-    /// Until this time it is not invited merely to improve the spread.
+    /// Before this time, a better spread of the group is no reason to invite the node.
     pub(super) retry_ms: u64,
 }
 

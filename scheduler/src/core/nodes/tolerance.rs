@@ -146,7 +146,7 @@ impl Scheduler {
         BrokenLinks::between(&stores, &members, self, group)
     }
 
-    /// The machine of a store, unless the cluster is done with it.
+    /// The machine of a store, or `None` if it has left the cluster completely.
     fn machine_of(
         &self,
         store: &StoreInfo,
@@ -206,7 +206,8 @@ impl Scheduler {
         Machine::new(view)
     }
 
-    /// Lists the values of the location labels. A host with one process is left to that machine.
+    /// Lists the values of the location labels. A host with only one process is not listed,
+    /// because it is the same as that machine.
     fn domains_of(&self, machines: &mut [Machine]) -> Vec<(DomainView, Need)> {
         let mut domains = Vec::new();
         for label in &self.settings.location_labels {
@@ -259,7 +260,7 @@ impl Machine {
 }
 
 /// Whether the voters that `count` are a majority of those that `belong`. In a joint membership,
-/// they must be one of the old and of the new voters.
+/// they must be a majority both of the old and of the new voters.
 fn has_majority(
     voters: &[Voter],
     belongs: impl Fn(&Voter) -> bool,
@@ -361,7 +362,8 @@ impl Survey {
         };
         let voters: Vec<Voter> = info.voters().map(voter).collect();
 
-        // Only a leader knows which peers have caught up. A silent one is no loss, though.
+        // Only a leader knows which peers have caught up. So while it is silent, no other machine
+        // may stop.
         let leader = info.leader.and_then(|leader| self.by_store.get(&leader.store_id).copied());
         let is_led = leader.is_some_and(|at| self.machines[at].fault != Some(Fault::Silent));
         self.add(Quorum::Region(info.meta.id), &voters, |at| is_led || leader == Some(at));
@@ -421,7 +423,8 @@ impl Survey {
         let link_of = |one: &Voter, other: Option<&Voter>| {
             Some(format!("{} and {} do not reach each other", name(one), name(other?)))
         };
-        // A voter that is gone comes first. Others may only not have reported to a new leader yet.
+        // A voter that is gone is named first. After a change of the leader, a healthy one also
+        // seems silent until its first heartbeat.
         let mut gone_first = remaining().filter(|voter| voter.is_gone).chain(remaining());
         let faulty = gone_first.find_map(|voter| {
             let fault = voter.fault?;

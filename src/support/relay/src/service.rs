@@ -118,7 +118,8 @@ impl Relay {
             return Kind::Own;
         }
         match declared.forwarding {
-            // A command for another store then means that its client has an old address.
+            // If a client calls this store directly, a command for another store shows that it has
+            // an old address.
             Forwarding::ByCommand
                 if local.is_some_and(|own| own.is_called_directly(request.uri())) =>
             {
@@ -152,7 +153,7 @@ impl Relay {
         let cluster = self.cluster.clone();
         let caller = caller(&call.parts.extensions)?;
         let scan = call.decode()?;
-        // The client would call an unreachable store for good, so that scan is executed here too.
+        // This client never gives up on an unreachable store, so such a scan is also executed here.
         if let Ok(response) = self.send_to_region(call, named).await
             && let Some(response) = python_scans::unless_region_error(response).await?
         {
@@ -191,7 +192,7 @@ impl Relay {
         if named.is_replica_read() {
             store = self.cluster.leader_store(named.region()).await.or(store);
         }
-        // The client may be one of another cluster, which learns that from the store's own answer.
+        // The client may belong to another cluster. The answer of this store tells it so.
         if self.local.is_some() && self.cluster.store_address(store).await == Ok(None) {
             return Ok(self.serve_here(call).await);
         }

@@ -13,7 +13,7 @@ use crate::core::store::Scanner;
 const STEP_SEGMENTS: usize = 8;
 /// The pause after a step, which leaves time to the requests.
 const STEP_PAUSE: Duration = Duration::from_millis(1);
-/// The interval at which a filled index is checked for having been replaced.
+/// The interval at which the task checks whether a new index has replaced the filled one.
 const IDLE_PAUSE: Duration = Duration::from_millis(200);
 
 /// Takes one step if there is work, and then pauses.

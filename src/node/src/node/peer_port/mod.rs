@@ -82,7 +82,7 @@ struct Knowledge {
     record: Record,
     /// Whether the cluster's version has peer secrets; `None` until the cluster has answered.
     has_feature: Option<bool>,
-    /// Whether each listed address has been asked, if only in vain.
+    /// Whether each listed address has been asked, even if it has not answered.
     has_asked_all: bool,
 }
 
@@ -109,13 +109,13 @@ pub(super) struct PeerPort {
 }
 
 impl PeerPort {
-    /// Guards the port as before the last stop, so it comes before any role starts. Returns `None`
-    /// if the node has no secret.
+    /// Guards the port as it was guarded at the last stop. It must be called before any role
+    /// starts. Returns `None` if the node has no secret.
     pub(super) fn begin(node: &Arc<Node>, log: &Logger) -> Result<Option<PeerPort>, Error> {
         let Some(secret) = node.security().peer_secret().cloned() else { return Ok(None) };
         let options = &node.options;
         let dir = &options.node.data_dir;
-        // Otherwise the record may be that of an earlier cluster.
+        // A node that starts anew ignores the record, which may be that of an earlier cluster.
         let resumes = has_cluster(dir) && options.etcd_data.is_none();
         let loaded = if resumes { Record::load(dir)? } else { None };
         let record = loaded.clone().unwrap_or_else(|| {

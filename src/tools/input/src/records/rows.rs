@@ -114,7 +114,7 @@ impl<R: BufRead> Read for RowText<R> {
     }
 }
 
-/// Whether each cell that starts with a quote is written as its content would be quoted.
+/// Whether each cell that starts with a quote is exactly the quoted form of its content.
 fn is_well_quoted(mut text: &[u8], cells: &ByteRecord) -> bool {
     cells.iter().all(|cell| {
         let mut length = cell.len();

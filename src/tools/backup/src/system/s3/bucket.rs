@@ -120,7 +120,7 @@ impl Bucket {
         Bucket { store, is_stopping: watch::Sender::new(false) }
     }
 
-    /// Gives each call, also a running one, only [`STOPPING_TIMEOUT`] from now on.
+    /// From now on, every call ends within [`STOPPING_TIMEOUT`], even one that is running.
     pub(super) fn stop_waiting(&self) {
         self.is_stopping.send_replace(true);
     }
