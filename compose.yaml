@@ -1,5 +1,12 @@
 # Three schedulers, three stores, a gateway and a client: `docker compose up`. See docs/use/installing.md.
 # This trial uses plaintext within its own network, and publishes its ports only on loopback.
+#
+# `docker compose exec client flotilla status` runs a command. One store and one scheduler may be stopped at a time.
+# `docker compose down` keeps the data, and `--volumes` deletes them.
+#
+# FLOTILLA_PAGE_PORT (8379) serves the status page, the command line and TiKV's clients, while scheduler-1 runs.
+# FLOTILLA_ETCD_PORT (8380) serves etcd's clients, which must not sync their endpoints.
+# FLOTILLA_STAGE=prebuilt takes the binary of `make package`, and FLOTILLA_BASE_IMAGE chooses the base image.
 
 x-flotilla: &flotilla
   build:

@@ -1,3 +1,5 @@
+# Prints the changes of a range of keys, by the protocol that proto/proto/flotilla.proto describes at ChangesRequest.
+# It polls, resolves no locks, and ends at any break in history. A new program should use the call Watch instead.
 # pip install -r requirements.txt
 # PYTHONPATH=../../proto/proto python3 watch.py 127.0.0.1:2379 START END CURSOR
 

@@ -1,4 +1,4 @@
-//! The JSON at [`PATH`]: what the status page shows. `docs/reference/http.md` describes the fields.
+//! The JSON at [`PATH`]: what the status page shows.
 //!
 //! Times are Unix milliseconds by the leader's clock. The size does not grow with the number of
 //! regions. Fields may be added; readers take missing ones as empty.

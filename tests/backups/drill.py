@@ -102,8 +102,8 @@ def drill_of_nodes(case: Case) -> None:
 
 
 def drill_of_separate_servers(case: Case) -> None:
-    steps = documented_steps("Restore separate servers", SEPARATE_SERVERS)
-    servers, [status], inspect, [restore], [raise_revision], gateways, _ = steps
+    [[*servers, gateway]] = documented_steps("Start", SEPARATE_SERVERS)
+    [[status, inspect, restore, raise_revision, _]] = documented_steps("Restore separate servers", SEPARATE_SERVERS)
 
     def start_servers() -> Machines:
         machines = Machines(case, etcd_port=23790)
@@ -113,16 +113,15 @@ def drill_of_separate_servers(case: Case) -> None:
 
     def start_old() -> Machines:
         old = start_servers()
-        old.start_on_each(gateways)
+        old.start_on_each([gateway])
         return old
 
     def start_new() -> tuple[Machines, str]:
         new = start_servers()
-        for command in inspect:
-            new.shell(command).ends()
+        new.shell(inspect).ends()
         printed = new.shell(restore).ends()
         new.shell(raise_revision).ends()
-        new.start_on_each(gateways)
+        new.start_on_each([gateway])
         return new, printed
 
     drill(case, start_old, start_new)
@@ -132,7 +131,7 @@ def drill(case: Case, start_old: Callable[[], Machines], start_new: Callable[[],
     """`start_new` restores the backup, and also returns what the restore has printed."""
     kubernetes_programs()
     [[follow]] = documented_steps("Everything is lost")
-    [follow_again] = documented_steps("Restore separate servers", SEPARATE_SERVERS)[-1]
+    [[*_, follow_again]] = documented_steps("Restore separate servers", SEPARATE_SERVERS)
     case.environment.update(BACKUP=f"{case.url}/old", NEW_BACKUP=f"{case.url}/new")
 
     old = start_old()

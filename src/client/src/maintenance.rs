@@ -50,7 +50,7 @@ impl Client {
     }
 
     /// Sends one call of `Changes` to the region in which its range begins. The page's `next_key`
-    /// is empty only at the end of the range. `docs/reference/watch-protocol.md` describes the
+    /// is empty only at the end of the range. `proto/proto/flotilla.proto` describes the
     /// call. Its context needs no region.
     pub async fn changes_page(&self, request: ChangesRequest) -> Result<ChangesResponse> {
         let Client { driver, settings } = self;

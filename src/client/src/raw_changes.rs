@@ -1,4 +1,20 @@
 //! One page of the raw keys that have changed since a cursor, for continuous backups.
+//!
+//! Raw data have no versions, so every replica notes in memory which keys it has changed. A page
+//! stands for the keys from its start to `next_key`. To update a copy of one region:
+//!
+//! 1. Ask for the column family `default`. Keep the `cursor` of this first page for the next time,
+//!    for all families.
+//! 2. With `has_only_changes`, remove `deleted_ranges` and `deleted_keys` from the copy. Without
+//!    it, remove all keys that the page stands for. Then add the entries.
+//! 3. Go on at `next_key`, with the same `since`.
+//! 4. Do the same for `lock` and `write`, unless the first page has their bits in
+//!    `unchanged_families`.
+//!
+//! A page may repeat keys that have not changed. A cursor usually survives a split or a change of
+//! leader. After a merge, a recovery, a restart of the store or a Raft snapshot, it may get all
+//! keys. Begin again without a cursor after data directories were put back from a copy, because the
+//! answer may then be wrong.
 
 use std::sync::Arc;
 
@@ -36,7 +52,7 @@ impl RawChanges {
 
 impl Client {
     /// Asks the first region of `[start, end)` for at most `limit` changed keys; an empty `end` is
-    /// unbounded. `docs/reference/watch-protocol.md` tells how to go on.
+    /// unbounded. The header of `raw_changes.rs` tells how to go on.
     pub async fn raw_changes(
         &self,
         cf: RawCf,

@@ -4,7 +4,8 @@
 //! collects old versions, and is not defragmented. A *bystander* reads an unrelated key meanwhile.
 //! A read that was due during a slow one counts with the time that it would have waited.
 //!
-//! `docs/reference/measured.md` defines the figures.
+//! The *rate* is that of the last tenth of the run, relative to the first tenth. The bystander's
+//! 99th percentile in the rest of the run is compared with that in the first tenth.
 
 use std::sync::mpsc::{self, TryRecvError};
 use std::time::{Duration, Instant};

@@ -12,7 +12,13 @@
 //! With `--against`, [`paired`] runs the same scenarios on two [`builds`] instead, and reports each
 //! ratio with its [`interval`].
 //!
-//! `docs/reference/measured.md` says what keeps the comparisons fair.
+//! Every client waits for a response, and checks it, before its next request. Flotilla is called
+//! through its library for Rust, which batches requests on one stream. Raw writes have no session,
+//! because etcd does not deduplicate either. etcd has three members that sync every commit, and
+//! gets one gRPC call for each request. Its reads are linearizable, and its transaction is a
+//! compare-and-put.
+//!
+//! The report rates each result against three levels: `must`, `target` and `stretch`.
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock and starts threads")]
 
 mod aged;

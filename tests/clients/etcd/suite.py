@@ -18,7 +18,8 @@ from harness import IS_LONG, environment
 from toolchains import CACHE, require, run
 
 MODULE = "go.etcd.io/etcd/tests/v3"
-# docs/reference/etcd-differences.md says why these cannot pass.
+# These cannot pass. TestAuthority reads the debug log of Go's HTTP/2 server and uses Unix sockets. TestAlarm fills the
+# quota by overwriting one key, and history does not count here.
 EXCLUDED = ["TestAlarm", "TestAuthority"]
 SHORT = ["TestAuthTxn", "TestAuthPrefixPerm", "TestAuthLeaseRevoke", "TestAuthJWTOnly", "TestWatch"]
 # These tests of `e2e` concern members, snapshots, restores, TLS and authentication.

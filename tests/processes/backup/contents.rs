@@ -76,7 +76,7 @@ async fn every_kind_of_key_and_value_is_restored() {
     assert!(snapshot.scan(ScanOptions::default()).collect().await.unwrap() == unusual_pairs("txn"));
 }
 
-/// Builds a file as `docs/reference/backup-format.md` specifies it. Entries are
+/// Builds a file as `src/tools/backup/src/format/archive.rs` specifies it. Entries are
 /// (section, key, expiry), and all values are `v`.
 fn documented_file(cluster_id: u64, timestamp: u64, entries: &[(u8, &str, u64)]) -> Vec<u8> {
     let header = [cluster_id, timestamp, timestamp].map(u64::to_be_bytes).concat();

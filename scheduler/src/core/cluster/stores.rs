@@ -13,6 +13,11 @@
 //! remains a member until the last of them is replaced and it was silent for `max_store_down_ms`.
 //! If it returns before that, it goes on, and the store that had taken its place is replaced in
 //! turn.
+//!
+//! **States.** A store is *disconnected* after a silence of `store_disconnect_ms`, and then gets no
+//! new replicas. After `max_store_down_ms` it is *down*, and its replicas are replaced. A
+//! *draining* store serves while its replicas move away. An *offline* one was given up, and its
+//! replicas are replaced. The id of a removed store is never used again.
 
 use std::collections::BTreeMap;
 

@@ -6,6 +6,14 @@
 //!
 //! The disk of the leader counts, and those of its followers if the region has no majority without
 //! them. One full disk of three must not stop the writes of a whole cluster.
+//!
+//! The less of its reserve is free, the more a store refuses:
+//!
+//! - Below 3/4, it refuses new data, and gives up leaderships where others have space.
+//! - Below 1/2, it takes no snapshots, and entries only where the majority needs it.
+//! - Below 1/4, it refuses transactions that mostly delete, and writes with `AllowedOnAlmostFull`.
+//! - Below 1/8, it takes no entries for peers that are behind, and refuses writes with
+//!   `AllowedOnAlreadyFull`.
 
 mod balance;
 mod budget;

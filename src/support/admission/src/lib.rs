@@ -1,5 +1,5 @@
-//! Decides who may call a store or scheduler, and what each caller may use of it. The numbers are
-//! in `docs/reference/limits.md`.
+//! Decides who may call a store or scheduler, and what each caller may use of it. The main limits
+//! are in `docs/reference/limits.md`.
 //!
 //! - `call_table`: declares each call, with its role, its right and its forwarding.
 //! - `connection`: the [`Acceptor`] finds out who calls ([`Caller`]), and limits the number of

@@ -3,6 +3,10 @@
 //!
 //! The file is one line with a checksum, followed by JSON. It changes rarely, and only the backup
 //! process writes it. Data can be restored without it.
+//!
+//! The first line is `FLOTILLA CATALOGUE 1` and the checksum of the rest in eight hex digits. A
+//! backup process that finds no catalogue writes a new one, and removes nothing for a whole period
+//! of `--keep`.
 
 use client::core::txn::physical_ms;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,19 @@
-//! The names of the files in a continuous backup. `docs/reference/backup-format.md` lists them.
+//! The names of the files in a continuous backup. All numbers in them are decimal.
+//!
+//! - `CHAIN-TIMESTAMP.base` has all data of that moment, as a manifest or as a single save.
+//! - `CHAIN-AFTER-UPTO.changes` has the changes above `AFTER` and up to `UPTO`, or their manifest.
+//! - `CHAIN-AFTER-UPTO-NUMBER.piece` has one range of keys of a manifest. For a base, `AFTER`
+//!   equals `UPTO`.
+//! - `follow.head` has a line with the id of the directory and the last timestamp that was written.
+//! - `follow.catalogue` says why chains have ended, and how timestamps relate to real time.
+//! - `NUMBER.checkpoint` says where the next backup process goes on. Only the highest number
+//!   counts.
+//! - `CHAIN-AFTER-UPTO-NUMBER.checkpoint` also has the state of a base or a backlog that was being
+//!   copied. Until the file of that period exists, readers ignore the later files of its chain.
+//! - `follow.catalogue.CHECKSUM-NUMBER` is a revision of the catalogue in S3. Among those whose
+//!   `CHECKSUM` is that of the whole object `follow.catalogue`, the highest number counts.
+//! - `follow.lease.NUMBER` is the lock of a directory in S3. Its field `note` has the current head,
+//!   which counts only at the `location` that the lease names.
 
 use std::fmt;
 

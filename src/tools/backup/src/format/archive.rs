@@ -2,6 +2,23 @@
 //! totals. A large base of a continuous backup is a manifest instead: a header, and its pieces.
 //!
 //! Reader and writer hold one block in memory.
+//!
+//! # Layout
+//!
+//! The file begins with the 16 bytes `FLOTILLA BACKUP\n`. Frames follow: one header, any number of
+//! blocks, and one end.
+//!
+//! - **The header** has the kind `H`. It holds the format version, 1 (4), the cluster id (8), the
+//!   timestamps of the raw data (8) and of the transactional data (8), and then the prefix.
+//! - **A block** has the kind 0 for transactional data, or 1 to 3 for the raw column families
+//!   `default`, `lock` and `write`. It is a zlib stream of at most 1,024 entries and 8 MiB. An
+//!   entry has the key's length (4), the key, the value's length (4), the value, and the expiry
+//!   (8). The expiry is in milliseconds since 1970, or 0 for none.
+//! - **The end** has the kind `E`. For each of the kinds 0 to 3 it holds the number of keys (8),
+//!   the bytes of keys and values (8), and a checksum over the entries without their expiry (4).
+//!
+//! Entries ascend strictly by kind, then by key. In files up to version 0.1.5, the raw data were
+//! read at any time after the first timestamp of the header.
 
 use std::io::{self, Read, Write};
 

@@ -7,6 +7,30 @@
 //!
 //! A piece has the same versions, behind a shorter header. Its blocks are zlib streams, like those
 //! of a single save, because it is written once and kept for long.
+//!
+//! # Layout
+//!
+//! The file has the 17 bytes `FLOTILLA CHANGES\n`, and then frames in the order of this list. A
+//! *field* is a length (4) and that many bytes. A *range* is two fields, its first key and its end;
+//! an empty end is unbounded.
+//!
+//! - **The header** holds the format version, 2 (4), the three timestamps of the name (8 each),
+//!   about the size of the largest entry (8), and the number of gaps and cleared ranges (8). If raw
+//!   data were followed, two more values follow: the timestamp of their last moment (8), and
+//!   whether the chain has had any raw data (1). In format 1, it ends after the three timestamps.
+//! - **A gap** has the kind `G`: a cause (1), two timestamps (8 each) and a range. The moments
+//!   above the first timestamp and up to the second are not exact in that range. The causes are 0
+//!   for a destroyed range, 1 for a restore or an import, and 2 for raw data that are not known,
+//!   which includes the time between their moments.
+//! - **A cleared range** has the kind `C`: the kind of its data (1), a timestamp (8) and a range.
+//!   From that timestamp on, the base and all earlier changes do not count in that range.
+//! - **A block** has the kind 0 to 3, as in a save. It is the uncompressed size (4, little-endian)
+//!   and an LZ4 block. An entry has the key as a field, a timestamp (8), and then 0 for a delete, 1
+//!   and the value as a field, or 2, the value and its expiry (8). A raw entry has the timestamp of
+//!   a moment, or one in the gap before it.
+//! - **The end** is empty.
+//!
+//! Entries ascend strictly by kind, key and timestamp.
 
 use std::io::{self, Read, Write};
 

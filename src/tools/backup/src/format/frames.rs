@@ -2,6 +2,10 @@
 //!
 //! Each frame ends with a checksum of the file so far, so a missing, repeated or moved frame is
 //! found like a changed byte.
+//!
+//! A frame has a kind (1), the length of its payload (4), the payload of at most 8 MiB, and a
+//! checksum (4). The checksum covers kind, length and payload of all frames up to and including
+//! this one.
 
 use std::io::{self, ErrorKind, Read, Write};
 

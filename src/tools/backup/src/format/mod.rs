@@ -1,6 +1,8 @@
-//! The formats of the files, as `docs/reference/backup-format.md` specifies them. An `archive` is a
-//! whole backup, and a file of `changes` one period of a continuous backup. Either may have
-//! its data in `pieces`. All consist of `frames`.
+//! The formats of the files. An `archive` is a whole backup, and a file of `changes` one period of
+//! a continuous backup. Either may have its data in `pieces`. All consist of `frames`.
+//!
+//! The header of each module specifies its format. Numbers are unsigned and big-endian, and
+//! checksums are zlib's CRC-32. A number in parentheses is a size in bytes.
 
 mod archive;
 mod changes;

@@ -2,6 +2,20 @@
 //!
 //! A *piece* has the versions of one range of keys of a base or of a file of changes, its *owner*.
 //! The owner's own file is then a *manifest*, which lists its pieces in the order of their keys.
+//!
+//! # Layout
+//!
+//! A manifest has no blocks. For each piece it has a frame of the kind `P`, with the piece's number
+//! (8), its size (8), and the checksum of its last frame (4). Its end is empty.
+//!
+//! - The manifest of a base has the first 16 bytes and the header of a single save, with format 2.
+//! - The manifest of a file of changes has format 3. Its `P` frames follow the cleared ranges, and
+//!   the header includes them in its number of gaps and cleared ranges.
+//!
+//! A piece has the 15 bytes `FLOTILLA PIECE\n`, and a header with the format, 1 (4), and the four
+//! numbers of its name (8 each). Its blocks are zlib streams, with the entries of a file of
+//! changes. In a base, all are puts at its timestamp. A piece that no manifest lists belongs to no
+//! moment.
 
 use bytes::{Buf, BufMut, Bytes};
 

@@ -1,4 +1,4 @@
-//! Reads the changes of raw data in passes, by the protocol in `docs/reference/watch-protocol.md`.
+//! Reads the changes of raw data in passes, with `Client::raw_changes`.
 //!
 //! # Guarantees
 //! 1. Whoever applies all pages in order has, after each page, for every key a state that it really

@@ -1,4 +1,4 @@
-//! The rules: pure functions from facts to findings. `docs/reference/http.md` lists them.
+//! The rules: pure functions from facts to findings. `finding.rs` has their names.
 
 mod availability;
 mod clocks;
