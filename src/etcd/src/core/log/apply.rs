@@ -3,6 +3,9 @@
 //! No request waits for this transaction. If its gateway dies, its locks lie on rows that every
 //! view has in memory, and only scans meet them.
 //!
+//! A gateway may also take over from one that is only slow. Their transactions have the same
+//! primary key, `APPLIED`, so the later one waits there and then fails with a conflict.
+//!
 //! Applying the log less often would save some processor time. But other gateways would then take
 //! over later from one that has died, and writes may have to wait for that.
 

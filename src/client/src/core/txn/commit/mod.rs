@@ -4,7 +4,7 @@
 //! The transaction has a start timestamp and its buffered writes ([`Plan`]). One of its keys is the
 //! *primary*. The state of that key alone says whether the transaction has committed.
 //!
-//! 1. **Prewrite** (`prewrite`). The keys are sent to their regions, to all of them in parallel.
+//! 1. **Prewrite** (`prewrite`). The keys are sent to their regions, usually to all in parallel.
 //!    For each key the store checks that no other transaction has locked it, or has committed it
 //!    since the start timestamp. Then it writes a lock with the new value, the name of the primary
 //!    and a time to live. If a region refuses, the transaction has failed, and its locks are rolled
