@@ -306,6 +306,11 @@ async fn json_has_text_and_base64_and_refuses_what_it_does_not_know() {
     let page = json!({"rows": [row], "rest": [{"start": "", "end": "é"}], "at": commit["at"]});
     assert_eq!(call(address, "/v1/read", &read), (200, page));
 
+    let (_, cluster_id) = commit["at"].as_str().unwrap().split_once('@').unwrap();
+    let future = json!({"range": {"key": "n"}, "after": format!("{}@{cluster_id}", u64::MAX / 2)});
+    let (status, error) = call(address, "/v1/watch", &future);
+    assert!(status == 400 && error["message"].to_string().contains("invalid after"), "{error}");
+
     let stale = json!({"conditions": [{"key": "n", "version": "1"}], "mutations": mutations});
     let (status, error) = call(address, "/v1/commit", &stale);
     assert_eq!(

@@ -47,7 +47,7 @@ impl Client {
         let began = driver.now();
         let start_ts = driver.transport.tso.next(deadline.since(began)).await?;
         self.require_guards()?;
-        check_not_after(prepared.at(), start_ts)?;
+        check_not_after("at", prepared.at(), start_ts)?;
         let history = self.history_check(prepared);
         if let Some(history) = &history {
             history.after_timestamp().await?;
@@ -113,10 +113,10 @@ impl Client {
     }
 }
 
-/// Refuses a snapshot above a timestamp that was fetched after the caller has named it.
-pub(super) fn check_not_after(at: u64, now: u64) -> Result<()> {
+/// Refuses a snapshot above a timestamp that was fetched after the caller has named it in `field`.
+pub(super) fn check_not_after(field: &'static str, at: u64, now: u64) -> Result<()> {
     if at <= now {
         return Ok(());
     }
-    Err(Error::invalid("at", format!("{at} is ahead of the cluster's timestamp {now}")))
+    Err(Error::invalid(field, format!("{at} is ahead of the cluster's timestamp {now}")))
 }

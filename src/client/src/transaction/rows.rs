@@ -78,9 +78,9 @@ impl RowPage {
 }
 
 impl Client {
-    /// Checks a timestamp that a caller has named, or gets a new one.
+    /// Checks a timestamp that a caller has named in `field`, or gets a new one.
     #[doc(hidden)]
-    pub async fn timestamp_or_now(&self, at: Option<u64>) -> Result<u64> {
+    pub async fn timestamp_or_now(&self, field: &'static str, at: Option<u64>) -> Result<u64> {
         let tso = &self.driver.transport.tso;
         if let Some(at) = at.filter(|at| *at <= tso.latest() && tso.has_guards()) {
             return Ok(at);
@@ -89,7 +89,7 @@ impl Client {
         let now = self.timestamp().await?;
         self.require_guards()?;
         let at = at.unwrap_or(now);
-        check_not_after(at, now).map(|()| at)
+        check_not_after(field, at, now).map(|()| at)
     }
 
     /// Reads one page at a timestamp from [`Client::timestamp_or_now`]. Garbage collection waits

@@ -40,7 +40,7 @@ impl Call {
         let client = self.cluster.client(self.caller.principal(), RawCf::Default).await;
         let client = client.map_err(|error| self.failure(&error))?;
         // No timestamp is below 0, so this only checks the version, and mostly needs no call.
-        match client.timestamp_or_now(Some(0)).await {
+        match client.timestamp_or_now("at", Some(0)).await {
             Ok(_) => Ok(client),
             // The new scheduler of a recovery also lacks it at first, and has another cluster's id.
             Err(client::Error::Refused(reason)) => {
@@ -64,9 +64,14 @@ impl Call {
         tokio::spawn(async move { cluster.drop_outdated_clients().await });
     }
 
-    /// The timestamp of a snapshot that the caller has named, or a new one.
-    pub(super) async fn snapshot(&self, client: &Client, at: &str) -> Result<u64, Status> {
-        let at = client.timestamp_or_now(timestamp_of(client, at)?).await;
+    /// The timestamp of a snapshot that the caller has named in `field`, or a new one.
+    pub(super) async fn snapshot(
+        &self,
+        client: &Client,
+        field: &'static str,
+        at: &str,
+    ) -> Result<u64, Status> {
+        let at = client.timestamp_or_now(field, timestamp_of(client, at)?).await;
         at.map_err(|error| self.failure(&error))
     }
 
@@ -82,7 +87,7 @@ impl Call {
         let keys: Vec<Keys> = ranges.into_iter().map(keys_of).collect::<Result<_, _>>()?;
         let is_small = keys.len() <= FEW_KEYS && keys.iter().all(|it| matches!(it, Keys::One(_)));
         let client = self.client().await?;
-        let at = self.snapshot(&client, &at).await?;
+        let at = self.snapshot(&client, "at", &at).await?;
         let mut bytes = if is_small { 0 } else { PAGE_BYTES };
         let page = loop {
             if !self.memory.try_cover(bytes) {

@@ -41,7 +41,7 @@ struct Sender {
 pub(super) async fn start(call: &Call, request: WatchRequest) -> Result<Messages, Status> {
     let range = key_range(request.range.unwrap_or_default())?;
     let client = call.client().await?;
-    let after = call.snapshot(&client, &request.after).await?;
+    let after = call.snapshot(&client, "after", &request.after).await?;
     let mut watch = client.watch(range, after);
     watch.set_memory_limit(ROUND_BYTES);
     let memory = call.caller.lasting_memory();
