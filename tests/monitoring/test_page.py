@@ -57,6 +57,15 @@ class Page(unittest.TestCase):
                 return
         self.fail("never within two seconds")
 
+    def test_one_scan_is_not_drawn_as_all_the_work(self) -> None:
+        cluster, page = self.start(stores=1)
+        cluster.run("count")
+        wait_until("the scan is measured", lambda: any(any(row["work"]) for row in cluster.status()["work_history"]))
+        page.open(cluster.url)
+        page.expect("#totals", "2 regions")
+        self.assertTrue(page.evaluate("heat.hidden"))
+        self.assertNotIn("of the work", page.text("#stores"))
+
     def test_a_killed_gateway_is_shown_and_leaves_the_cluster_healthy(self):
         cluster, page = self.start()
         gateway = cluster.start_gateway()

@@ -1,5 +1,6 @@
 //! Tests of the overview and of the events that it lists.
 
+use proto::internalpb::Work;
 use proto::{metapb, pdpb};
 
 use super::*;
@@ -250,6 +251,23 @@ fn a_key_is_found_as_a_raw_and_as_a_transactional_key() {
     assert_eq!(find(b"00300x"), [Some((400, 300)); 2]);
     assert_eq!(find(b"\0"), [Some((100, 0)); 2]);
     assert_eq!(find(b"z"), [Some((699, 599)); 2]);
+}
+
+#[test]
+fn a_load_between_two_rows_of_the_work_is_shown() {
+    let leader = &mut Leader::with_stores();
+    report(leader, 100, [0, 5], [1, 2, 3], [2, 6]);
+    report(leader, 101, [5, 0], [1, 2, 3], [2, 6]);
+    let mut work_for = |ms, id, of_leader| {
+        let known = leader.core.regions.by_id(RegionId::new(id)).unwrap().clone();
+        let info = known.with_work(Some(Work { of_leader, ..Work::default() }));
+        let _ = leader.core.region_heartbeat(info, leader.now_ms).unwrap();
+        let rows = run(leader, ms, &[1, 2, 3]).work_history;
+        Vec::from_iter(rows.into_iter().map(|row| row.work))
+    };
+    assert_eq!(work_for(2000, 101, 400), [[0, 400]]);
+    work_for(3000, 100, 9_000_000);
+    assert_eq!(work_for(7000, 100, 0), [[9_000_000, 400], [0, 400]]);
 }
 
 #[test]

@@ -1,4 +1,7 @@
 //! How the work was spread over the key space in the last minutes. No decision depends on it.
+//!
+//! A row stands for an interval, and is made at its start. It is made again whenever the work has
+//! doubled since, so that a load which begins and ends within the interval is not missed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,6 +30,8 @@ struct Row {
 #[derive(Clone, Debug)]
 struct UnfinishedRow {
     row: Row,
+    /// Whether the latest row is of the same interval.
+    replaces_latest: bool,
     regions_per_cell: usize,
     regions_added: usize,
     next_key: Bytes,
@@ -38,23 +43,33 @@ pub(crate) struct WorkHistory {
     rows: VecDeque<Arc<Row>>,
     unfinished: Option<UnfinishedRow>,
     next_row_ms: u64,
+    /// The work of all stores when the latest row was begun.
+    row_work: u64,
 }
 
 impl WorkHistory {
     pub(crate) fn tick(&mut self, tree: &RegionTree, unix_ms: u64, now_ms: u64) {
-        if self.unfinished.is_none() && now_ms >= self.next_row_ms {
-            self.next_row_ms = now_ms + ROW_INTERVAL_MS;
+        let work = tree.total_work();
+        let is_due = now_ms >= self.next_row_ms;
+        if self.unfinished.is_none() && (is_due || work / 2 > self.row_work) {
+            if is_due {
+                self.next_row_ms = now_ms + ROW_INTERVAL_MS;
+            }
+            self.row_work = work;
             self.unfinished = Some(UnfinishedRow {
                 row: Row { time_ms: unix_ms, cells: Vec::new() },
+                replaces_latest: !is_due,
                 regions_per_cell: tree.len().div_ceil(SEGMENTS_MAX).max(1),
                 regions_added: 0,
                 next_key: Bytes::new(),
             });
         }
         // Without work, the rest of a row is known without a look at the regions.
-        let is_finished = |row: &mut UnfinishedRow| !tree.has_work() || !row.add_regions(tree);
+        let is_finished = |row: &mut UnfinishedRow| work == 0 || !row.add_regions(tree);
         if let Some(finished) = self.unfinished.take_if(is_finished) {
-            if self.rows.len() == ROWS_KEPT {
+            if finished.replaces_latest {
+                self.rows.pop_back();
+            } else if self.rows.len() == ROWS_KEPT {
                 self.rows.pop_front();
             }
             self.rows.push_back(Arc::new(finished.row));

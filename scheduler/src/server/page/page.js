@@ -11,6 +11,8 @@ const RETRY_MS = 1000;
 const ZOOM_REGIONS = 32;
 const PLOT_MS = 120_000;
 const STORE_COLOURS = 8;
+// Less work than that of ten reads a second is not drawn: one scan would have all of it.
+const WORK_MIN = 20_000;
 
 const state = {
   data: null,
@@ -268,23 +270,23 @@ function segmentOption(segment, at, band) {
 function showWorkMap({ band, work_history: history = [], time_ms }) {
   const rows = [...history].reverse();
   const peak = Math.max(0, ...rows.flatMap((row) => row.work));
-  byId("heat").hidden = byId("heat-help").hidden = !peak;
-  if (!peak) return;
+  byId("heat").hidden = byId("heat-help").hidden = peak < WORK_MIN;
+  if (peak < WORK_MIN) return;
   const stripe = (work, at) => {
     const shade = `color-mix(in srgb, var(--heat) ${Math.round(100 * Math.sqrt(work / peak))}%, var(--page))`;
     return `${shade} ${100 * at / rows.length}% ${100 * (at + 1) / rows.length}%`;
   };
-  const total = sum(rows[0].work) || 1;
+  const columns = band.map((_, at) => sum(rows.map((row) => row.work[at])));
   const shareText = (at) => {
     const { start, end } = band[at];
-    return `${percent(rows[0].work[at] / total)} of the work, from ${start || "the start"} to ${end || "the end"}`;
+    return `${percent(columns[at] / sum(columns))} of the work, from ${start || "the start"} to ${end || "the end"}`;
   };
   show("heat", band.map((segment, at) => {
     const stripes = rows.map((row, age) => stripe(row.work[at], age));
     const style = `${segmentWidth(segment, band)};background:linear-gradient(${stripes.join(",")})`;
     return el("div", { class: isBeyondKeys(segment) ? "end" : "", style, title: shareText(at) });
   }));
-  const busiest = rows[0].work.indexOf(Math.max(...rows[0].work));
+  const busiest = columns.indexOf(Math.max(...columns));
   byId("heat").setAttribute("aria-label", `Work by key range and time. The busiest range has ${shareText(busiest)}`);
   show("heat-help",
     el("p", {}, `Work by key range: now at the top, ${age(time_ms - rows.at(-1).time_ms)} ago at the bottom.`),
@@ -401,7 +403,7 @@ function diskBar({ id, disk_capacity_bytes: capacity, disk_available_bytes: free
 
 function workBar({ id, work }, stores) {
   const total = sum(stores.map((store) => store.work));
-  return total && el("div", {},
+  return total >= WORK_MIN && el("div", {},
     meter(`Share of store ${id} in the work`, [work / total, colour(id)]),
     note(`${percent(work / total)} of the work`, `an even share is ${percent(1 / stores.length)}`));
 }

@@ -143,9 +143,9 @@ impl RegionTree {
         self.loads.of(store)
     }
 
-    /// Whether any region has work.
-    pub(crate) fn has_work(&self) -> bool {
-        self.loads.by_store.values().any(|load| load.work > 0)
+    /// The work of all stores together.
+    pub(crate) fn total_work(&self) -> u64 {
+        self.loads.by_store.values().fold(0, |sum, load| sum.saturating_add(load.work))
     }
 
     pub(crate) fn stores_with_peers(&self) -> impl Iterator<Item = StoreId> {
