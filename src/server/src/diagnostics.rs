@@ -69,6 +69,8 @@ pub(crate) struct ProcessInfo {
     /// The safe point up to which garbage is collected, as this store has last heard.
     pub(crate) gc_resolved: AtomicU64,
     pub(crate) gc_failures: GcFailures,
+    /// Tells garbage collection that a client has asked for the status.
+    pub(crate) status_asked: tokio::sync::Notify,
     pub(crate) disk_reserve: Arc<Reserve>,
     pub(crate) memory_watch: MemoryWatch,
 }
@@ -379,6 +381,7 @@ impl Diagnostics for DiagnosticsService {
         &self,
         _request: Request<StoreStatusRequest>,
     ) -> Result<Response<StoreStatusResponse>, Status> {
+        self.info.status_asked.notify_one();
         Ok(Response::new(self.status().await))
     }
 

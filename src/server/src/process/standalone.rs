@@ -72,6 +72,7 @@ async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result
         scheduler: None,
         start: Default::default(),
         gc_resolved: Default::default(),
+        status_asked: Default::default(),
         gc_failures: Default::default(),
         memory_watch: Default::default(),
         disk_reserve: disk_space.reserve.clone(),

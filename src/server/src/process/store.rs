@@ -552,6 +552,7 @@ fn process_info(
         engine: engine.clone(),
         scheduler: Some(scheduler.clone()),
         gc_resolved: Default::default(),
+        status_asked: Default::default(),
         gc_failures: Default::default(),
         memory_watch: Default::default(),
         disk_reserve: connections.disk_space.reserve.clone(),

@@ -335,3 +335,19 @@ async fn a_region_whose_locks_cannot_be_read_is_in_the_status_until_they_can() {
     cluster.engine(store).write(&repair).unwrap();
     eventually("no failure", async || stuck().await.is_none().then_some(())).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_of_an_operator_does_not_wait_for_a_round() {
+    let settings = Config { gc_round_ms: 3_600_000, ..Config::default() };
+    let cluster = Cluster::start_with(1, settings).await;
+    let client = connect(&cluster).await;
+    write(&client, 2).await;
+    let now = client.timestamp().await.unwrap();
+    let safe_point = gc(&cluster, Some(Change::SafePoint(now))).await.safe_point;
+    assert!(safe_point > 0);
+    eventually("all regions are clean", async || {
+        let regions = cluster.status(cluster.ids()[0]).await.regions;
+        regions.iter().all(|region| region.gc_clean >= safe_point).then_some(())
+    })
+    .await;
+}

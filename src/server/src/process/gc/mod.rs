@@ -1,8 +1,8 @@
 //! Garbage collection of old versions (MVCC): the threads and calls. [`txn::gc`] decides what to
 //! do.
 //!
-//! Every store asks the scheduler for the state of garbage collection every few seconds. Then two
-//! tasks run independently:
+//! Every store asks the scheduler for the state of garbage collection every few seconds, and
+//! sooner after an operator's request ([`rounds`]). Then two tasks run independently:
 //! - The store that leads the region with the empty key advances the safe point ([`safe_point`]):
 //!   it resolves old locks in the whole cluster and reports how far they are resolved.
 //! - Every store removes old versions below the safe point from the regions it leads
@@ -17,6 +17,7 @@
 //! and a later round takes it up again. Only the safe points and the summaries are persisted.
 
 mod collector;
+mod rounds;
 mod safe_point;
 
 use std::sync::Arc;
@@ -33,6 +34,7 @@ use txn::gc::SafePointAdvancer;
 use txn::gc::safe_point::GcStatus;
 
 use self::collector::Collector;
+use self::rounds::Rounds;
 pub(super) use self::safe_point::ClusterClient;
 use self::safe_point::Round;
 use crate::config::Config;
@@ -40,6 +42,9 @@ use crate::diagnostics::DiagnosticsService;
 use crate::gc_failures::GcJob;
 use crate::kv::KvHandlers;
 use crate::scheduler_client::SchedulerClient;
+
+/// Requests for the store's status cause at most one query to the scheduler in this time.
+const EARLY_QUERY_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) struct GcWorker {
     store: StoreId,
@@ -95,17 +100,31 @@ impl GcWorker {
     }
 
     async fn poll_state(&self, scheduler: &SchedulerClient, sender: &watch::Sender<GcState>) {
+        let info = &self.collector.diagnostics.info;
+        let mut rounds = Rounds::new(self.round);
         let mut reported = 0;
         let started = tokio::time::Instant::now();
+        let mut next_early_query = started;
         loop {
-            tokio::time::sleep(self.round).await;
+            // `gc run` asks for the status of the stores as soon as it has made its request.
+            let status_asked = async {
+                tokio::time::sleep_until(next_early_query).await;
+                info.status_asked.notified().await;
+            };
+            if tokio::time::timeout(rounds.pause(started.elapsed()), status_asked).await.is_ok() {
+                next_early_query = tokio::time::Instant::now() + EARLY_QUERY_INTERVAL;
+            }
+            let answer = scheduler.gc_state().await.ok();
+            let answer = answer.map(|(all, requested)| (parse_state(&all, requested.into()), all));
+            let points = answer.as_ref().map(|(state, _)| [state.requested, state.status.resolved]);
+            if !rounds.on_answer(started.elapsed(), points) {
+                continue;
+            }
             self.log_corruption(&mut reported);
             // Keep the old state if the call fails.
-            if let Ok((response, requested)) = scheduler.gc_state().await {
+            if let Some((state, response)) = answer {
                 self.change_notes.follow(&response.followed_prefixes, started.elapsed());
-                let state = parse_state(&response, requested.into());
-                let gc_resolved = &self.collector.diagnostics.info.gc_resolved;
-                gc_resolved.store(state.status.resolved.get(), Ordering::Relaxed);
+                info.gc_resolved.store(state.status.resolved.get(), Ordering::Relaxed);
                 sender.send_replace(state);
             }
         }
