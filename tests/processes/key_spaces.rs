@@ -5,9 +5,11 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use client::Security;
+use serde_json::{Value, json};
 
 use crate::harness::background::Background;
 use crate::harness::certificates::Certificates;
+use crate::harness::commands::list;
 use crate::harness::forwarded_port::forward;
 use crate::harness::{Cluster, Commands, Outcome, Playground, patient, wait_for};
 
@@ -48,6 +50,41 @@ fn verbs_use_the_keys_of_a_gateway() {
     for operation in ["if r absent", "insert r 1", "incr r", "put r 1", "mput r 1", "del r"] {
         await_note(&cluster, &["txn", operation], "raw data has the key 'r'");
     }
+}
+
+#[test]
+fn why_explains_a_key_of_the_gateways() {
+    let cluster = Playground::new(&["--stores=1", "--etcd"]);
+    cluster.run("put order paid --etcd").is(0, "");
+    cluster.run("region split --txn etcd/k/order").ends(0);
+    cluster.run("region split --txn etcd/l/").ends(0);
+    // On a busy machine the reads may reach their time limit.
+    let explain = |key: &str, regions: usize| {
+        wait_for("all regions, and the gateway's answer", || {
+            let printed = cluster.run_args(&["why", key, "-o", "json"]).stdout;
+            let why: Value = serde_json::from_str(&printed).ok()?;
+            (why["etcd"]["error"].is_null() && list(&why["regions"]).len() == regions)
+                .then_some(why)
+        })
+    };
+    let why = explain("order", 2);
+    assert_eq!([&why["etcd"]["value"], &why["etcd"]["version"]], ["paid", "1"]);
+    assert_eq!(why["regions"][0]["holds"], json!(["raw", "transactional", "etcd log"]));
+    assert_eq!(why["regions"][1]["holds"], json!(["etcd"]));
+    let absent = explain("other", 1);
+    assert_eq!(absent["etcd"], Value::Null);
+    assert_eq!(absent["regions"][0]["holds"], json!(["raw", "transactional"]));
+
+    let prints = |line: &str, code: i32, text: &str| {
+        wait_for(text, || {
+            let outcome = cluster.run(line);
+            (outcome.code == code && outcome.text().contains(text)).then_some(())
+        });
+    };
+    prints("why order", 0, "etcd value\t'paid'\n");
+    cluster.run("playground stop etcd-1").ends(0);
+    prints("why order", 0, "etcd value\tunknown: ");
+    prints("why order --etcd", 7, "needs a gateway");
 }
 
 #[test]

@@ -216,3 +216,38 @@ async fn top_fits_the_window_and_outlasts_its_node() {
     terminal.send("\x03");
     terminal.prompt_after("interrupted");
 }
+
+#[tokio::test]
+async fn a_command_that_waits_shows_its_progress_and_removes_it() {
+    let layout = Layout { stores: 1, ..Layout::separate() };
+    let Some(terminal) = Terminal::start_with(layout).await else { return };
+    terminal.0.run("mput a 1 b 2 --txn").ends(0);
+    let store = terminal.0.stores[0].pid();
+    for (line, status, result) in [
+        ("get a --txn", "working", "1"),
+        ("del-range --txn a c --yes", "0 keys deleted", "deleted 2 keys in one transaction"),
+    ] {
+        terminal.clear_with("\x0c");
+        kill(store, Signal::SIGSTOP).unwrap();
+        terminal.send(&format!("{line}\r"));
+        terminal.wait(status, |screen| screen.ends_with(status));
+        kill(store, Signal::SIGCONT).unwrap();
+        let screen = terminal.prompt_after(&format!("\n{result}\n"));
+        assert!(!screen.contains(status), "{screen}");
+    }
+}
+
+#[tokio::test]
+async fn a_command_outside_of_the_shell_shows_its_progress_beside_a_pipe() {
+    let layout = Layout { stores: 1, ..Layout::separate() };
+    let Some(terminal) = Terminal::start_with(layout).await else { return };
+    terminal.0.run("mput a 1 b 2").ends(0);
+    let store = terminal.0.stores[0].pid();
+    kill(store, Signal::SIGSTOP).unwrap();
+    let script = r#"lines=$("$0" -e "$1" count --timeout 10m); echo "[$lines]"; read end"#;
+    let binary = binary().display().to_string();
+    terminal.tmux(&["new-window", "sh", "-c", script, &binary, &terminal.0.endpoints[0]]);
+    terminal.wait("a status line", |screen| screen.ends_with("working"));
+    kill(store, Signal::SIGCONT).unwrap();
+    terminal.wait("only the result", |screen| screen == "[2]");
+}

@@ -162,6 +162,19 @@ fn load_and_export(playground: &Playground) {
     assert_eq!(playground.ok(&["mget", "first", "last"]), "first\t1\nlast\t3\n");
 }
 
+/// The listener never accepts a connection, so it is as silent as a paused server.
+#[test]
+fn the_timeout_bounds_the_first_connection() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = listener.local_addr().expect("it is bound").to_string();
+    for verb in ["count", "members", "doctor"] {
+        let mut command = command(dir.path());
+        let outcome = Outcome::of(command.args([verb, "--timeout=50ms", "-e", &address]));
+        outcome.ends(4).says(&format!("{address}: no answer within 50ms"));
+    }
+}
+
 /// All stores are paused, and a separate scheduler answers. A write that was sent has an unknown
 /// outcome (9); everything else can be retried (5).
 #[test]

@@ -17,6 +17,7 @@
 //! [`walk::Walk`], and a tick looks at a bounded number of them.
 
 mod admin;
+mod boundary_text;
 mod breaks;
 mod cluster;
 mod error;
@@ -64,6 +65,7 @@ use self::time_jumps::TimeJumps;
 use self::tso::TimestampOracle;
 use self::upgrade::ServerVersions;
 
+pub use self::boundary_text::boundary_key;
 pub use self::breaks::restrict_history;
 pub use self::cluster::bootstrap::sentinel;
 pub use self::cluster::hosts::{host_label, share_host};

@@ -13,6 +13,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::options::GlobalOptions;
 use crate::output::{Record, note};
+use crate::progress;
 use crate::shutdown;
 
 /// Time for the requests of a run that has ended early to arrive, before their keys are deleted.
@@ -58,6 +59,7 @@ pub(crate) async fn run(args: Args, options: GlobalOptions) -> Result<(), Failur
     let prefix = format!("bench-{:x}-", database.timestamp().await?);
     note(&format!("writing keys with the prefix {prefix}; they are deleted at the end"));
     let load = bench::Options { prefix: prefix.clone(), keys, clients, warmup, time: seconds };
+    progress::report("measuring puts, and then gets");
     let measured = tokio::select! {
         // The first poll installs the signal handlers, before any key is written.
         biased;

@@ -23,7 +23,7 @@ use crate::space::{KeySpace, OtherSpace, Space, Wanted};
 use crate::timestamp_arg::TimestampArg;
 use crate::transaction::{self, OpenTxn, SETTLE_TIMEOUT};
 use crate::write_target::{TxnTarget, WriteTarget};
-use crate::{endpoints, escape};
+use crate::{endpoints, escape, progress};
 
 /// The options that say how an argument with backslashes is meant.
 pub(crate) const ESCAPES_ADVICE: &str = "--escaped decodes its escapes, --literal confirms it";
@@ -124,7 +124,9 @@ impl Context {
     pub(crate) async fn for_restore(&self) -> Result<Context, Failure> {
         let endpoints = endpoints::discover(&self.options.endpoints);
         let security = endpoints::security(&self.options)?.for_restore();
-        let client = Client::connect_with(&endpoints, settings(&self.options), &security).await?;
+        let settings = settings(&self.options);
+        let connect = async || Ok(Client::connect_with(&endpoints, settings, &security).await?);
+        let client = endpoints::connect(&self.options, &security, connect).await?;
         Ok(Context { client: Some(client), ..Context::new(self.options.clone()) })
     }
 
@@ -291,7 +293,7 @@ impl Context {
     }
 
     /// Parses a region boundary. Boundaries are binary, so they have escapes by default, as
-    /// `region ls` prints them.
+    /// `region ls -o plain` prints them.
     pub(crate) fn boundary(&self, typed: &str) -> Result<Bytes, Failure> {
         match self.options.hex || self.options.literal {
             true => self.key(typed),
@@ -351,6 +353,7 @@ impl Context {
         if !std::io::stdin().is_terminal() {
             return Err(Failure::Usage(format!("{action} Confirm with --yes.")));
         }
+        progress::erase();
         let question = format!("{action} Continue? [y/N] ");
         let answer = match &self.editor {
             // The editor writes to stdout, where the user may not see the question.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use admin::is_store;
 use client::Error;
-use futures::future::join_all;
+use futures::future::{join_all, select_all};
 use node::certificates;
 use playground::SCHEDULER_PORT;
 use playground::registry::{self, RunningPlayground};
@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::failure::Failure;
 use crate::options::GlobalOptions;
 use crate::output::note;
+use crate::progress;
 
 const DEFAULT_ADDRESS: SocketAddr =
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), SCHEDULER_PORT);
@@ -37,6 +38,8 @@ const STARTING_SECONDS: u64 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
 /// The time limit for the metrics of a server that may not be there at all.
 const METRICS_TIMEOUT: Duration = Duration::from_millis(250);
+/// The search for the cause of a failed connection gets this time, even if `--timeout` has passed.
+const ADVICE_TIME_MIN: Duration = Duration::from_millis(500);
 
 /// The addresses given by the user; else the default port on this machine, if a node or scheduler
 /// runs there; else those of the playground started last, if one is running; else that port.
@@ -158,29 +161,60 @@ pub(crate) fn pin_playground(options: &mut GlobalOptions) {
     }
 }
 
-/// Repeats `attempt` while a server at the addresses from [`discover`] may be starting. Adds to
-/// "cluster unreachable" what the user can do.
+/// Repeats `attempt` while a server at the addresses from [`discover`] may be starting, within the
+/// time of `--timeout`. Adds to "cluster unreachable" what the user can do.
 pub(crate) async fn connect<T>(
     options: &GlobalOptions,
     security: &Security,
     attempt: impl AsyncFn() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
+    let addresses = discover(&options.endpoints);
+    progress::report(&format!("connecting to {}", addresses.join(", ")));
     let started = Instant::now();
-    loop {
-        let reason = match Box::pin(attempt()).await {
-            Err(Failure::Client(Error::Unreachable(reason))) => reason,
-            outcome => return outcome,
-        };
-        let waited = started.elapsed();
-        let ask = async |address: String| may_be_starting(&address, security, waited).await;
-        let may_pass = waited < START_WAIT.min(options.timeout)
-            && join_all(discover(&options.endpoints).into_iter().map(ask)).await.contains(&true);
-        if !may_pass {
-            let advice = Box::pin(advice(&options.endpoints, security, options.timeout)).await;
-            return Err(Error::Unreachable(format!("{reason}\n{advice}")).into());
+    let mut last_failure = None;
+    let attempts = async {
+        loop {
+            match Box::pin(attempt()).await {
+                Err(Failure::Client(Error::Unreachable(reason))) => last_failure = Some(reason),
+                outcome => return Some(outcome),
+            }
+            let waited = started.elapsed();
+            let ask = async |address: &String| may_be_starting(address, security, waited).await;
+            if waited >= START_WAIT || !join_all(addresses.iter().map(ask)).await.contains(&true) {
+                return None;
+            }
+            sleep(RETRY_PAUSE).await;
         }
-        sleep(RETRY_PAUSE).await;
+    };
+    if let Ok(Some(outcome)) = timeout(options.timeout, Box::pin(attempts)).await {
+        progress::end_step();
+        return outcome;
     }
+    let reason = last_failure.ok_or_else(|| no_answer(&addresses, options.timeout))?;
+    let limit = options.timeout.saturating_sub(started.elapsed()).max(ADVICE_TIME_MIN);
+    let advice = Box::pin(advice(&options.endpoints, security, limit)).await;
+    Err(Error::Unreachable(format!("{reason}\n{advice}")).into())
+}
+
+/// Ends with a failure if all addresses are silent for the time of `--timeout`. It never ends once
+/// one of them has answered, or has refused the connection.
+pub(crate) async fn silence(options: &GlobalOptions, security: &Security) -> Failure {
+    let addresses = discover(&options.endpoints);
+    let is_timeout = |error: std::io::Error| error.kind() == ErrorKind::TimedOut;
+    let reaction = async |address: &String| {
+        while security.get(address, "/livez").await.is_err_and(is_timeout) {}
+    };
+    let first = select_all(addresses.iter().map(|address| Box::pin(reaction(address))));
+    match timeout(options.timeout, first).await.is_ok() {
+        true => std::future::pending().await,
+        false => no_answer(&addresses, options.timeout),
+    }
+}
+
+fn no_answer(addresses: &[String], limit: Duration) -> Failure {
+    let advice = "check --endpoints, or raise --timeout";
+    let reason = format!("{}: no answer within {limit:?}\n{advice}", addresses.join(", "));
+    Error::Unreachable(reason).into()
 }
 
 /// Whether a server may be starting at an address, where a command has `waited` for it so far.
@@ -310,6 +344,21 @@ async fn advice_for_this_machine(security: &Security) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn the_timeout_ends_a_connection_that_gets_no_answer() {
+        #[derive(clap::Parser)]
+        struct Line {
+            #[command(flatten)]
+            options: GlobalOptions,
+        }
+        let words = ["get", "--endpoints=127.0.0.1:1", "--timeout=20ms"];
+        let Line { options } = clap::Parser::parse_from(words);
+        let silent = async || std::future::pending::<Result<(), Failure>>().await;
+        let failure = connect(&options, &Security::default(), silent).await.unwrap_err();
+        assert_eq!(failure.code(), 4);
+        assert!(failure.to_string().contains("127.0.0.1:1: no answer within 20ms"), "{failure}");
+    }
 
     #[test]
     fn only_a_young_server_of_flotilla_is_waited_for() {

@@ -14,8 +14,8 @@ use etcd::api::maintenance_client::MaintenanceClient;
 use etcd::api::watch_client::WatchClient;
 use etcd::api::watch_request::Kind;
 use etcd::api::{
-    AlarmRequest, DeleteRequest, Op, PutRequest, RangeRequest, RangeResponse, RequestOp, SortOrder,
-    TxnRequest, WatchCreate, WatchRequest, WatchResponse,
+    AlarmRequest, DeleteRequest, KeyValue, Op, PutRequest, RangeRequest, RangeResponse, RequestOp,
+    SortOrder, TxnRequest, WatchCreate, WatchRequest, WatchResponse,
 };
 use etcd::core::AuthError;
 use etcd::registrations;
@@ -54,8 +54,7 @@ impl EtcdKeys {
     /// Connects to the running gateway that answers first. If none runs, it calls `nodes`, which
     /// makes a node start its gateway.
     pub(crate) async fn connect(client: &Client, nodes: &[String]) -> Result<EtcdKeys> {
-        let prefix = std::env::var(PREFIX_VARIABLE).ok().filter(|prefix| !prefix.is_empty());
-        let running = running_gateways(registrations(client).await?, prefix.as_deref())?;
+        let running = running_gateways(registrations(client).await?, named_prefix().as_deref())?;
         let (addresses, problem) = match running.is_empty() {
             true => (nodes, "--etcd needs a gateway, and none runs: `flotilla etcd` starts one"),
             false => (&running[..], "--etcd needs a gateway, and none of those that run answers"),
@@ -118,6 +117,12 @@ impl EtcdKeys {
 
     async fn range(&self, request: RangeRequest) -> Result<Vec<Pair>> {
         Ok(pairs(self.read(self.kv().range(request)).await?.into_inner()))
+    }
+
+    /// A key with its value, its revisions and its lease.
+    pub(crate) async fn describe(&self, key: Bytes) -> Result<Option<KeyValue>> {
+        let request = RangeRequest { key, ..Default::default() };
+        Ok(self.read(self.kv().range(request)).await?.into_inner().kvs.pop())
     }
 
     /// The pairs of those keys that exist, in the order of `keys`.
@@ -255,14 +260,29 @@ impl<'a> DescendingScan<'a> {
     }
 }
 
-/// The addresses for the `named` prefix; without one, for the default prefix or the only one.
+/// The prefix under which the keys are stored; `None` if no gateway has ever used it.
+pub(crate) async fn stored_prefix(client: &Client) -> Result<Option<Bytes>> {
+    let chosen = choose(registrations(client).await?, named_prefix().as_deref());
+    Ok(chosen.map(|registration| registration.prefix))
+}
+
+fn named_prefix() -> Option<String> {
+    std::env::var(PREFIX_VARIABLE).ok().filter(|prefix| !prefix.is_empty())
+}
+
+/// The registration of the `named` prefix; without one, of the default prefix or the only one.
 /// The choice does not depend on which gateways run, so an outage leads to no other data.
+fn choose(all: Vec<GatewayRegistration>, named: Option<&str>) -> Option<GatewayRegistration> {
+    let is_only = named.is_none() && all.len() == 1;
+    all.into_iter().find(|one| is_only || one.prefix == named.unwrap_or(etcd::DEFAULT_PREFIX))
+}
+
+/// The addresses of the gateways that run on the chosen prefix.
 fn running_gateways(all: Vec<GatewayRegistration>, named: Option<&str>) -> Result<Vec<String>> {
     let wanted = named.unwrap_or(etcd::DEFAULT_PREFIX);
-    let is_only = named.is_none() && all.len() == 1;
     let is_ambiguous = all.len() > 1 || wanted != etcd::DEFAULT_PREFIX;
     let known: Vec<_> = all.iter().map(|one| show(&one.prefix)).collect();
-    let chosen = all.into_iter().find(|one| is_only || one.prefix == wanted);
+    let chosen = choose(all, named);
     let lacks_prefix = chosen.is_none() && !known.is_empty();
     let running = chosen.unwrap_or_default().running;
     if running.is_empty() && (is_ambiguous || lacks_prefix) {

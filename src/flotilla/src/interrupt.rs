@@ -18,6 +18,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 
 use crate::failure::Failure;
+use crate::progress;
 
 /// How long a command may take to react.
 const REACTION_TIME: Duration = Duration::from_millis(300);
@@ -62,6 +63,7 @@ pub(crate) struct Stdin {
 impl Stdin {
     /// Listens for Ctrl-C, so it must be called within the runtime.
     pub(crate) fn open() -> io::Result<Stdin> {
+        progress::erase();
         let interrupt = signal(SignalKind::interrupt())?;
         Ok(Stdin { interrupt, taken: Vec::new(), returned: 0 })
     }

@@ -4,7 +4,7 @@
 //! goes to stdout, everything else to stderr.
 //!
 //! Layers, from the bottom: [`parse`], [`escape`], [`dirs`] and [`options`]; [`failure`],
-//! [`interrupt`] and [`output`]; [`endpoints`]; [`context`] with what verbs share;
+//! [`progress`], [`interrupt`] and [`output`]; [`endpoints`]; [`context`] with what verbs share;
 //! [`load`]; [`verbs`], [`servers`], [`playground`]; [`shell`]; [`cli`].
 
 mod benchmark;
@@ -144,14 +144,12 @@ fn run(matches: &ArgMatches) -> Result<(), Failure> {
             run_verb(options, async |context| verbs::cert::run(context, verb).await)
         }
         Some(Verb::Playground(playground::Playground { verb: Some(verb), .. })) => {
-            with_runtime(|runtime| runtime.block_on(playground::control::run(verb, &options)))
+            run_with_progress(playground::control::run(verb, &options))
         }
         Some(Verb::Playground(playground::Playground { verb: None, options })) => {
             with_runtime(|runtime| runtime.block_on(playground::run(options)))
         }
-        Some(Verb::Bench(args)) => {
-            with_runtime(|runtime| runtime.block_on(benchmark::run(args, options)))
-        }
+        Some(Verb::Bench(args)) => run_with_progress(benchmark::run(args, options)),
         Some(Verb::Shell { etcd }) => run_shell(options, etcd),
         None if std::io::stdin().is_terminal() => run_shell(options, false),
         None => {
@@ -166,6 +164,11 @@ fn run(matches: &ArgMatches) -> Result<(), Failure> {
 fn run_server(server: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     shutdown::abort_on_panic();
     with_runtime(|runtime| runtime.block_on(server))
+}
+
+/// Runs a command that has no transaction to end after Ctrl-C.
+fn run_with_progress(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    with_runtime(|runtime| runtime.block_on(progress::show_during(Box::pin(command))))
 }
 
 fn run_shell(mut options: GlobalOptions, has_etcd_flag: bool) -> Result<(), Failure> {
@@ -199,7 +202,7 @@ fn run_verb(
     let mut context = Context::new(options);
     let run = async |reacted| {
         let outcome = tokio::select! {
-            outcome = verb(&mut context) => outcome,
+            outcome = progress::show_during(Box::pin(verb(&mut context))) => outcome,
             _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted),
         };
         drop(reacted);

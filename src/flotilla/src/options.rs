@@ -30,7 +30,7 @@ pub(crate) struct GlobalOptions {
     /// Output format [default: table on a terminal, plain otherwise]
     #[arg(long, short, global = true, env = set_variable("FLOTILLA_OUTPUT"), value_enum)]
     pub(crate) output: Option<OutputFormat>,
-    /// Time limit of one operation, including retries: 500ms, 10s, 2m
+    /// Time limit of the connection and of each operation, including retries: 500ms, 10s, 2m
     #[arg(
         long,
         global = true,
@@ -42,7 +42,7 @@ pub(crate) struct GlobalOptions {
     /// Use transactional data instead of raw data
     #[arg(long, global = true)]
     pub(crate) txn: bool,
-    /// Use the keys of etcd's API instead of raw data, for get, put, del, scan, rscan and watch
+    /// Use the keys of etcd's API instead of raw data, for get, put, del, scan, rscan, watch and why
     // It is not global, because `playground` has another option of this name.
     #[arg(long)]
     pub(crate) etcd: bool,
@@ -115,8 +115,11 @@ impl GlobalOptions {
     /// The time limit of one operation of a load or a backup. If `--timeout` has its default, it is
     /// a minute, which outlasts a restart of the cluster and the locks of a dead client.
     pub(crate) fn long_timeout(&self) -> Duration {
-        let is_default = self.timeout == client::Settings::default().budget;
-        if is_default { Duration::from_secs(60) } else { self.timeout }
+        if self.has_default_timeout() { Duration::from_secs(60) } else { self.timeout }
+    }
+
+    pub(crate) fn has_default_timeout(&self) -> bool {
+        self.timeout == client::Settings::default().budget
     }
 }
 

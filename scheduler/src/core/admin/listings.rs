@@ -14,6 +14,7 @@ use proto::flotillapb::{
 use proto::ids::{RegionId, StoreId};
 
 use super::limit;
+use crate::core::boundary_text::boundary_text;
 use crate::core::cluster::region_info::{RegionInfo, region_stores};
 use crate::core::cluster::regions::StoreLoad;
 use crate::core::cluster::store::StoreInfo;
@@ -81,7 +82,7 @@ impl Scheduler {
             let id = RegionId::new(request.region_id);
             self.regions.by_id(id).map(only).ok_or(Error::RegionUnknown(id))
         } else if request.by_key {
-            let unknown = || Error::KeyUnknown(request.key.escape_ascii().to_string());
+            let unknown = || Error::KeyUnknown(boundary_text(&request.key));
             self.regions.by_key(&request.key).map(only).ok_or_else(unknown)
         } else if request.store_id != 0 {
             let store = StoreId::new(request.store_id);

@@ -13,6 +13,7 @@ use proto::ids::{PeerId, RegionId, StoreId};
 use proto::metapb::PeerRole;
 use proto::pdpb;
 
+use crate::core::boundary_text::boundary_text;
 use crate::core::cluster::region_info::{RegionInfo, can_lead, is_joint, region_stores};
 use crate::core::error::refused;
 use crate::core::operator::builder::{self, Goal};
@@ -133,7 +134,7 @@ impl Scheduler {
             return Err(Error::invalid("keys", reason));
         }
         for key in &request.keys {
-            let shown = key.escape_ascii();
+            let shown = boundary_text(key);
             if key.len() > BOUNDARY_BYTES_MAX {
                 return refused(format!("a split key has more than {BOUNDARY_BYTES_MAX} bytes"));
             }

@@ -16,6 +16,7 @@ use proto::{codec, pdpb};
 use super::region_info::{RegionInfo, before_end};
 use super::regions::RegionTree;
 use crate::core::Error;
+use crate::core::boundary_text::boundary_text;
 
 /// The client library that has made a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -202,7 +203,7 @@ fn check_covered(range: &pdpb::KeyRange, found: &[RegionInfo], limited: bool) ->
     let mut from = &range.start_key;
     for info in found {
         if info.meta.start_key > *from {
-            return Err(Error::RangeNotCovered(from.escape_ascii().to_string()));
+            return Err(Error::RangeNotCovered(boundary_text(from)));
         }
         from = &info.meta.end_key;
         if from.is_empty() {
@@ -210,7 +211,7 @@ fn check_covered(range: &pdpb::KeyRange, found: &[RegionInfo], limited: bool) ->
         }
     }
     if !limited && before_end(from, &range.end_key) {
-        return Err(Error::RangeNotCovered(from.escape_ascii().to_string()));
+        return Err(Error::RangeNotCovered(boundary_text(from)));
     }
     Ok(())
 }

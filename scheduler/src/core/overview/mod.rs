@@ -11,10 +11,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use proto::ids::RegionId;
 use proto::metapb::Peer;
-use proto::{codec, escape, flotillapb};
+use proto::{codec, flotillapb};
 
 use self::history::{RegionEvent, events_between};
 use self::work_history::WorkHistory;
+use super::boundary_text::boundary_text;
 use super::cluster::bootstrap::sentinel;
 use super::cluster::region_info::{RegionInfo, is_down};
 use super::cluster::store::{StoreCondition, StoreInfo, StoreRates, condition_name};
@@ -27,7 +28,6 @@ use crate::overview::{
 };
 
 const OPERATORS_MAX: usize = 50;
-const KEY_BYTES_MAX: usize = 96;
 const REFRESH_MS_MIN: u64 = 100;
 const REFRESH_MS_MAX: u64 = 1000;
 
@@ -317,25 +317,6 @@ fn operator(operator: flotillapb::Operator) -> Operator {
     let id = operator.operator_id;
     let region = operator.region_id;
     Operator { id, region, origin, description, steps, step, age_ms }
-}
-
-/// A boundary as the key that it encodes, if any. The encoding of `l\xff…\xff` is just below the
-/// raw key `m` ([`codec::boundary_at_or_below`]), and is shown as `m`.
-fn boundary_text(boundary: &[u8]) -> String {
-    let mut key = codec::decode(boundary).unwrap_or_default().to_vec();
-    if key.len() == 8
-        && key.ends_with(&[0xff])
-        && let Some(last) = key.iter().rposition(|byte| *byte != 0xff)
-    {
-        key.truncate(last + 1);
-        key[last] += 1;
-    }
-    let shown = if key.is_empty() { boundary } else { &key };
-    if shown.len() > KEY_BYTES_MAX {
-        escape::show(&shown[..KEY_BYTES_MAX]) + "…"
-    } else {
-        escape::show(shown)
-    }
 }
 
 #[cfg(test)]

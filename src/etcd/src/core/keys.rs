@@ -213,6 +213,11 @@ pub fn log_of(prefix: &[u8]) -> (Bytes, Bytes) {
     (bound(LOG_START), bound(LOG_END))
 }
 
+/// The key of the cluster that has the row of a client's key.
+pub fn row_of(prefix: &[u8], key: &[u8]) -> Bytes {
+    [prefix, &value(key)].concat().into()
+}
+
 /// The keys that a request names.
 #[derive(Clone, Debug)]
 pub(crate) struct RequestedKeys {

@@ -80,6 +80,7 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     let db = context.database().await?.with_timeout(context.options.long_timeout());
     if let Some(preview) = args.preview(&context.options) {
         let admin = context.admin().await?;
+        crate::progress::report("sampling the keys, and placing regions for them");
         let placing = placement::place(&admin, preview, prefix.clone(), context.space(None));
         if let Err(error) = placing.await {
             note(&admin::placement::failure_note(&error));

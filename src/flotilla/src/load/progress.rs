@@ -81,11 +81,6 @@ impl Progress {
         self.counters.skipped.load(Ordering::Relaxed) > 0
     }
 
-    /// Hides the bar while `print` runs.
-    pub(super) fn suspend(&self, print: impl FnOnce()) {
-        self.bar.suspend(print);
-    }
-
     /// Removes the bar, and returns a summary.
     pub(super) fn finish(&self) -> String {
         self.bar.finish_and_clear();

@@ -112,11 +112,10 @@ impl Args {
         };
         let mut records = opened.inspect_err(|_| drop(progress.finish()))?;
         let read_as = Some(format!("{name} was read as {}", records.format_choice()));
-        let bar = progress.clone();
         let records = Box::new(std::iter::from_fn(move || {
             let record = records.next();
             for text in records.take_notes() {
-                bar.suspend(|| note(&format!("note: {name}: {text}")));
+                note(&format!("note: {name}: {text}"));
             }
             record
         }));

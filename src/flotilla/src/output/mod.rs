@@ -16,14 +16,17 @@ use serde_json::{Map, Value};
 use crate::escape::show;
 use crate::failure::Failure;
 use crate::options::{GlobalOptions, OutputFormat};
+use crate::progress::{self, Stdout};
 
 /// Rows of one block of a table.
 const BLOCK_ROWS: usize = 500;
+/// The status line is updated once for this many pairs.
+const REPORTED_PAIRS: u64 = 256;
 
 /// Prints a message for the user to stderr.
 pub(crate) fn note(text: &str) {
     // If stderr is closed, nobody can read the message.
-    let _ = writeln!(io::stderr().lock(), "{}", security::hide_tokens(text));
+    progress::suspend(|| drop(writeln!(io::stderr().lock(), "{}", security::hide_tokens(text))));
 }
 
 /// Which columns of key-value pairs are printed.
@@ -108,8 +111,8 @@ impl Output {
     }
 
     /// Prints pairs to stdout.
-    pub(crate) fn pairs(&self, columns: Columns) -> Pairs<BufWriter<io::Stdout>> {
-        self.pairs_to(columns, BufWriter::new(io::stdout()))
+    pub(crate) fn pairs(&self, columns: Columns) -> Pairs<BufWriter<Stdout>> {
+        self.pairs_to(columns, BufWriter::new(Stdout))
     }
 
     /// Prints the value of a single key.
@@ -127,7 +130,7 @@ impl Output {
         let separator = [self.separator];
         let has_end = is_line || more_follows || self.separator == 0;
         let end: &[u8] = if has_end { &separator } else { &[] };
-        let mut out = io::stdout().lock();
+        let mut out = Stdout;
         let written = out.write_all(value).and_then(|()| out.write_all(end));
         written.and_then(|()| out.flush()).map_err(Failure::io("stdout"))
     }
@@ -146,7 +149,7 @@ impl Output {
     /// Prints one value: `json` in the JSON formats, else `plain`.
     pub(crate) fn value(&self, json: &Value, plain: &str) -> Result<(), Failure> {
         let text = if self.is_json() { json.to_string() } else { plain.to_owned() };
-        let mut out = io::stdout().lock();
+        let mut out = Stdout;
         let end = [self.separator];
         out.write_all(text.as_bytes())
             .and_then(|()| out.write_all(&end))
@@ -155,7 +158,7 @@ impl Output {
 
     /// Prints records: their JSON in the JSON formats, else their cells under the header.
     pub(crate) fn records(&self, header: &[&str], records: Vec<Record>) -> Result<(), Failure> {
-        let mut out = BufWriter::new(io::stdout());
+        let mut out = BufWriter::new(Stdout);
         let printed = self.records_to(&mut out, header, records);
         printed.and_then(|()| out.flush()).map_err(Failure::io("stdout"))
     }
@@ -207,7 +210,7 @@ impl Output {
 
     /// Prints rows of cells under a header, whatever the format.
     pub(crate) fn rows(&self, header: &[&str], rows: &[Vec<String>]) -> Result<(), Failure> {
-        let mut out = BufWriter::new(io::stdout());
+        let mut out = BufWriter::new(Stdout);
         self.rows_to(&mut out, header, rows)
             .and_then(|()| out.flush())
             .map_err(Failure::io("stdout"))
@@ -316,6 +319,9 @@ impl<W: Write> Pairs<W> {
             None => self.write_pair(key, value, ttl_seconds).map_err(Failure::io("stdout"))?,
         }
         self.count += 1;
+        if self.count.is_multiple_of(REPORTED_PAIRS) {
+            progress::report_count(self.count, "pairs read");
+        }
         Ok(())
     }
 

@@ -20,6 +20,7 @@ use crate::failure::Failure;
 use crate::load::split_keys;
 use crate::output::note;
 use crate::parse::{size, size_text};
+use crate::progress;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
@@ -188,8 +189,12 @@ async fn supervise(options: &Options, cluster: &mut playground::Playground) -> R
     let started = Instant::now();
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::io("SIGINT"))?;
     let mut terminate = signal(SignalKind::terminate()).map_err(Failure::io("SIGTERM"))?;
+    let starting = async {
+        progress::report("starting the servers");
+        cluster.wait_until_ready().await
+    };
     tokio::select! {
-        ready = cluster.wait_until_ready() => ready?,
+        ready = progress::show_during(Box::pin(starting)) => ready?,
         _ = interrupt.recv() => return Err(Failure::Interrupted),
         _ = terminate.recv() => return Ok(()),
     }

@@ -36,7 +36,7 @@ use crate::tokenizer::Words;
 use crate::transaction::OpenTxn;
 use crate::verbs::txn::TxnVerb;
 use crate::verbs::{self, ClusterVerb, DataVerb};
-use crate::{endpoints, option_effects, tokenizer};
+use crate::{endpoints, option_effects, progress, tokenizer};
 use complete::Completion;
 use input::Input;
 
@@ -232,7 +232,7 @@ impl Shell<'_> {
     fn connect(&mut self) -> Result<(), Failure> {
         let client = self.runtime.block_on(async {
             tokio::select! {
-                client = self.context.client() => client,
+                client = progress::show_during(Box::pin(self.context.client())) => client,
                 _ = self.ctrl_c.recv() => Err(Failure::Interrupted),
             }
         });
@@ -401,7 +401,7 @@ impl Shell<'_> {
         let outcome = self.runtime.block_on(async {
             let mut context = self.context.for_line(global);
             let outcome = tokio::select! {
-                outcome = verb.run(&mut context) => outcome,
+                outcome = progress::show_during(Box::pin(verb.run(&mut context))) => outcome,
                 _ = self.ctrl_c.recv() => {
                     self.is_interrupted = true;
                     Err(interrupted(is_commit))

@@ -5,6 +5,7 @@ use client::ScanOptions;
 use crate::context::{Context, ESCAPES_ADVICE};
 use crate::escape::show;
 use crate::failure::Failure;
+use crate::progress;
 use crate::space::{Space, Wanted};
 use crate::verbs::scan::Range;
 use crate::write_target::{DELETED_KEYS_MAX, delete_range};
@@ -64,7 +65,9 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     let space = context.space(None);
     let kind = if space == Space::Raw { "" } else { " transactional" };
     context.confirm(args.yes, &format!("This deletes all{kind} keys from {from}{to}."))?;
-    delete_range(&context.database().await?, space, &context.guard, options.clone()).await?;
+    let db = context.database().await?;
+    progress::report("deleting the keys");
+    delete_range(&db, space, &context.guard, options.clone()).await?;
     context.note_other_space(None, Wanted::Range(options)).await;
     Ok(())
 }

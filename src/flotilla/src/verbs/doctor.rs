@@ -8,6 +8,7 @@ use client::Client;
 use doctor::network::{Connections, Network};
 use doctor::{Collector, Health, Report, STUCK_AFTER_SECONDS, quoted};
 use playground::registry;
+use security::Security;
 use serde_json::Value;
 
 use super::format;
@@ -17,6 +18,7 @@ use crate::failure::Failure;
 use crate::options::{GlobalOptions, OutputFormat};
 use crate::output::{counted, note};
 use crate::parse::duration;
+use crate::progress;
 
 /// Time limit for finding out why no scheduler answers.
 const ADVICE_TIMEOUT: Duration = Duration::from_millis(750);
@@ -35,6 +37,18 @@ pub(crate) struct Args {
 pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure> {
     let options = &context.options;
     let security = endpoints::security(options)?;
+    progress::report("examining the cluster");
+    // With the default timeout, silent schedulers are examined to the end, and become findings.
+    tokio::select! {
+        outcome = Box::pin(examine(context, args, security.clone())) => outcome,
+        failure = endpoints::silence(options, &security), if !options.has_default_timeout() => {
+            Err(failure)
+        }
+    }
+}
+
+async fn examine(context: &Context, args: Args, security: Security) -> Result<(), Failure> {
+    let options = &context.options;
     let network = Network::reaching(&endpoints::discover(&options.endpoints), security).await;
     let collector = Collector {
         servers: &network,

@@ -12,13 +12,7 @@ use proto::metapb::{Peer, PeerRole, Region, StoreLabel};
 use scheduler::overview::Event;
 use serde_json::{Value, json};
 
-use crate::escape::show;
 use crate::output::Record;
-
-/// A bound of a region; "-" if the region has none on that side.
-pub(super) fn bound(key: &[u8]) -> String {
-    if key.is_empty() { "-".to_owned() } else { show(key) }
-}
 
 /// The store id of a peer, with a suffix unless it is a voter: `4l` a learner, `4+` and `4-` a
 /// voter that a joint configuration adds or removes.

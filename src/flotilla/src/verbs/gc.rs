@@ -228,7 +228,7 @@ async fn wait_until_clean(
     started: &GcResponse,
     timeout: Duration,
 ) -> Result<(), Failure> {
-    let deadline = Deadline::after(&SystemClock, timeout);
+    let deadline = Deadline::after(&SystemClock, timeout).with_growing_pauses();
     let began = Instant::now();
     let bar = progress::steps(0);
     let mut has_warned = false;
@@ -251,7 +251,7 @@ async fn wait_until_clean(
             let cause = format!("region {} has no leader: see `flotilla doctor`", leaderless.id());
             state = format!("{state}, but {cause}");
             if began.elapsed() >= WARNING_DELAY && !has_warned {
-                bar.suspend(|| note(&format!("warning: the collection waits, because {cause}")));
+                note(&format!("warning: the collection waits, because {cause}"));
                 has_warned = true;
             }
         }

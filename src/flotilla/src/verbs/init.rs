@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use admin::nodes::control::Control;
-use admin::{Admin, CALL_TIMEOUT, Deadline, SystemClock};
+use admin::{Admin, CALL_TIMEOUT, Deadline};
 use proto::internalpb::Opening;
 use security::{Security, host_port};
 use serde_json::json;
@@ -14,6 +14,7 @@ use crate::endpoints;
 use crate::failure::Failure;
 use crate::output::{counted, note};
 use crate::parse::duration;
+use crate::progress::ReportingClock;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -30,7 +31,7 @@ pub(super) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     let first_data = FirstData::find(context, args.backup).await?;
     let address = host_port(&endpoints::discover(&context.options.endpoints)[0]);
     let security = endpoints::security(&context.options)?;
-    let deadline = Deadline::after(&SystemClock, args.wait);
+    let deadline = Deadline::after(&ReportingClock, args.wait);
 
     let node = Control { address: &address, security: &security };
     let nodes = node.found(first_data.is_some(), &deadline).await?;
@@ -58,7 +59,7 @@ pub(super) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
         }
     }
     if is_changed {
-        await_readiness(&address, &security, Deadline::after(&SystemClock, args.wait)).await;
+        await_readiness(&address, &security, Deadline::after(&ReportingClock, args.wait)).await;
     }
     let id = admin.cluster_id;
     let text = match nodes {

@@ -146,7 +146,7 @@ impl DataVerb {
             return Ok(());
         }
         if self.etcd_flag().is_none() {
-            let reason = "--etcd works only with get, put, del, scan, rscan and watch";
+            let reason = "--etcd works only with get, put, del, scan, rscan, watch and why";
             return Err(Failure::Usage(reason.to_owned()));
         }
         context.refuse_with_etcd("--txn", context.options.txn)?;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use admin::Deadline;
 use admin::nodes::machines::{absences, find};
-use admin::{Deadline, SystemClock};
 use proto::internalpb::{DomainView, MachineView, Machines};
 use serde_json::{Value, json};
 
@@ -11,6 +11,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;
 use crate::parse::duration;
+use crate::progress::ReportingClock;
 
 /// With fewer stores, a cluster survives no failure.
 const SAFE_STORES_MIN: usize = 3;
@@ -155,7 +156,7 @@ async fn remove(
     // The user may have taken long to confirm.
     let status = context.client().await?.status().await?;
     let admin = context.admin().await?;
-    let deadline = Deadline::after(&SystemClock, wait);
+    let deadline = Deadline::after(&ReportingClock, wait);
     for machine in &leaving {
         if machine.store_id == 0 {
             admin.remove_member(machine.member_id).await?;

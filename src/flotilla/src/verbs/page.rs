@@ -8,6 +8,7 @@ use crate::context::Context;
 use crate::endpoints;
 use crate::failure::Failure;
 use crate::output::note;
+use crate::progress;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -22,6 +23,7 @@ pub(super) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     let servers = endpoints::discover(&context.options.endpoints);
     let bound = PageProxy::bind(args.port, servers, security).await;
     let proxy = bound.map_err(Failure::io(format!("cannot listen on port {}", args.port)))?;
+    progress::end();
     writeln!(std::io::stdout(), "{}", proxy.url).map_err(Failure::io("stdout"))?;
     note("Open this address in a browser. Ctrl-C stops.");
     proxy.serve().await.map_err(Failure::io("cannot accept a connection"))

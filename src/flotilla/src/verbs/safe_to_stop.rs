@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use admin::{Deadline, SystemClock, safe_to_stop};
+use admin::{Deadline, safe_to_stop};
 use serde_json::json;
 
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::parse::duration;
+use crate::progress::ReportingClock;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -28,7 +29,7 @@ pub(crate) struct Args {
 /// Prints the answer; exit code 7 if the store is not safe to stop.
 pub(super) async fn run(context: &mut Context, Args { store, wait }: Args) -> Result<(), Failure> {
     let client = context.client().await?;
-    let deadline = Deadline::after(&SystemClock, wait.unwrap_or_default());
+    let deadline = Deadline::after(&ReportingClock, wait.unwrap_or_default());
     let obstacle = safe_to_stop::wait(&client, &context.admin().await?, store, deadline).await?;
     let json =
         json!({ "store": store.to_string(), "safe": obstacle.is_none(), "reason": obstacle });

@@ -10,6 +10,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::options::OutputFormat;
 use crate::output::{Columns, Pairs, note};
+use crate::progress;
 use crate::space::{Space, Wanted};
 use crate::verbs::get::ReadTime;
 use crate::write_target::refuse_ttl;
@@ -114,6 +115,7 @@ pub(crate) async fn count(context: &mut Context, args: Count) -> Result<(), Fail
     let mut count = 0;
     while let Some(page) = pages.try_next().await? {
         count += page.len();
+        progress::report_count(count as u64, "keys counted");
     }
     drop(pages);
     context.output.value(&serde_json::json!({ "count": count }), &count.to_string())?;
@@ -142,6 +144,7 @@ pub(crate) struct Export {
 pub(crate) async fn export(context: &mut Context, args: Export) -> Result<(), Failure> {
     let options = args.range.options(context)?;
     let output = context.output.with_format(context.options.output.unwrap_or(OutputFormat::Jsonl));
+    progress::keep_beside_pipe();
     let (count, summary) = match context.space(args.at.at) {
         Space::Raw => {
             let mut pairs = output.pairs(Columns::PairWithTtl);

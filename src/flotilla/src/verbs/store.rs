@@ -293,7 +293,7 @@ async fn drain(
             view.blockers.iter().map(|b| format!("region {}: {}", b.region_id, b.reason)).collect();
         bar.set_message(blockers.first().cloned().unwrap_or_else(|| format!("store {store}")));
         if blockers != reported {
-            bar.suspend(|| blockers.iter().for_each(|blocker| note(&format!("! {blocker}"))));
+            blockers.iter().for_each(|blocker| note(&format!("! {blocker}")));
             reported = blockers;
         }
         let state = || format!("{}; draining continues in the background", notes(&view).join(", "));

@@ -14,12 +14,14 @@ use scheduler::overview::{Overview, Rate, Store};
 use serde_json::{Value, json};
 
 use super::format;
-use super::region::{bounds, list};
+use super::region::bounds::Bounds;
+use super::region::list;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::options::OutputFormat;
 use crate::output::Output;
 use crate::parse::duration;
+use crate::progress;
 
 const EVENTS_SHOWN: usize = 4;
 const STORE_COLUMNS: [&str; 9] =
@@ -41,6 +43,7 @@ pub(crate) struct Args {
 
 pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure> {
     let admin = context.admin().await?;
+    progress::end();
     let is_live = context.output.format == OutputFormat::Table && std::io::stdout().is_terminal();
     for update in 0..args.count.unwrap_or(if is_live { u64::MAX } else { 1 }) {
         if update > 0 {
@@ -102,7 +105,7 @@ impl Frame {
         }
         let stores = self.overview.stores.iter().map(store_cells);
         output.section("store", &STORE_COLUMNS, stores.collect())?;
-        let regions = self.regions.iter().map(|view| region_cells(view, output.format));
+        let regions = self.regions.iter().map(|view| region_cells(view, Bounds::Exact));
         output.section("region", &REGION_COLUMNS, regions.collect())
     }
 
@@ -119,7 +122,7 @@ impl Frame {
             .iter()
             .map(|event| format!("{}  {}", format::time(event.time_ms), format::line(&event.text)));
         let stores = aligned(&STORE_COLUMNS, stores.iter().map(store_cells));
-        let regions = self.regions.iter().map(|view| region_cells(view, OutputFormat::Table));
+        let regions = self.regions.iter().map(|view| region_cells(view, Bounds::Table));
         let regions = aligned(&REGION_COLUMNS, regions);
         [totals, stores, regions, events.collect::<Vec<_>>().join("\n")].join("\n\n")
     }
@@ -183,7 +186,7 @@ fn store_cells(store: &Store) -> Vec<String> {
     ]
 }
 
-fn region_cells(view: &RegionView, output: OutputFormat) -> Vec<String> {
+fn region_cells(view: &RegionView, bounds: Bounds) -> Vec<String> {
     let region = view.region.clone().unwrap_or_default();
     vec![
         region.id.to_string(),
@@ -191,6 +194,6 @@ fn region_cells(view: &RegionView, output: OutputFormat) -> Vec<String> {
         view.read_ops_rate.to_string(),
         view.write_ops_rate.to_string(),
         format::size(view.approximate_bytes),
-        bounds::short(&region.start_key, output),
+        bounds.short(&region.start_key),
     ]
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use admin::text::{line, unix_time};
-use admin::{Deadline, SystemClock, upgrade};
+use admin::{Deadline, upgrade};
 use proto::internalpb::{ServerVersion, UpgradeStatus};
 use proto::upgrade::Stage;
 use serde_json::{Value, json};
@@ -12,6 +12,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;
 use crate::parse::duration;
+use crate::progress::ReportingClock;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
@@ -33,11 +34,11 @@ pub(crate) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
     let Verb::Finish { yes, wait } = verb else {
         return print(context, &upgrade::status(&admin).await?);
     };
-    let mut status = upgrade::check(&admin, &Deadline::after(&SystemClock, wait)).await?;
+    let mut status = upgrade::check(&admin, &Deadline::after(&ReportingClock, wait)).await?;
     if status.stage() != Stage::Finished {
         let action = format!("After this, no server can go back to {}.", status.cluster_version);
         context.confirm(yes, &action)?;
-        status = upgrade::finish(&admin, &Deadline::after(&SystemClock, wait)).await?;
+        status = upgrade::finish(&admin, &Deadline::after(&ReportingClock, wait)).await?;
     }
     let text = format!("the cluster has version {}", status.cluster_version);
     context.output.value(&to_json(&status), &text)

@@ -17,6 +17,7 @@ use futures::TryStreamExt;
 
 use crate::failure::Failure;
 use crate::output::{counted, note};
+use crate::progress;
 use crate::space::Space;
 
 /// Keys that one transaction deletes of a range. Also the longest keys stay within its limits.
@@ -207,6 +208,7 @@ pub(crate) async fn delete_range(
     let mut waiting = Vec::new();
     let mut report = DeletionReport::default();
     loop {
+        progress::report_count(report.keys as u64, "keys deleted");
         while waiting.len() < DELETED_KEYS_MAX
             && let Some(page) = pages.try_next().await?
         {

@@ -8,6 +8,8 @@ use futures::future::BoxFuture;
 use crate::error::Error;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The first pause of a loop whose pauses grow.
+const FIRST_PAUSE: Duration = Duration::from_millis(2);
 
 /// A source of time.
 pub trait Clock: Send + Sync {
@@ -19,6 +21,9 @@ pub trait Clock: Send + Sync {
 
     /// Completes once `duration` has passed.
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
+
+    /// Learns the state in which a procedure waits for its next poll. The text may be empty.
+    fn on_wait(&self, _state: &str) {}
 }
 
 /// The clocks of this machine. Sleeping needs a tokio runtime.
@@ -47,12 +52,19 @@ pub struct Deadline<'a> {
     clock: &'a dyn Clock,
     started: Duration,
     timeout: Duration,
+    pause_min: Duration,
 }
 
 impl<'a> Deadline<'a> {
     /// The deadline that is `timeout` from now.
     pub fn after(clock: &'a dyn Clock, timeout: Duration) -> Deadline<'a> {
-        Deadline { clock, started: clock.now(), timeout }
+        Deadline { clock, started: clock.now(), timeout, pause_min: POLL_INTERVAL }
+    }
+
+    /// Begins with short pauses, for work that often ends within milliseconds. They grow with the
+    /// time that has passed.
+    pub fn with_growing_pauses(self) -> Deadline<'a> {
+        Deadline { pause_min: FIRST_PAUSE, ..self }
     }
 
     /// The time since the deadline was set.
@@ -65,7 +77,8 @@ impl<'a> Deadline<'a> {
         if self.elapsed() >= self.timeout {
             return Err(client::Error::Timeout { budget: self.timeout, last: state() }.into());
         }
-        self.clock.sleep(POLL_INTERVAL).await;
+        self.clock.on_wait(&state());
+        self.clock.sleep((self.elapsed() / 4).clamp(self.pause_min, POLL_INTERVAL)).await;
         Ok(())
     }
 }

@@ -33,7 +33,8 @@ pub async fn wait(
         };
         // With fewer than three stores, no majority ever does without one of them.
         let may_pass = obstacle.is_some() && status.stores.len() >= 3;
-        if !may_pass || deadline.next_poll(String::new).await.is_err() {
+        let state = || format!("not safe yet: {}", obstacle.as_deref().unwrap_or_default());
+        if !may_pass || deadline.next_poll(state).await.is_err() {
             return Ok(obstacle);
         }
     }

@@ -51,6 +51,7 @@ impl Import {
             || Address::parse_url(from).is_ok()
             || (from.contains(':') && !from.contains('/'));
         if Path::new(from).exists() || !is_address {
+            let _spinner = progress::spinner("reading the file");
             return Ok(Source::open(Path::new(from), users)?);
         }
         if from.contains(',') {
@@ -180,7 +181,9 @@ async fn check(
         note(&format!("obstacle: {obstacle}"));
         obstacles += 1;
     };
+    let spinner = progress::spinner("checking the keys");
     let report = admin::check_source(source, |obstacle| list(&obstacle)).await?;
+    spinner.finish_and_clear();
     let is_cluster_named = context.options.endpoints.iter().any(|address| !address.is_empty());
     if is_cluster_named {
         let checked = Box::pin(admin::check_target(&context.client().await?, prefix, source)).await;

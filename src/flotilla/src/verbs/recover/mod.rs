@@ -4,12 +4,13 @@
 mod nodes;
 mod print;
 
-use admin::{Admin, SystemClock, text};
+use admin::{Admin, text};
 use recovery::majority::{self, ApplyError, Recovery, Survey};
 
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;
+use crate::progress::ReportingClock;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -62,7 +63,7 @@ impl From<ApplyError> for Failure {
 pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure> {
     let Some(verb) = args.verb else { return nodes::run(context, args.yes).await };
     let admin = context.admin().await?;
-    let recovery = |lost| Recovery { cluster: &admin, clock: &SystemClock, lost };
+    let recovery = |lost| Recovery { cluster: &admin, clock: &ReportingClock, lost };
     match &verb {
         Verb::Plan(Lost { lost }) => plan(context, recovery(lost)).await,
         Verb::Apply { lost, plan, yes } => {

@@ -1,6 +1,5 @@
 //! `recover` without a subcommand: the command line of [`recovery::nodes`].
 
-use admin::SystemClock;
 use proto::metapb::Store;
 use recovery::majority;
 use recovery::nodes::{Loss, Schedulers};
@@ -10,11 +9,12 @@ use crate::context::Context;
 use crate::endpoints;
 use crate::failure::Failure;
 use crate::output::note;
+use crate::progress::ReportingClock;
 
 pub(super) async fn run(context: &Context, yes: bool) -> Result<(), Failure> {
     let endpoints = endpoints::discover(&context.options.endpoints);
     let security = endpoints::security(&context.options)?;
-    let mut loss = Box::pin(Loss::survey(&endpoints, &security, &SystemClock)).await?;
+    let mut loss = Box::pin(Loss::survey(&endpoints, &security, &ReportingClock)).await?;
     if !loss.is_disaster() {
         note(
             "The schedulers and all regions have their majorities: nothing to recover. `flotilla \
@@ -33,7 +33,7 @@ pub(super) async fn run(context: &Context, yes: bool) -> Result<(), Failure> {
     } else {
         // The user may have taken long to confirm.
         let confirmed = (loss.schedulers, loss.lost_ids());
-        loss = Box::pin(Loss::survey(&endpoints, &security, &SystemClock)).await?;
+        loss = Box::pin(Loss::survey(&endpoints, &security, &ReportingClock)).await?;
         if (loss.schedulers, loss.lost_ids()) != confirmed {
             let reason = "other nodes answer now, and nothing was changed: repeat the command";
             return Err(Failure::refused(reason));
@@ -41,10 +41,10 @@ pub(super) async fn run(context: &Context, yes: bool) -> Result<(), Failure> {
     }
 
     let recovery = async {
-        loss.replace_schedulers(&SystemClock).await?;
+        loss.replace_schedulers(&ReportingClock).await?;
         note("the schedulers serve");
         let note_executed = |store| note(&format!("store {store} has executed the plan"));
-        Ok::<_, Failure>(loss.recover_regions(&SystemClock, &note_executed).await?)
+        Ok::<_, Failure>(loss.recover_regions(&ReportingClock, &note_executed).await?)
     };
     print::plan(context, &Box::pin(recovery).await?)?;
     note("All regions serve. Add new nodes with --join; the lost ones must return empty.");

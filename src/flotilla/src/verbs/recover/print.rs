@@ -9,6 +9,7 @@ use crate::context::Context;
 use crate::escape::show;
 use crate::failure::Failure;
 use crate::verbs::format;
+use crate::verbs::region::bounds::Bounds;
 
 const COLUMNS: [&str; 7] = ["regions", "start", "end", "store", "kept", "lost", "new region"];
 
@@ -29,7 +30,8 @@ pub(super) fn summary(plan: &RecoveryPlan) -> String {
 }
 
 pub(super) fn plan(context: &Context, plan: &RecoveryPlan) -> Result<(), Failure> {
-    print(context, &json_of(plan), &COLUMNS, plan.ranges.iter().map(cells).collect())
+    let rows = plan.ranges.iter().map(|range| cells(context, range));
+    print(context, &json_of(plan), &COLUMNS, rows.collect())
 }
 
 pub(super) fn records(context: &Context, plans: &[RecoveryPlan]) -> Result<(), Failure> {
@@ -40,7 +42,7 @@ pub(super) fn records(context: &Context, plans: &[RecoveryPlan]) -> Result<(), F
             format::time(plan.applied_at_ms),
             ids(&plan.lost_store_ids),
         ];
-        rows.extend(plan.ranges.iter().map(|range| [head.clone(), cells(range)].concat()));
+        rows.extend(plan.ranges.iter().map(|range| [head.clone(), cells(context, range)].concat()));
     }
     let header = [&["plan", "applied", "lost stores"][..], &COLUMNS].concat();
     print(context, &plans.iter().map(json_of).collect(), &header, rows)
@@ -68,7 +70,8 @@ fn loss(range: &RecoveredRange) -> (&'static str, &'static str) {
     }
 }
 
-fn cells(range: &RecoveredRange) -> Vec<String> {
+fn cells(context: &Context, range: &RecoveredRange) -> Vec<String> {
+    let bounds = Bounds::of(&context.output);
     let kept = range.survivor.map_or("nothing".to_owned(), |survivor| {
         let peer = survivor.peer_id;
         let last = range.last_index;
@@ -77,8 +80,8 @@ fn cells(range: &RecoveredRange) -> Vec<String> {
     });
     vec![
         ids(&range.known_region_ids),
-        format::bound(&range.start_key),
-        format::bound(&range.end_key),
+        bounds.whole(&range.start_key),
+        bounds.whole(&range.end_key),
         range.store_id.to_string(),
         kept,
         loss(range).1.to_owned(),

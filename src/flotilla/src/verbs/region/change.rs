@@ -63,8 +63,8 @@ pub(crate) struct Split {
     /// KEY is a transactional key: split at its memcomparable encoding
     #[arg(long, conflicts_with_all = ["at", "region"])]
     txn: bool,
-    /// Split at this boundary, with escapes as `region ls` prints it; may be repeated, for
-    /// boundaries in any regions
+    /// Split at this boundary, with escapes as `region ls -o plain` prints it; may be repeated,
+    /// for boundaries in any regions
     #[arg(long, value_name = "BOUNDARY", conflicts_with = "region")]
     at: Vec<String>,
     /// Split this region into halves of equal size

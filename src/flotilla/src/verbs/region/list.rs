@@ -3,7 +3,7 @@
 use proto::flotillapb::{ListRegionsRequest, RegionView};
 use serde_json::{Value, json};
 
-use super::bounds;
+use super::bounds::Bounds;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::options::OutputFormat;
@@ -58,9 +58,10 @@ pub(super) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     let limit = if uses_table_limit { TABLE_LIMIT } else { args.limit.unwrap_or(usize::MAX) };
     let total = found.len();
     found.truncate(limit);
-    let output = context.output.format;
-    context.output.records(&COLUMNS, found.iter().map(|view| record(view, output)).collect())?;
-    bounds::explain_end(found.iter().filter_map(|view| view.region.as_ref()), output);
+    let output = &context.output;
+    let bounds = if is_txn { Bounds::for_keys(output) } else { Bounds::of(output) };
+    output.records(&COLUMNS, found.iter().map(|view| record(view, bounds)).collect())?;
+    bounds.explain_end(found.iter().filter_map(|view| view.region.as_ref()));
     if total > limit && uses_table_limit {
         note(&format!("{} more regions: see --limit", total - limit));
     }
@@ -68,13 +69,13 @@ pub(super) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
 }
 
 /// A region as one row.
-pub(super) fn record(view: &RegionView, output: OutputFormat) -> Record {
+pub(super) fn record(view: &RegionView, bounds: Bounds) -> Record {
     let region = view.region.clone().unwrap_or_default();
     let leader = view.leader.filter(|leader| leader.id != 0);
     let cells = vec![
         region.id.to_string(),
-        bounds::short(&region.start_key, output),
-        bounds::short(&region.end_key, output),
+        bounds.short(&region.start_key),
+        bounds.short(&region.end_key),
         format::epoch(&region),
         leader.map_or("-".to_owned(), |leader| leader.store_id.to_string()),
         format::peers(&region),
@@ -188,7 +189,7 @@ mod tests {
         view.leader = Some(peer(1, 1));
         assert!(notes(&view).is_empty());
         view.pending_peers = vec![peer(2, 4)];
-        let shown = record(&view, OutputFormat::Plain);
+        let shown = record(&view, Bounds::Exact);
         assert_eq!(shown.cells.len(), COLUMNS.len());
         assert_eq!(shown.cells[4..6], ["1", "1 4"]);
         assert_eq!(shown.cells[8], "store 4 is catching up");

@@ -7,6 +7,7 @@
 pub(super) mod bounds;
 mod change;
 mod check;
+mod etcd_key;
 pub(super) mod list;
 mod show;
 pub(super) mod why;

@@ -7,10 +7,10 @@ use futures::future::join_all;
 use proto::flotillapb::{PeerState, RaftRole, RegionStatus, RegionView};
 use serde_json::{Value, json};
 
-use super::{bounds, list};
+use super::bounds::Bounds;
+use super::list;
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::options::OutputFormat;
 use crate::verbs::format;
 
 pub(super) async fn by_id(context: &mut Context, id: u64) -> Result<(), Failure> {
@@ -59,18 +59,20 @@ async fn print(context: &Context, admin: &Admin, view: RegionView) -> Result<(),
     if context.output.is_json() {
         return context.output.value(&json, "");
     }
-    context.output.fields(&fields(&view, context.output.format), &json)?;
-    context.output.section("peer", &PEER_COLUMNS, peers.iter().map(PeerStatus::cells).collect())
+    let output = &context.output;
+    let bounds = if context.options.txn { Bounds::for_keys(output) } else { Bounds::of(output) };
+    output.fields(&fields(&view, bounds), &json)?;
+    output.section("peer", &PEER_COLUMNS, peers.iter().map(PeerStatus::cells).collect())
 }
 
-pub(super) fn fields(view: &RegionView, output: OutputFormat) -> Vec<(&'static str, String)> {
+pub(super) fn fields(view: &RegionView, bounds: Bounds) -> Vec<(&'static str, String)> {
     let region = view.region.clone().unwrap_or_default();
     let leader = view.leader.filter(|leader| leader.id != 0);
     let rate = |bytes, ops| format!("{}/s in {ops} operations/s", format::size(bytes));
     let mut fields = vec![
         ("region", region.id.to_string()),
-        ("from", bounds::whole(&region.start_key, output)),
-        ("to", bounds::whole(&region.end_key, output)),
+        ("from", bounds.whole(&region.start_key)),
+        ("to", bounds.whole(&region.end_key)),
         ("epoch", format::epoch(&region)),
         ("leader", leader.map_or("-".to_owned(), |l| format!("store {}", l.store_id))),
         ("size, about", format::size(view.approximate_bytes)),

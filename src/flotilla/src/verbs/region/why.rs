@@ -1,7 +1,8 @@
 //! `why KEY`: all that decides what happens to a request for one key.
 //!
 //! Raw data are located by the key itself and transactional data by its encoding, so a key may have
-//! two regions. If a region does not serve, its data are missing and the rest is still shown.
+//! two regions, and further ones as a key of etcd's API ([`etcd_key`]). If a region does not serve,
+//! its data are missing and the rest is still shown.
 
 use std::time::Duration;
 
@@ -9,19 +10,23 @@ use admin::Admin;
 use bytes::Bytes;
 use client::{Client, Error, Settings};
 use doctor::network;
+use futures::future::{OptionFuture, try_join_all};
+use proto::codec::encode;
 use proto::flotillapb::{RaftRole, RegionView};
 use proto::limits::KEY_BYTES_MAX;
 use scheduler::overview::{Event, Overview};
 use serde_json::{Map, Value, json};
 
+use super::bounds::Bounds;
+use super::etcd_key::{self, EtcdKey, Lookup};
 use super::list;
 use super::show::{self, PEER_COLUMNS, PeerStatus};
 use crate::context::{Context, settings};
-use crate::escape;
 use crate::failure::Failure;
 use crate::options::OutputFormat;
-use crate::output::{Output, Record, insert_bytes};
+use crate::output::{Output, Record, insert_bytes, note};
 use crate::verbs::{format, mvcc};
+use crate::{endpoints, escape};
 
 const VERSIONS_SHOWN: usize = 5;
 /// The time limit of the reads, which is longer than an election.
@@ -31,6 +36,9 @@ const READ_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Args {
     /// Key
     key: String,
+    /// The key is one of etcd's API: let a node start its gateway, and fail if none answers
+    #[arg(long)]
+    etcd: bool,
 }
 
 /// Prints the report; exit code 7 if the key cannot be read in time.
@@ -40,20 +48,36 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
         let reason = format!("a key has 1 to {KEY_BYTES_MAX} bytes, not {}", key.len());
         return Err(Failure::Usage(reason));
     }
-    // The regions are examined before the reads, which would wake an idle one.
-    let regions = locate(&context.admin().await?, &key).await?;
+    let admin = context.admin().await?;
     let budget = context.options.timeout.min(READ_TIMEOUT);
     let client = context.client().await?;
     let client = client.with_settings(Settings { budget, ..settings(&context.options) });
-    let (raw, history) = tokio::join!(client.get(key.clone()), History::read(&client, &key));
-    let report = Report { key, regions, raw, history };
+    let is_etcd = args.etcd || context.options.etcd;
+    let nodes = is_etcd.then(|| endpoints::discover(&context.options.endpoints));
+    let lookup = Lookup::plan(&client, &key, nodes).await?;
+    // The regions are examined before the reads, which would wake an idle one.
+    let mut regions = locate(&admin, &key, lookup.as_ref()).await?;
+    let etcd = OptionFuture::from(lookup.map(|lookup| lookup.read(&client)));
+    let (raw, history, etcd) =
+        tokio::join!(client.get(key.clone()), History::read(&client, &key), etcd);
+    if etcd.as_ref().is_some_and(EtcdKey::is_unrelated) {
+        regions.retain_mut(|region| {
+            region.holds.retain(|kind| !etcd_key::KINDS.contains(kind));
+            !region.holds.is_empty()
+        });
+    }
+    let report = Report { key, regions, raw, history, etcd };
     match context.output.format {
         OutputFormat::Json | OutputFormat::Jsonl => context.output.value(&report.json(), "")?,
         _ => report.print(&context.output)?,
     }
-    match report.raw.err().or(report.history.err()) {
+    // A client that is restricted to a prefix does not see whether there are gateways.
+    if report.is_empty() && admin.security.is_enabled() {
+        note("note: for a key of etcd's API, add --etcd");
+    }
+    match report.error() {
         None => Ok(()),
-        Some(error) if error.class() == client::Class::Refused => Err(error.into()),
+        Some(error) if error.class() == client::Class::Refused => Err(error.clone().into()),
         Some(error) => {
             Err(Failure::Unhealthy(format!("the key cannot be read (see `doctor`): {error}")))
         }
@@ -65,6 +89,8 @@ struct Report {
     regions: Vec<KeyRegion>,
     raw: Result<Option<Bytes>, Error>,
     history: Result<History, Error>,
+    /// `None` if the cluster has no data of etcd's API.
+    etcd: Option<EtcdKey>,
 }
 
 /// The transactional data of a key.
@@ -75,26 +101,32 @@ struct History {
 
 struct KeyRegion {
     /// The kinds of the key's data that are in this region.
-    holds: &'static [&'static str],
+    holds: Vec<&'static str>,
     view: RegionView,
     peers: Vec<PeerStatus>,
     events: Result<Overview, admin::Error>,
 }
 
-async fn locate(admin: &Admin, key: &Bytes) -> Result<Vec<KeyRegion>, Failure> {
-    let encoded = proto::codec::encode(key);
-    let (raw, txn) =
-        tokio::try_join!(admin.region_by_key(key.clone()), admin.region_by_key(encoded))?;
+/// The regions that hold the key's data, each once.
+async fn locate(
+    admin: &Admin,
+    key: &Bytes,
+    etcd: Option<&Lookup>,
+) -> Result<Vec<KeyRegion>, Failure> {
+    let mut positions = vec![("raw", key.clone()), ("transactional", encode(key))];
+    let of_etcd = etcd.into_iter().flat_map(Lookup::stored_keys);
+    positions.extend(of_etcd.map(|(kind, stored)| (kind, encode(&stored))));
+    let views = try_join_all(positions.iter().map(|(_, at)| admin.region_by_key(at.clone())));
     let id = |view: &RegionView| view.region.as_ref().map(|region| region.id);
-    let found: Vec<(&'static [&'static str], _)> = match id(&raw) == id(&txn) {
-        true => vec![(&["raw", "transactional"], raw)],
-        false => vec![(&["raw"], raw), (&["transactional"], txn)],
-    };
-    let mut regions = Vec::new();
-    for (holds, view) in found {
+    let mut regions: Vec<KeyRegion> = Vec::new();
+    for ((kind, _), view) in positions.iter().zip(views.await?) {
+        if let Some(known) = regions.iter_mut().find(|known| id(&known.view) == id(&view)) {
+            known.holds.push(kind);
+            continue;
+        }
         let (peers, events) =
             tokio::join!(show::peers(admin, &view), network::overview(admin, id(&view)));
-        regions.push(KeyRegion { holds, view, peers: peers?, events });
+        regions.push(KeyRegion { holds: vec![kind], view, peers: peers?, events });
     }
     Ok(regions)
 }
@@ -107,6 +139,19 @@ impl History {
 }
 
 impl Report {
+    /// Whether the key has no data, and was not looked for in etcd's API.
+    fn is_empty(&self) -> bool {
+        let is_blank = |history: &History| history.lock.is_none() && history.versions.is_empty();
+        matches!(self.raw, Ok(None))
+            && self.history.as_ref().is_ok_and(is_blank)
+            && self.etcd.is_none()
+    }
+
+    fn error(&self) -> Option<&Error> {
+        let of_etcd = self.etcd.as_ref().and_then(EtcdKey::failure);
+        self.raw.as_ref().err().or(self.history.as_ref().err()).or(of_etcd)
+    }
+
     fn print(&self, output: &Output) -> Result<(), Failure> {
         let raw = match &self.raw {
             Ok(Some(value)) => format!("'{}'", mvcc::cell(value)),
@@ -124,6 +169,7 @@ impl Report {
         if self.history.as_ref().is_ok_and(|history| history.versions.is_empty()) {
             fields.push(("versions", "none".to_owned()));
         }
+        fields.extend(self.etcd.iter().flat_map(EtcdKey::fields));
         for region in &self.regions {
             region.print(std::mem::take(&mut fields), output)?;
         }
@@ -145,8 +191,8 @@ impl Report {
             json["lock"] = json!(lock.as_ref().map(|lock| &lock.json));
             json["versions"] = versions.iter().map(|version| version.json.clone()).collect();
         }
-        let error = self.raw.as_ref().err().or(self.history.as_ref().err());
-        json["error"] = json!(error.map(Error::to_string));
+        json["etcd"] = json!(self.etcd.as_ref().map(EtcdKey::json));
+        json["error"] = json!(self.error().map(Error::to_string));
         json
     }
 }
@@ -173,8 +219,12 @@ impl KeyRegion {
     }
 
     fn print(&self, mut fields: Vec<(&str, String)>, output: &Output) -> Result<(), Failure> {
-        let mut own = show::fields(&self.view, output.format);
-        own.insert(1, ("holds its", format!("{} data", self.holds.join(" and "))));
+        let mut own = show::fields(&self.view, Bounds::for_keys(output));
+        let kinds = match &self.holds[..] {
+            [first @ .., last] if !first.is_empty() => format!("{} and {last}", first.join(", ")),
+            one => one.concat(),
+        };
+        own.insert(1, ("holds its", format!("{kinds} data")));
         fields.extend(own);
         let operator = self.view.operator.as_ref().map_or("none".to_owned(), |operator| {
             let age = format::duration(operator.age_ms);

@@ -2,7 +2,7 @@
 
 mod recover;
 
-use admin::{Deadline, SystemClock};
+use admin::Deadline;
 use clap::builder::NonEmptyStringValueParser;
 use client::MemberStatus;
 use proto::pdpb::{Member, MemberState};
@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Record, note};
+use crate::progress::ReportingClock;
 use crate::verbs::wait;
 
 #[derive(Debug, clap::Subcommand)]
@@ -55,7 +56,7 @@ async fn remove(context: &mut Context, args: Remove) -> Result<(), Failure> {
     admin.remove_member(member_id).await?;
     let mut state = "leaving";
     if let Some(timeout) = wait.timeout() {
-        admin.await_member_removal(member_id, &Deadline::after(&SystemClock, timeout)).await?;
+        admin.await_member_removal(member_id, &Deadline::after(&ReportingClock, timeout)).await?;
         state = "removed";
     }
     if members.len() == 3 {

@@ -21,6 +21,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::note;
 use crate::past_time;
+use crate::progress;
 use crate::space::{Space, Wanted};
 use crate::timestamp_arg::TimestampArg;
 
@@ -60,10 +61,11 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     };
     context.refuse_with_etcd("--from", args.from.is_some())?;
     let mut sink = Sink::new(&context.output, args.command, args.limit)?;
+    let db = context.database().await?;
+    progress::end();
     if context.options.etcd {
         return etcd::run(context, range, &mut sink).await;
     }
-    let db = context.database().await?;
     if context.space(args.from) == Space::Raw {
         return watch_raw(context, &db, range, &mut sink).await;
     }
