@@ -42,7 +42,8 @@ pub(crate) struct GlobalOptions {
     /// Use transactional data instead of raw data
     #[arg(long, global = true)]
     pub(crate) txn: bool,
-    /// Use the keys of etcd's API instead of raw data, for get, put, del, scan, rscan, watch and why
+    /// Use the keys of etcd's API instead of raw data, for get, put, del, scan, rscan, watch
+    /// and why
     // It is not global, because `playground` has another option of this name.
     #[arg(long)]
     pub(crate) etcd: bool,

@@ -64,8 +64,8 @@ impl Bounds {
         let end = sentinel();
         if self == Bounds::Table && shown.any(|r| r.start_key == end || r.end_key == end) {
             note(&format!(
-                "{END} is a boundary at sixteen \\xff bytes. The region above it is normally empty; \
-                 it exists because some clients of TiKV cannot scan the last region."
+                "{END} is a boundary at sixteen \\xff bytes. The region above it is normally \
+                 empty; it exists because some clients of TiKV cannot scan the last region."
             ));
         }
     }

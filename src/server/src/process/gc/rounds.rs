@@ -1,4 +1,4 @@
-//! Decides when a store asks the scheduler about garbage collection, and when it acts on the answer.
+//! Decides when a store asks the scheduler about garbage collection, and acts on the answer.
 //!
 //! Normally it does both once in each round. An operator's request needs several answers, because
 //! one store resolves the old locks before all collect. So for the time of one round after a new
