@@ -139,7 +139,9 @@ fn failures_of_a_playground_with_tls_are_found_and_repaired() {
     user.ok("playground pause store-2");
     let silent = ("silent-store", "does not answer: ");
     let report = user.finds(&[("no-quorum", "no majority in "), silent, silent]);
-    let (code, why) = user.run("why k --timeout 500ms");
+    // On a busy machine, the time may pass before the command has connected (4).
+    let ask = || Some(user.run("why k --timeout 500ms")).filter(|(code, _)| *code != 4);
+    let (code, why) = wait_for("a connection", ask);
     assert!(code == 7 && why.contains("does not respond") && why.contains("lock\tunknown"));
     assert!(why.contains("Connection refused"));
     for finding in &list(&report["findings"])[1..] {

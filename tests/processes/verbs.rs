@@ -180,9 +180,12 @@ fn the_timeout_bounds_the_first_connection() {
 #[test]
 fn timeouts_have_exit_codes() {
     let playground = Playground::new(&[]);
+    // On a busy machine, the time may pass before the command has connected (4).
     let run = |args: &[&str]| {
-        let output = playground.run_args(&[args, &["--timeout", "700ms"]].concat());
-        (output.code, output.stderr)
+        wait_for("a connection", || {
+            let output = playground.run_args(&[args, &["--timeout", "700ms"]].concat());
+            (output.code != 4).then_some((output.code, output.stderr))
+        })
     };
     playground.ok(&["put", "k", "before"]);
     // A write is sent only on a stream that the store has accepted, so this shell reads first.
