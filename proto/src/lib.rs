@@ -41,10 +41,12 @@ pub mod cursor;
 pub mod escape;
 pub mod history;
 pub mod ids;
+mod ip_address;
 pub mod key_set;
 pub mod keys;
 pub mod limits;
 pub mod previous_release;
+pub mod problem_requests;
 pub mod quorum;
 #[cfg(feature = "grpc")]
 pub mod scheduler_calls;

@@ -64,6 +64,8 @@ pub struct Overview {
     /// Oldest first.
     pub work_history: Vec<WorkRow>,
     pub hot_spots: Vec<HotSpot>,
+    /// By kind, and within each kind the most important first.
+    pub problem_requests: Vec<ProblemRow>,
 }
 
 /// A node, a separate store or a separate scheduler.
@@ -239,6 +241,38 @@ pub struct WorkRow {
     pub work: Vec<u64>,
 }
 
+/// The requests of the last minutes that had the same problem, caller, method and key in a store.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProblemRow {
+    pub kind: Problem,
+    /// The name in the caller's certificate, or its address.
+    pub caller: String,
+    pub method: String,
+    /// The contended key or the first key of a slow request, escaped and shortened for display.
+    pub key: String,
+    /// The last known client whose lock was in the way; empty if there is none.
+    pub holder: String,
+    pub store: u64,
+    pub count: u64,
+    /// The time that the requests have spent in the store.
+    pub total_us: u64,
+    pub longest_us: u64,
+    pub last_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Problem {
+    Conflict,
+    Wait,
+    Slow,
+    /// A kind of a later version.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
 /// A region that overloads the store of its leader, and that no split would divide.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -255,11 +289,9 @@ pub struct HotSpot {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HotSpotKind {
-    /// Most of the work is for one key.
-    HotKey,
     /// The requests move through the keys in ascending or descending order.
     KeysInOrder,
-    /// A kind of a later version.
+    /// A kind of another version.
     #[default]
     #[serde(other)]
     Unknown,

@@ -153,6 +153,17 @@ class Page(unittest.TestCase):
         wait_until("all plots have a peak", all_plots_have_a_peak, details=lambda: page.text("#plots"))
         page.expect("#stores", r"(?s)Memory\s+[1-9][\d.]* MiB.*[1-9][\d.]* \w+ own.*iB free")
 
+    def test_conflicts_are_listed_with_their_caller_and_their_key_as_text(self) -> None:
+        cluster, page = self.start(stores=1)
+        cluster.run("put", MARKUP, "1")
+        wait_until("a swap fails", lambda: cluster.attempt("cas", MARKUP, "2", "3").returncode == 6)
+        page.expect("#problems", rf"\d+ conflicts?\s+{re.escape(MARKUP)}\s+127\.0\.0\.1\s+CompareAndSwap")
+        self.assertEqual(page.evaluate("problems.querySelectorAll('img').length"), 0)
+        for width, scheme in [(320, "dark"), (1280, "light")]:
+            page.emulate(width, scheme)
+            self.assertLessEqual(page.evaluate("document.documentElement.scrollWidth"), width)
+            self.assertGreaterEqual(page.evaluate(CONTRAST), 4.5)
+
     def test_axes_and_disk_bars_match_the_numbers(self):
         _, page = self.start(stores=1)
         page.click("#pause")

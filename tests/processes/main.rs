@@ -6,6 +6,7 @@
 mod access;
 mod admin;
 mod as_etcd;
+mod attribution;
 mod backup;
 mod bank;
 mod benchmark;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use client::Client;
 use tokio::task::JoinSet;
 
-use crate::harness::commands::{list, text};
+use crate::harness::commands::text;
 use crate::harness::{Cluster, Commands, Layout, patient, wait_for, wait_for_async};
 
 const RECORDS: u64 = 24_000;
@@ -92,22 +92,11 @@ fn keep_reading(client: &Client, keys: u64) -> JoinSet<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_reads_of_one_region_reach_more_stores_and_a_hot_key_is_named() {
+async fn the_reads_of_one_region_reach_more_stores() {
     let cluster = Cluster::start(4).await;
     // The test needs no fast machine to count as busy.
     cluster.ok(&["config", "set", "hot_region_bytes_per_s", "100000"]);
     let client = cluster.client(patient()).await;
-
-    let readers = keep_reading(&client, 1);
-    wait_for("the note about the hot key", || {
-        let report = cluster.run("doctor -o json").stdout;
-        let report: serde_json::Value = serde_json::from_str(&report).ok()?;
-        list(&report["notes"])
-            .iter()
-            .find(|note| text(note).contains("\"key-0000\" is hot"))
-            .cloned()
-    });
-    drop(readers);
 
     let mut readers = keep_reading(&client, 1000);
     wait_for_async("a busy leader on each store", async || {

@@ -45,7 +45,13 @@ async fn populated() -> (Group, metapb::Region) {
         start_time: 1_700_000_000,
         ..Default::default()
     };
-    pd.store_heartbeat(pdpb::StoreHeartbeatRequest { header, stats: Some(stats) }).await.unwrap();
+    pd.store_heartbeat(pdpb::StoreHeartbeatRequest {
+        header,
+        stats: Some(stats),
+        ..Default::default()
+    })
+    .await
+    .unwrap();
     let found = pd.get_region(pdpb::GetRegionRequest { header, ..Default::default() }).await;
     let region = found.unwrap().into_inner().region.unwrap();
     let report = pdpb::RegionHeartbeatRequest {

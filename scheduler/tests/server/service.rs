@@ -367,7 +367,11 @@ async fn a_region_is_found_by_its_id_and_by_its_neighbour() {
 async fn stores_are_shown_with_their_heartbeats_and_refused_by_name() {
     let mut fixture = Fixture::bootstrapped().await;
     let stats = pdpb::StoreStats { store_id: 2, region_count: 9, ..Default::default() };
-    let beat = pdpb::StoreHeartbeatRequest { header: fixture.header(), stats: Some(stats) };
+    let beat = pdpb::StoreHeartbeatRequest {
+        header: fixture.header(),
+        stats: Some(stats),
+        ..Default::default()
+    };
     let answer = fixture.pd.store_heartbeat(beat).await.unwrap().into_inner();
     assert_eq!(answer.header.unwrap().error, None);
     let header = fixture.header();

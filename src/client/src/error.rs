@@ -41,8 +41,8 @@ pub enum Error {
     /// Another transaction held a lock until the time budget was used up. Nothing was applied, and
     /// a retry may help.
     #[error(
-        "the key \"{}\" is locked by the transaction {holder_ts} (primary \"{}\", expires {ttl_ms} ms after its start)",
-        key.escape_ascii(), primary.escape_ascii()
+        "the key \"{}\" is locked by the transaction {holder_ts}{} (primary \"{}\", expires {ttl_ms} ms after its start)",
+        key.escape_ascii(), of_client(holder), primary.escape_ascii()
     )]
     Locked {
         /// The locked key.
@@ -51,6 +51,9 @@ pub enum Error {
         primary: Bytes,
         /// Start timestamp of that transaction.
         holder_ts: u64,
+        /// The name in the certificate of its client, or else that client's address. It is empty if
+        /// the store does not know it.
+        holder: String,
         /// Time to live of the lock in milliseconds, counted from `holder_ts`. Heartbeats extend
         /// it.
         ttl_ms: u64,
@@ -195,6 +198,11 @@ pub enum Class {
     Conflict,
     /// The write may have been applied: read before writing again.
     Undetermined,
+}
+
+/// The words that follow a transaction in a message and name its client, if that is known.
+pub(crate) fn of_client(holder: &str) -> String {
+    if holder.is_empty() { String::new() } else { format!(" of the client {holder:?}") }
 }
 
 fn state_of(version: u64) -> String {

@@ -18,6 +18,7 @@ use std::io;
 use std::path::Path;
 
 pub(crate) use admin::text::key_argument;
+use admin::text::of_client;
 use bytes::Bytes;
 use client::{Class, Conflict, Error};
 use input::settings::SettingsError;
@@ -211,11 +212,12 @@ impl From<EscapeError> for Failure {
 pub(crate) fn explain(error: &Error) -> String {
     match error {
         Error::Conflict(conflict) => write_conflict(conflict),
-        Error::Locked { key, holder_ts, ttl_ms, .. } => format!(
-            "the key '{key}' is locked by the transaction {}. Nothing was written: try again, or \
+        Error::Locked { key, holder_ts, holder, ttl_ms, .. } => format!(
+            "the key '{key}' is locked by the transaction {}{}. Nothing was written: try again, or \
              wait longer (--timeout). If its client has died, the lock expires at {} (see `mvcc \
              {}`)",
             started(*holder_ts),
+            of_client(holder),
             show_after(*holder_ts, *ttl_ms),
             key_argument(key),
             key = show(key),

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use txn::KeyError;
 
+use crate::attribution::{LockHolders, ProblemTable};
 use crate::read_pool::DiskWaits;
 
 metrics::counters! {
@@ -46,6 +47,12 @@ metrics::counters! {
         region_errors,
         /// Requests that met corrupt transactional data.
         corrupt_keys,
+        /// Requests that failed because another client had changed a key, or closed a deadlock.
+        request_conflicts,
+        /// Requests that met a lock, or waited for another write to the same key.
+        request_waits,
+        /// Requests that took 100 ms or more in the store, without a conflict or a wait.
+        slow_requests,
     }
     unlisted {
         /// The part of `reads_by_quorum` that has run. The watchdog takes it as progress.
@@ -60,6 +67,8 @@ metrics::counters! {
         /// The last error about corrupt data.
         last_corruption: Mutex<String>,
         pub(crate) request_times: RequestTimes,
+        pub(crate) problem_table: ProblemTable,
+        pub(crate) lock_holders: LockHolders,
         /// Jobs that the transaction worker finds when it takes work.
         pub(crate) txn_queue: Histogram,
         /// Lag of the followers of the regions led here, at each scrape.
@@ -95,6 +104,8 @@ pub(crate) enum Class {
 pub(crate) trait Timed {
     /// The position of the method in the table of requests.
     const METHOD: usize;
+    /// The name of the method in that table.
+    const NAME: &str;
 }
 
 /// Room for the methods in the table of requests, which this module cannot import.
@@ -117,9 +128,8 @@ impl Default for RequestTimes {
 }
 
 impl RequestTimes {
-    /// Records a request that is answered now.
-    pub(crate) fn record<R: Timed>(&self, received_us: u64) {
-        self.0[R::METHOD].record(now_us().saturating_sub(received_us));
+    pub(crate) fn record<R: Timed>(&self, took_us: u64) {
+        self.0[R::METHOD].record(took_us);
     }
 
     /// Records a request when the timer is dropped, so also one that its client gave up.

@@ -7,6 +7,7 @@
 //! - [`config`]: settings, and how the memory budget is divided. [`limits`]: the checks on
 //!   requests.
 //! - [`diagnostics`]: status, metrics and health. [`counters`]: counters and latencies.
+//!   `attribution`: which callers hold locks, and whose requests are slow, wait or conflict.
 //! - `disk_space`: which writes are refused when the disk is nearly full. `scheduler_client`: calls
 //!   to the scheduler. `local_replicas`: what a node can still read without a majority.
 //!
@@ -18,6 +19,7 @@
 //! Region errors are converted to the wire format by `raftstore::error` only.
 
 mod addressee;
+mod attribution;
 mod backend;
 mod compaction;
 pub mod config;

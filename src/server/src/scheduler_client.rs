@@ -24,8 +24,8 @@ use proto::metapb;
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{
     AskBatchSplitRequest, ErrorType, GetMembersResponse, GetRegionRequest, GetRegionResponse,
-    GetStoreRequest, PutStoreRequest, ReportBatchSplitRequest, RequestHeader, SplitId,
-    StoreHeartbeatRequest, StoreHeartbeatResponse, StoreStats, Timestamp, TsoRequest,
+    GetStoreRequest, ProblemRequests, PutStoreRequest, ReportBatchSplitRequest, RequestHeader,
+    SplitId, StoreHeartbeatRequest, StoreHeartbeatResponse, StoreStats, Timestamp, TsoRequest,
 };
 use proto::scheduler_calls::SchedulerCall;
 use security::{Security, host_port};
@@ -180,8 +180,9 @@ impl SchedulerClient {
     pub(crate) async fn heartbeat(
         &self,
         stats: StoreStats,
+        problem_requests: Vec<ProblemRequests>,
     ) -> Result<StoreHeartbeatResponse, SchedulerError> {
-        let request = StoreHeartbeatRequest { stats: Some(stats), ..Default::default() };
+        let request = StoreHeartbeatRequest { header: None, stats: Some(stats), problem_requests };
         self.members.call(request).await
     }
 

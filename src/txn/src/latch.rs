@@ -121,6 +121,11 @@ impl Latches {
         free
     }
 
+    /// Whether another command is before `id` in the queue of `key`.
+    pub fn is_behind(&self, id: CommandId, key: &Key) -> bool {
+        self.queues.get(key).is_some_and(|queue| queue.front() != Some(&id))
+    }
+
     pub fn is_empty(&self) -> bool {
         self.queues.is_empty() && self.blocked.is_empty() && self.range.is_none()
     }

@@ -54,7 +54,7 @@ impl RegionWork {
     pub(super) fn measured(work: Work, region: &metapb::Region) -> RegionWork {
         let is_inside = |focus: &Focus| match focus {
             Focus::HalvingKey(key) if *key == region.start_key => false,
-            Focus::HalvingKey(key) | Focus::HotKey(key) | Focus::MovingKey(key) => {
+            Focus::HalvingKey(key) | Focus::MovingKey(key) => {
                 key.len() <= BOUNDARY_BYTES_MAX && region.contains(key)
             }
         };
@@ -126,7 +126,7 @@ impl RegionWork {
     pub(crate) fn halving_key(&self) -> Option<&Bytes> {
         match self.focus.as_deref()? {
             Focus::HalvingKey(key) => Some(key),
-            Focus::HotKey(_) | Focus::MovingKey(_) => None,
+            Focus::MovingKey(_) => None,
         }
     }
 

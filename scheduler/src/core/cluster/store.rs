@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use proto::ids::StoreId;
 use proto::metapb::{self, NodeState, StoreState};
-use proto::pdpb::{StoreActivity, StoreStats, Timings};
+use proto::pdpb::{ProblemRequests, StoreActivity, StoreStats, Timings};
 
 use super::machine_use::MachineUse;
 use crate::core::settings::Settings;
@@ -22,6 +22,8 @@ pub struct StoreInfo {
     pub meta: metapb::Store,
     /// The store's last heartbeat, if there was one since this scheduler started.
     pub stats: Option<StoreStats>,
+    /// The slow, waiting and conflicting requests that came with that heartbeat.
+    pub(crate) problem_requests: Vec<ProblemRequests>,
     /// When the store was last heard of (monotonic time).
     pub last_heartbeat_ms: u64,
     /// When the store last registered; 0 if not since this scheduler started.

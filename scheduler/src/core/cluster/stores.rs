@@ -43,6 +43,7 @@ impl Stores {
                 let store = StoreInfo {
                     meta,
                     stats: None,
+                    problem_requests: Vec::new(),
                     last_heartbeat_ms: now_ms,
                     registered_ms: 0,
                     known_since_ms: now_ms,

@@ -218,21 +218,21 @@ fn the_pause_and_the_threshold_keep_a_busy_store_as_it_is() {
 }
 
 #[test]
-fn a_hot_key_and_ascending_keys_are_named_and_not_split() {
+fn a_hot_key_and_ascending_keys_are_not_split_and_the_latter_are_named() {
     let ascending = Workload::default().with(PUT, (0..1000).zip([20; 1000]));
     let cases = [
-        (uniform(GET, 7..8, 20_000), false, HotSpotKind::HotKey, "000000007"),
-        (ascending, true, HotSpotKind::KeysInOrder, "000000999"),
+        (uniform(GET, 7..8, 20_000), false, vec![]),
+        (ascending, true, vec![(HotSpotKind::KeysInOrder, "000000999", 1)]),
     ];
-    for (workload, is_ascending, kind, key) in cases {
+    for (workload, is_ascending, named) in cases {
         let mut model = cluster(6, 12);
         model.workload = workload;
         model.workload.is_ascending = is_ascending;
         model.run(120);
         assert_eq!(made(&model), 0);
         let overview = model.core.overview(Selection::default(), model.now_ms);
-        let [spot] = &overview.hot_spots[..] else { panic!("{:?}", overview.hot_spots) };
-        assert_eq!((spot.kind, spot.key.as_str(), spot.region), (kind, key, 1));
+        let spots = overview.hot_spots.iter().map(|spot| (spot.kind, &*spot.key, spot.region));
+        assert_eq!(Vec::from_iter(spots), named);
         let newest = &overview.work_history.last().unwrap().work;
         assert!(newest[0] > 0 && newest[1..] == [0; 11], "{newest:?}");
     }

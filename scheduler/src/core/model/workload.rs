@@ -73,7 +73,7 @@ impl Workload {
         let busiest = keys().max_by_key(|(_, work)| work.0 + work.1).map(|(key, _)| key.clone());
         let focus = match self.is_ascending {
             true => busiest.map(Focus::MovingKey),
-            false => middle.or(busiest.map(Focus::HotKey)),
+            false => middle,
         };
         Work { of_each_peer, of_leader, focus }
     }

@@ -16,11 +16,8 @@ impl Scheduler {
         let hot_spot_on = |store| {
             let &(work, region) = self.regions.load(store)?.by_work.last()?;
             let info = self.regions.by_id(region)?;
-            let (kind, key) = match info.work.focus.as_deref()? {
-                Focus::HotKey(key) => (HotSpotKind::HotKey, key),
-                Focus::MovingKey(key) => (HotSpotKind::KeysInOrder, key),
-                Focus::HalvingKey(_) => return None,
-            };
+            let Focus::MovingKey(key) = info.work.focus.as_deref()? else { return None };
+            let kind = HotSpotKind::KeysInOrder;
             let is_named = work as f64 > level
                 && info.leader_store() == Some(store)
                 && !is_among_keys_of_gateway(key, &gateway_prefixes);

@@ -4,6 +4,7 @@
 
 pub(super) mod history;
 mod hot_spots;
+mod problem_requests;
 pub(super) mod work_history;
 
 use std::collections::BTreeSet;
@@ -98,6 +99,7 @@ impl Scheduler {
             history: self.history.samples.iter().copied().collect(),
             work_history: Vec::new(),
             hot_spots: self.hot_spots(now_ms),
+            problem_requests: self.problem_requests(now_ms, time_ms),
         };
         let rest = self.regions.len().saturating_sub(selection.first);
         let in_band = selection.count.unwrap_or(rest).min(rest);

@@ -261,11 +261,17 @@ impl Pd for Service {
     ) -> Result<Response<pdpb::StoreHeartbeatResponse>, Status> {
         let request = request.into_inner();
         let stats = request.stats.unwrap_or_default();
+        let problems = request.problem_requests;
         let work = async {
             let (state, version) = self
                 .driver
                 .with_core(|core, now_ms| {
-                    (core.store_heartbeat(stats, now_ms), core.cluster_version())
+                    let store = stats.store_id.into();
+                    let state = core.store_heartbeat(stats, now_ms);
+                    if state.is_ok() {
+                        core.report_problem_requests(store, problems);
+                    }
+                    (state, core.cluster_version())
                 })
                 .await?;
             let state = state?;

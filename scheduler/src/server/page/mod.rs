@@ -23,13 +23,14 @@ use tonic::metadata::MetadataMap;
 use super::driver::Driver;
 use super::environment::{Doctor, DoctorRequest};
 use super::middleware::access::restricted_prefix;
-use crate::overview::{self, Domain, HotSpot, Machine, Member, Overview, Selection};
+use crate::overview::{self, Domain, Machine, Member, Overview, Selection};
 
 /// Path, content type and content.
-const FILES: [(&str, &str, &str); 4] = [
+const FILES: [(&str, &str, &str); 5] = [
     ("/", "text/html; charset=utf-8", include_str!("index.html")),
     ("/page.css", "text/css; charset=utf-8", include_str!("page.css")),
     ("/page.js", "text/javascript; charset=utf-8", include_str!("page.js")),
+    ("/requests.js", "text/javascript; charset=utf-8", include_str!("requests.js")),
     ("/icon.svg", "image/svg+xml", include_str!("icon.svg")),
 ];
 /// Browsers load nothing from elsewhere, and refuse to turn strings into markup.
@@ -103,7 +104,8 @@ async fn status(State(driver): State<Arc<Driver>>, uri: Uri, headers: HeaderMap)
     let walked = driver.walk(|core, now_ms| Ok(core.begin_overview(selection, now_ms))).await;
     let no_leader =
         || respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, driver.no_leader_text() + "\n");
-    let Ok(overview) = walked else { return no_leader() };
+    let Ok(mut overview) = walked else { return no_leader() };
+    hide_foreign_keys(&mut overview, headers);
     let Ok(listed) = driver.machines(&[]).await else { return no_leader() };
     let active = driver.active();
     let members = driver.members.all_to_proto().map(|member| Member {
@@ -113,7 +115,6 @@ async fn status(State(driver): State<Arc<Driver>>, uri: Uri, headers: HeaderMap)
         name: member.name,
     });
     let overview = Overview {
-        hot_spots: visible_hot_spots(overview.hot_spots, headers),
         machines: listed.machines.into_iter().map(machine).collect(),
         domains: listed.domains.into_iter().map(domain).collect(),
         schedulers: members.collect(),
@@ -125,12 +126,12 @@ async fn status(State(driver): State<Arc<Driver>>, uri: Uri, headers: HeaderMap)
     }
 }
 
-/// A hot spot names a whole key, which a restricted client may see only within its prefix.
-fn visible_hot_spots(mut spots: Vec<HotSpot>, headers: HeaderMap) -> Vec<HotSpot> {
+/// Removes what names a key outside the prefix of a restricted client.
+fn hide_foreign_keys(overview: &mut Overview, headers: HeaderMap) {
     let prefix = restricted_prefix(&MetadataMap::from_headers(headers)).unwrap_or_default();
     let prefix = escape::show(&prefix);
-    spots.retain(|spot| spot.key.starts_with(&prefix));
-    spots
+    overview.hot_spots.retain(|spot| spot.key.starts_with(&prefix));
+    overview.problem_requests.retain(|row| row.key.starts_with(&prefix));
 }
 
 fn machine(view: MachineView) -> Machine {
@@ -185,14 +186,26 @@ fn connectable(url: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::overview::{HotSpot, ProblemRow};
 
     #[test]
-    fn a_restricted_client_sees_only_its_own_hot_keys() {
-        let spots =
-            ["shop/a", "payroll/b"].map(|key| HotSpot { key: key.into(), ..HotSpot::default() });
+    fn a_restricted_client_sees_only_its_own_keys() {
+        let naming = |keys: &[&str]| {
+            let spot = |key: &&str| HotSpot { key: key.to_string(), ..HotSpot::default() };
+            let row = |key: &&str| ProblemRow { key: key.to_string(), ..ProblemRow::default() };
+            Overview {
+                hot_spots: keys.iter().map(spot).collect(),
+                problem_requests: keys.iter().map(row).collect(),
+                ..Overview::default()
+            }
+        };
+        let all = ["shop/a", "payroll/b", "shop", ""];
+        let mut overview = naming(&all);
         let mut headers = HeaderMap::new();
-        assert_eq!(visible_hot_spots(spots.to_vec(), headers.clone()), spots);
+        hide_foreign_keys(&mut overview, headers.clone());
+        assert_eq!(overview, naming(&all));
         headers.insert("flotilla-restricted-to", hex::encode("shop/").parse().unwrap());
-        assert_eq!(visible_hot_spots(spots.to_vec(), headers), spots[..1]);
+        hide_foreign_keys(&mut overview, headers);
+        assert_eq!(overview, naming(&["shop/a"]));
     }
 }

@@ -495,6 +495,7 @@ function render() {
     plot(data, "p99, slowest store", latency,
       [["read_p99_us", "reads", "read"], ["write_p99_us", "writes", "write"]]));
   show("stores", storesInUse(data).map(storeCard));
+  showProblemRequests(data);
   const more = data.operator_count - data.operators.length;
   show("operators", data.operators.map(operatorItem),
     more && el("li", { class: "muted" }, `and ${number(more)} more`),

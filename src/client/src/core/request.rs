@@ -1,5 +1,6 @@
 //! Requests to one region and their replies, independent of the wire format.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -295,6 +296,8 @@ pub struct StoreRequest {
     /// How long to wait for the response. A driver may wait longer, up to the deadline of the call,
     /// if it makes sure that no other peer leads.
     pub timeout: Duration,
+    /// The address of the client for which a relay sends the request.
+    pub relayed_for: Option<IpAddr>,
 }
 
 /// What a store is asked to do.

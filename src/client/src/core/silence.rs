@@ -140,7 +140,14 @@ impl Inquiry {
                 let request = Arc::new(Request::BatchGet { keys: Vec::new() });
                 let body = Payload::Request { request, session: None };
                 let epoch = route.epoch;
-                questions.push(StoreRequest { region: route.id(), epoch, peer, body, timeout });
+                questions.push(StoreRequest {
+                    region: route.id(),
+                    epoch,
+                    peer,
+                    body,
+                    timeout,
+                    relayed_for: None,
+                });
             }
         }
         (inquiry, questions)
@@ -230,7 +237,14 @@ mod tests {
         core.update_regions([(region, Some(peer(1)))]);
         let body = Payload::OpenSession { client_id: 1 };
         let timeout = Duration::ZERO;
-        let unanswered = StoreRequest { region: 9.into(), epoch, peer: peer(1), body, timeout };
+        let unanswered = StoreRequest {
+            region: 9.into(),
+            epoch,
+            peer: peer(1),
+            body,
+            timeout,
+            relayed_for: None,
+        };
         let (inquiry, questions) = Inquiry::begin(&mut core, &unanswered, at_ms(0));
         (core, inquiry, questions)
     }

@@ -2,6 +2,7 @@
 //! stores.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use proto::ids::{RegionId, StoreId};
@@ -30,6 +31,10 @@ pub struct Settings {
     pub suspicion: Duration,
     /// Whether a retried write may be applied twice.
     pub write_mode: WriteMode,
+    /// The client without a certificate for which a relay makes the calls. Stores use the address
+    /// as the name of the caller.
+    #[doc(hidden)]
+    pub relayed_for: Option<IpAddr>,
 }
 
 /// How writes to raw keys are retried.
@@ -51,6 +56,7 @@ impl Default for Settings {
             backoff_max: Duration::from_millis(100),
             suspicion: Duration::from_millis(300),
             write_mode: WriteMode::ExactlyOnce,
+            relayed_for: None,
         }
     }
 }

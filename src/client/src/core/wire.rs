@@ -27,6 +27,7 @@ fn context(cluster_id: u64, support_id: Option<u64>, send: &StoreRequest) -> Opt
         region_id: send.region.get(),
         region_epoch: Some(send.epoch),
         peer: Some(send.peer),
+        relayed_for: send.relayed_for.map(Into::into),
         ..Context::default()
     })
 }
@@ -364,6 +365,7 @@ mod tests {
             peer: Peer { id: 5, store_id: 6, ..Peer::default() },
             body: Payload::Request { request: std::sync::Arc::new(request), session },
             timeout: std::time::Duration::from_secs(1),
+            relayed_for: None,
         }
     }
 

@@ -16,6 +16,7 @@ mod mvcc;
 pub(crate) mod node;
 mod op;
 mod page;
+mod problem_requests;
 mod recover;
 mod region;
 pub(crate) mod safe_to_stop;

@@ -115,15 +115,20 @@ fn lock_record(lock: &MvccLock, values: &[MvccValue], now: u64) -> Record {
     let value = (lock.r#type() == Op::Put).then(|| value(&lock.short_value, lock.start_ts, values));
     let until = show_after(lock.start_ts, lock.ttl);
     let is_expired = physical_ms(lock.start_ts).saturating_add(lock.ttl) < physical_ms(now);
-    let remark = match is_expired {
+    let mut remark = match is_expired {
         false => {
             format!("expires {until} unless its owner renews it; primary '{}'", show(&lock.primary))
         }
         true => format!("expired {until}; the next access to the key removes it"),
     };
+    let holder = Some(&lock.holder).filter(|holder| !holder.is_empty());
+    if let Some(holder) = holder {
+        remark = format!("held by '{}'; {remark}", admin::text::line(holder));
+    }
     let mut json = json!({
         "what": what,
         "transaction": lock.start_ts.to_string(),
+        "holder": holder,
         "begun": timestamp_arg::show(lock.start_ts),
         "until": until,
         "is_expired": is_expired,

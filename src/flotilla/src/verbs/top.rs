@@ -1,4 +1,5 @@
-//! `top`: the load of the stores, the busiest regions and the last events, from the scheduler.
+//! `top`: the load of the stores, their slow, waiting and conflicting requests, the busiest regions
+//! and the last events, from the scheduler.
 //!
 //! A terminal is redrawn in place. Its modes are not changed, so Ctrl-C leaves nothing to restore.
 
@@ -13,8 +14,8 @@ use proto::flotillapb::RegionView;
 use scheduler::overview::{Overview, Rate, Store};
 use serde_json::{Value, json};
 
-use super::format;
 use super::region::{bounds, list};
+use super::{format, problem_requests};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::options::OutputFormat;
@@ -34,7 +35,7 @@ pub(crate) struct Args {
     /// Number of updates [default: until Ctrl-C for a table on a terminal, else 1]
     #[arg(long, short = 'n', value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// Maximum number of regions
+    /// Maximum number of regions, and of rows of slow, waiting and conflicting requests
     #[arg(long, short, default_value_t = 10)]
     limit: usize,
 }
@@ -86,6 +87,7 @@ impl Frame {
             admin.regions(Default::default()).err_into()
         )?;
         overview.events.truncate(EVENTS_SHOWN);
+        problem_requests::truncate(&mut overview.problem_requests, limit);
         regions.sort_by_key(|view| {
             Reverse((
                 view.read_ops_rate.saturating_add(view.write_ops_rate),
@@ -102,6 +104,9 @@ impl Frame {
         }
         let stores = self.overview.stores.iter().map(store_cells);
         output.section("store", &STORE_COLUMNS, stores.collect())?;
+        if let Some(rows) = problem_requests::cells(&self.overview) {
+            output.section("request", &problem_requests::COLUMNS, rows)?;
+        }
         let regions = self.regions.iter().map(|view| region_cells(view, output.format));
         output.section("region", &REGION_COLUMNS, regions.collect())
     }
@@ -118,7 +123,10 @@ impl Frame {
         let events = events
             .iter()
             .map(|event| format!("{}  {}", format::time(event.time_ms), format::line(&event.text)));
-        let stores = aligned(&STORE_COLUMNS, stores.iter().map(store_cells));
+        let mut stores = aligned(&STORE_COLUMNS, stores.iter().map(store_cells));
+        if let Some(rows) = problem_requests::cells(&self.overview) {
+            stores = [stores, aligned(&problem_requests::COLUMNS, rows.into_iter())].join("\n\n");
+        }
         let regions = self.regions.iter().map(|view| region_cells(view, OutputFormat::Table));
         let regions = aligned(&REGION_COLUMNS, regions);
         [totals, stores, regions, events.collect::<Vec<_>>().join("\n")].join("\n\n")
@@ -148,6 +156,7 @@ impl Frame {
         json!({
             "time": format::time(self.overview.time_ms),
             "stores": self.overview.stores.iter().map(store).collect::<Value>(),
+            "problem_requests": problem_requests::json(&self.overview),
             "regions": self.regions.iter().map(list::json_of).collect::<Value>(),
             "events": self.overview.events.iter().map(format::event_json).collect::<Value>(),
         })

@@ -1,5 +1,5 @@
-//! Finds where in a region its work lies: on both sides of a boundary, at one key, or at a key that
-//! keeps moving.
+//! Finds where in a region its work lies: on both sides of a boundary, or at a key that keeps
+//! moving.
 
 use bytes::Bytes;
 use proto::internalpb::work::Focus;
@@ -58,8 +58,8 @@ impl WorkSample {
         if !self.is_informative() {
             return None;
         }
-        (self.halving_key().map(Focus::HalvingKey))
-            .or_else(|| self.hot_key().map(Focus::HotKey))
+        self.halving_key()
+            .map(Focus::HalvingKey)
             .or_else(|| self.moving_key().map(Focus::MovingKey))
     }
 
@@ -78,13 +78,6 @@ impl WorkSample {
         };
         let is_lasting = |boundary: &Bytes| divides(older, boundary) && divides(newer, boundary);
         split_key_of_sample(self.keys.clone(), is_lasting)
-    }
-
-    /// The key of more than half of the work.
-    fn hot_key(&self) -> Option<Bytes> {
-        let candidate = median(&self.keys);
-        let count = self.keys.iter().filter(|key| *key == candidate).count();
-        (2 * count > self.keys.len()).then(|| candidate.clone())
     }
 
     /// The newest key, if nearly all newer keys lie on one side of the middle of the older ones.
@@ -149,9 +142,9 @@ mod tests {
     }
 
     #[test]
-    fn a_key_with_nearly_all_of_the_work_is_hot() {
+    fn a_key_with_nearly_all_of_the_work_is_neither_halved_nor_moving() {
         let focus = focus(|number| (if number % 10 == 0 { number % 1000 } else { 500 }, 5000));
-        assert_eq!(focus, Some(Focus::HotKey("000500".into())));
+        assert_eq!(focus, None);
     }
 
     #[test]

@@ -132,7 +132,10 @@ impl KvHandlers {
             // The only region of a standalone store holds all keys.
             let deletion = DeleteRangeRequest { start_key, end_key, ..Default::default() };
             let call = tonic::Request::new(deletion);
-            let response = unary(call, |request, sink| self.delete_range(request, sink)).await?;
+            let response = unary(call, self.counters.clone(), |request, sink| {
+                self.delete_range(request, sink)
+            })
+            .await?;
             let DeleteRangeResponse { region_error, error } = response.into_inner();
             return Ok(Response::new(UnsafeDestroyRangeResponse { region_error, error }));
         };

@@ -14,6 +14,7 @@
 //!   backup.
 //! - [`origin`]: who has sent a request. [`sink`]: sends its response to a unary call or into a
 //!   stream's [`response_queue`]. [`response_errors`]: the errors in a response.
+//! - [`subject`], [`inspection`]: find the requests that are slow, wait or conflict.
 //!
 //! # Errors
 //! Region errors and invalid requests are reported inside the response message. `tonic::Status` is
@@ -27,6 +28,7 @@ mod changed_ranges;
 mod context;
 pub(crate) mod delete_range;
 pub(crate) mod handlers;
+mod inspection;
 mod long_reads;
 mod origin;
 mod prefetch;
@@ -41,6 +43,7 @@ pub(crate) mod service;
 mod shutdown;
 mod sink;
 mod split_region;
+mod subject;
 #[cfg(test)]
 mod tests;
 mod time_slice;

@@ -7,15 +7,20 @@
 //! clients do not: one takes a short page for the end of the region, another an error for an empty
 //! range. They get the whole result in one response, however large it is.
 
+use std::net::IpAddr;
+
 use admission::{Caller, is_composed_by_server};
 use engine::{Cf, Op};
+use parking_lot::Mutex;
 use proto::CLIENT_METADATA_KEY;
+use proto::pdpb::problem_requests::Kind;
 use raftstore::RegionError;
 use security::Role;
 use tonic::metadata::MetadataMap;
 use txn::command::{Command, Outcome};
-use txn::{RegionSnapshot, ReplyMemory};
+use txn::{Key, RegionSnapshot, ReplyMemory};
 
+use crate::attribution::{CallerName, Problem, ShortKey};
 use crate::backend::ResultMemory;
 use crate::disk_space::SpaceCheck;
 use crate::limits::REPLY_BYTES_MAX;
@@ -49,6 +54,15 @@ impl Origin {
         self.may_forward_support && self.caller.as_ref().and_then(Caller::relayed).is_some()
     }
 
+    /// The name of the caller. Only a relay may state the address of another client.
+    pub(super) fn name(&self, relayed_for: Option<IpAddr>) -> CallerName {
+        match (relayed_for, &self.caller) {
+            (Some(address), _) if self.is_relay_or_gateway() => CallerName::Relayed(address),
+            (_, Some(caller)) => CallerName::Known(caller.name().clone()),
+            (_, None) => CallerName::ThisStore,
+        }
+    }
+
     /// The caller, if it is read-only or bound to a prefix.
     pub(crate) fn restricted(&self) -> Option<&Caller> {
         self.caller.as_ref().filter(|caller| caller.rights().role == Role::Restricted)
@@ -60,7 +74,7 @@ impl Origin {
     }
 }
 
-/// What a transactional command may use on behalf of its caller.
+/// The caller of a transactional command, and what the command may use on its behalf.
 pub(crate) struct Allowance {
     pub(super) result_memory: ResultMemory,
     pub(super) read_only_caller: Option<Caller>,
@@ -68,9 +82,17 @@ pub(crate) struct Allowance {
     pub(super) space: Option<SpaceCheck>,
     /// Whether the command waits for the outcome of its write after a loss of leadership.
     pub(super) awaits_outcome: bool,
+    pub(super) caller: CallerName,
+    /// The last wait of the command for a latch or a lock.
+    pub(super) wait: Mutex<Option<Box<Problem>>>,
 }
 
 impl Allowance {
+    pub(super) fn note_wait(&self, key: &Key, holder: Option<CallerName>) {
+        let key = ShortKey::new(&key.to_user());
+        *self.wait.lock() = Some(Box::new(Problem { kind: Kind::Wait, key, holder }));
+    }
+
     /// Why the outcome of a command must not be written, if there is a reason.
     pub(super) fn refusal(
         &self,

@@ -23,7 +23,7 @@ use queue::Queue;
 use tonic::Status;
 
 use super::time_slice::TimeSlice;
-use crate::counters::{Counters, RequestTimes};
+use crate::counters::Counters;
 use crate::kv::origin::Origin;
 
 /// Responses are merged into messages up to this size; a single one may be larger. Clients accept 4
@@ -60,7 +60,7 @@ pub(crate) struct ResponseQueue {
     pub(super) origin: Origin,
     /// An empty reservation in the account of the caller.
     account: Reservation,
-    counters: Arc<Counters>,
+    pub(super) counters: Arc<Counters>,
     /// Encoded size of all queued responses; changed under the lock of `state`.
     unsent_bytes: AtomicUsize,
     state: Mutex<State>,
@@ -79,10 +79,6 @@ impl ResponseQueue {
         let messages = Queue::unbounded(RESPONSE_BYTES_MAX);
         let state = Mutex::new(State { messages, deferred: VecDeque::new(), failure: None });
         ResponseQueue { origin, account, counters, unsent_bytes: AtomicUsize::new(0), state }
-    }
-
-    pub(crate) fn times(&self) -> &RequestTimes {
-        &self.counters.request_times
     }
 
     pub(crate) fn unsent_bytes(&self) -> usize {

@@ -21,6 +21,7 @@ use super::origin::{Allowance, Origin};
 use super::sink::{KvResponse, ResponseSink};
 use super::txn::Target;
 use super::txn_reads::TxnRead;
+use crate::attribution::CallerName;
 use crate::backend::ResultMemory;
 use crate::limits;
 
@@ -171,7 +172,7 @@ impl KvHandlers {
         R: TxnRequest,
         R::Response: KvResponse,
     {
-        let allowance = match self.allowance(&info, &command, sink.origin()) {
+        let allowance = match self.allowance(&info, &command, sink.origin(), sink.caller()) {
             Ok(allowance) => allowance,
             Err(refusal) => return sink.send(self.region_error(refusal)),
         };
@@ -190,6 +191,7 @@ impl KvHandlers {
         info: &RequestInfo,
         command: &Command,
         origin: &Origin,
+        caller: CallerName,
     ) -> Result<Arc<Allowance>, RegionError> {
         let space = self.space_check(&info.header, info.disk_full_opt);
         if let Some(space) = &space
@@ -202,6 +204,8 @@ impl KvHandlers {
             result_memory: ResultMemory::new(self.memory_for(origin), self.batch_bytes_max),
             space,
             awaits_outcome: command.may_commit() && !origin.client.knows_undetermined(),
+            caller,
+            wait: Default::default(),
         }))
     }
 
@@ -210,11 +214,12 @@ impl KvHandlers {
         &self,
         command: &PendingCommand,
         result: CommandResult<RegionError>,
-        sink: ResponseSink<R::Response>,
+        mut sink: ResponseSink<R::Response>,
     ) where
         R: TxnRequest,
         R::Response: KvResponse,
     {
+        sink.set_wait(command.allowance.wait.lock().take());
         let memory = &command.allowance.result_memory;
         let client = sink.client();
         match result {

@@ -29,7 +29,7 @@ use super::disk_reserve::{self, FileSystem};
 use super::processors::ProcessorTimes;
 use super::region_heartbeats::RegionHeartbeats;
 use crate::config::Config;
-use crate::counters::Class;
+use crate::counters::{Class, now_us};
 use crate::diagnostics::DiagnosticsService;
 use crate::expiry_clock::ExpiryClock;
 use crate::kv::service::METHODS;
@@ -104,7 +104,8 @@ pub(super) async fn heartbeats(
 
         stats.wall_ms = unix_now().0;
         let sent = source.expiry_clock.monotonic.now();
-        match scheduler.heartbeat(stats.clone()).await {
+        let problems = source.diagnostics.info.kv.problem_table.report(now_us());
+        match scheduler.heartbeat(stats.clone(), problems).await {
             Ok(response) if response.state() == NodeState::Removed => {
                 let reason = "this store was removed from the cluster permanently; to join again, \
                     it needs an empty data directory";

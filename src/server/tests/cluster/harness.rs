@@ -136,7 +136,9 @@ impl Cluster {
             let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
             let stats = store.into_inner().stats;
             let stats = stats.map(|stats| StoreStats { wall_ms: now_ms + ms, ..stats });
-            pd.store_heartbeat(StoreHeartbeatRequest { header, stats }).await.unwrap();
+            pd.store_heartbeat(StoreHeartbeatRequest { header, stats, ..Default::default() })
+                .await
+                .unwrap();
         }
     }
 

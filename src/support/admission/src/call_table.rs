@@ -209,7 +209,7 @@ calls! {
         "/v1/read" | "/v1/commit" => (STORE, Restricted, ByLibrary, Data),
         "/v1/watch" => (STORE, Restricted, ByLibrary, Data, MayPause),
 
-        "/" | "/page.css" | "/page.js" | "/icon.svg" | "/api/v1/findings"
+        "/" | "/page.css" | "/page.js" | "/requests.js" | "/icon.svg" | "/api/v1/findings"
         | "/api/v1/store-addresses" | "/pd/api/v1/members"
             => (SCHEDULER, Restricted, AnyScheduler),
         "/api/v1/status" | "/pd/api/v1/health" => (SCHEDULER, Restricted, LeaderPreferred),

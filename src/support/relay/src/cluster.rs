@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use admission::{Caller, TunnelTargets};
+use admission::{Caller, CallerId, TunnelTargets};
 use bytes::Bytes;
 use client::scheduler::REQUEST_TIMEOUT;
 use client::{Client, RawCf, Settings};
@@ -76,8 +76,19 @@ impl Cluster {
         }
     }
 
-    /// A client whose calls count as those of `principal`.
-    pub(crate) async fn client(&self, principal: Principal, cf: RawCf) -> client::Result<Client> {
+    /// A client whose calls count as those of `caller`. All callers without a name share their
+    /// connections, so each of their requests carries the address.
+    pub(crate) async fn client_for(&self, caller: &Caller, cf: RawCf) -> client::Result<Client> {
+        let client = self.client(caller.principal(), cf).await?;
+        Ok(match *caller.client_id() {
+            CallerId::Address(address) => {
+                client.with_settings(Settings { relayed_for: Some(address), ..client.settings() })
+            }
+            _ => client,
+        })
+    }
+
+    async fn client(&self, principal: Principal, cf: RawCf) -> client::Result<Client> {
         let key = (principal, cf);
         match self.connected_client(&key) {
             Some(client) => Ok(client),

@@ -44,6 +44,11 @@ pub fn line(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
+/// The words that follow a transaction and name its client. An unknown client has an empty name.
+pub fn of_client(name: &str) -> String {
+    if name.is_empty() { String::new() } else { format!(" of the client '{}'", line(name)) }
+}
+
 /// Since when and why a peer serves no requests.
 pub fn damage(damage: &Damage) -> String {
     let Damage { index, hash, majority_hash, since_ms } = damage;

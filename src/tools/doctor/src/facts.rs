@@ -141,6 +141,7 @@ impl Facts {
             cluster.locks.clear();
             if let Some(overview) = &mut cluster.overview {
                 overview.hot_spots.clear();
+                overview.problem_requests.clear();
             }
             cluster.missing.push("locks: they need a client without restrictions".to_owned());
         }

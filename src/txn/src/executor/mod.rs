@@ -353,6 +353,13 @@ impl<T, E, H> Executor<T, E, H> {
         self.take_effects()
     }
 
+    /// The target of the last accepted command and a key, if it waits for the latch of that key.
+    pub fn last_blocked(&self) -> Option<(&H, &Key)> {
+        let task = self.tasks.get(&self.last)?;
+        let key = task.keys.iter().find(|key| self.latches.is_behind(self.last, key))?;
+        Some((&task.target, key))
+    }
+
     /// Number of pending commands, including those that wait for a lock.
     pub fn len(&self) -> usize {
         self.tasks.len()

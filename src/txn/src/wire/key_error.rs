@@ -31,6 +31,7 @@ pub fn lock_info(user_key: Bytes, lock: Lock) -> LockInfo {
         secondaries: lock.secondaries,
         duration_to_last_update_ms: 0,
         is_txn_file: false,
+        holder: String::new(),
     }
 }
 

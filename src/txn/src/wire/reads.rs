@@ -208,6 +208,7 @@ fn mvcc_lock(mut lock: Lock) -> MvccLock {
         use_async_commit: info.use_async_commit,
         secondaries: info.secondaries,
         rollback_ts,
+        holder: info.holder,
     }
 }
 

@@ -258,7 +258,7 @@ impl Cluster {
     /// Messages get lost here, which a real client would notice as a broken connection. So an
     /// attempt without a response fails at its time limit.
     fn send_command(&mut self, requester: Requester, send: StoreRequest) {
-        let StoreRequest { region, epoch, peer, ref body, timeout } = send;
+        let StoreRequest { region, epoch, peer, ref body, timeout, .. } = send;
         let Payload::Request { request, .. } = body else { panic!("transactions use no sessions") };
         let Request::Txn(command) = &**request else {
             // The driver asks who leads in place of a silent peer.

@@ -18,6 +18,7 @@
 //! 4. Nothing is sent twice without a backoff, except for a bounded number of immediate retries.
 
 use std::borrow::Cow;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -74,6 +75,7 @@ pub enum SchedulerRequest {
 pub struct Call {
     request: Arc<Request>,
     mode: WriteMode,
+    relayed_for: Option<IpAddr>,
     budget: Duration,
     deadline: Instant,
     backoff: Backoff,
@@ -113,6 +115,7 @@ impl Call {
         Call {
             request,
             mode,
+            relayed_for: settings.relayed_for,
             budget: settings.budget,
             deadline: now + settings.budget,
             backoff: Backoff::new(settings.backoff_min, settings.backoff_max),
@@ -289,7 +292,8 @@ impl Call {
         timeout: Duration,
     ) -> Step {
         self.in_flight = Some((region, peer));
-        Step::Send(StoreRequest { region, epoch, peer, body: payload, timeout })
+        let relayed_for = self.relayed_for;
+        Step::Send(StoreRequest { region, epoch, peer, body: payload, timeout, relayed_for })
     }
 
     /// Result of `SchedulerRequest::Region`: the region and its leader, or `None` if no region

@@ -121,6 +121,7 @@ pub(super) fn still_locked(lock: &LockInfo) -> Error {
         key: lock.key.clone(),
         primary: lock.primary_lock.clone(),
         holder_ts: lock.lock_version,
+        holder: lock.holder.clone(),
         ttl_ms: lock.lock_ttl,
     }
 }

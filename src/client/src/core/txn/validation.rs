@@ -61,6 +61,7 @@ impl Validation {
                 end_key: end.clone(),
                 after: *after,
                 up_to: self.commit_ts,
+                is_validation: true,
             })
         };
         let pages = self.unchecked.iter().map(page);
@@ -117,7 +118,7 @@ mod tests {
         // A region ends at "g".
         for (after, start_key) in Vec::from_iter(validation.unchecked.keys().cloned()) {
             let page =
-                ChangesRequest { context: None, start_key, end_key: "g".into(), after, up_to: 9 };
+                ChangesRequest { start_key, end_key: "g".into(), after, ..Default::default() };
             validation
                 .on_page(page, ChangesResponse { resolved: 9, ..Default::default() })
                 .unwrap();

@@ -115,7 +115,12 @@ impl Report {
         };
         let lock = match self.history.as_ref().map(|history| &history.lock) {
             Ok(Some(lock)) => {
-                format!("transaction {}", lock.json["transaction"].as_str().unwrap_or_default())
+                let field = |name: &str| lock.json[name].as_str().unwrap_or_default();
+                format!(
+                    "transaction {}{}",
+                    field("transaction"),
+                    admin::text::of_client(field("holder"))
+                )
             }
             Ok(None) => "none".to_owned(),
             Err(_) => "unknown".to_owned(),

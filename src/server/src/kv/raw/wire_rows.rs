@@ -131,6 +131,7 @@ impl Encoded for WireRows {
 
 impl Timed for WireRows {
     const METHOD: usize = RawScanResponse::METHOD;
+    const NAME: &str = <RawScanResponse as Timed>::NAME;
 }
 
 impl KvResponse for WireRows {

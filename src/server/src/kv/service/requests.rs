@@ -8,11 +8,13 @@
 //! - `class`: how the status page counts it ([`Class`]).
 //! - `errors`: the field in which the response reports an invalid request ([`invalid_response`]).
 //!   `text` means `string error`, and `result` means a `WriteResult`.
+//! - `inspect`: passes the fields that can have locks or conflicts to an [`Inspection`].
 //! - `needs_region`: false for a request to the store as a whole.
 //! - `stream`: its variant of `oneof cmd` in `BatchCommands`, if it has one. Then may follow, in
 //!   this order, `short` ([`is_short`]), `bytes` ([`write_bytes`]) and [`starts_early`].
 //!
-//! What a restricted client may send is stated in [`access`].
+//! What a restricted client may send is stated in [`access`], and the key by which a request is
+//! reported in [`crate::kv::subject`].
 
 use admission::replace_body;
 use futures::FutureExt;
@@ -38,6 +40,7 @@ use crate::counters::{Class, METHODS_MAX, Timed};
 use crate::kv::KvHandlers;
 use crate::kv::access::{self, DataAccess};
 use crate::kv::context::{KvRequest, require_region};
+use crate::kv::inspection::Inspection;
 use crate::kv::raw::batch::{BatchDelete, BatchGet, BatchPut, DeleteRange};
 use crate::kv::raw::checksum::Checksum;
 use crate::kv::raw::compare_and_swap::{CompareAndSwap, RawSwap};
@@ -48,13 +51,15 @@ use crate::kv::raw::session::{Append, OpenSession, Write};
 use crate::kv::response_errors::invalid_response;
 use crate::kv::response_queue::{ResponseCmd, Started};
 use crate::kv::sink::{self, KvResponse, ResponseSink};
+use crate::kv::subject::{Described, Subject};
 use crate::limits::InvalidRequest;
 
 /// Gives a response its histogram and its error fields.
 macro_rules! response {
-    ($response:ty, $method:ident, $errors:ident) => {
+    ($response:ty, $method:ident, $errors:ident $(, $inspect:expr)?) => {
         impl Timed for $response {
             const METHOD: usize = Method::$method as usize;
+            const NAME: &str = stringify!($method);
         }
 
         impl KvResponse for $response {
@@ -65,6 +70,11 @@ macro_rules! response {
             fn from_invalid_request(invalid: InvalidRequest) -> Self {
                 invalid_response!($errors, invalid)
             }
+
+            $(fn inspect(&mut self, inspection: &mut Inspection<'_>) {
+                let inspect: fn(&mut Self, &mut Inspection<'_>) = $inspect;
+                inspect(self, inspection);
+            })?
         }
     };
 }
@@ -76,6 +86,7 @@ macro_rules! requests {
             $name:ident {
                 unary: $rpc:ident($request:ty) -> $response:ty,
                 handler: $handler:expr, class: $class:ident, errors: $errors:ident,
+                $(inspect: $inspect:expr,)?
                 $(needs_region: $needs_region:literal,)?
                 $(stream: $cmd:ident, $(short: $short:literal,)? $(bytes: $bytes:expr,)?
                     $(starts_early: $early:literal,)?)?
@@ -100,7 +111,7 @@ macro_rules! requests {
                 }
             }
 
-            response!($response, $name, $errors);
+            response!($response, $name, $errors $(, $inspect)?);
         )*)*
 
         $(#[tonic::async_trait]
@@ -121,7 +132,7 @@ macro_rules! requests {
             use ResponseCmd as R;
             match cmd {
                 $($($(Cmd::$cmd(request) => {
-                    let sink = ResponseSink::of_stream(started, R::$cmd);
+                    let sink = ResponseSink::of_stream(started, R::$cmd, Subject::of(&request));
                     start(handlers, request, sink, $handler)
                 })?)*)*
                 // Clients measure the stream's latency with this command, so it is answered at
@@ -247,23 +258,34 @@ requests! {
         RawCompareAndSwap {
             unary: raw_compare_and_swap(RawCasRequest) -> RawCasResponse,
             handler: KvHandlers::write::<RawSwap>, class: Write, errors: text,
+            inspect: |response, found| {
+                let has_run = response.error.is_empty() && response.region_error.is_none();
+                found.swap(has_run && !response.succeed);
+            },
         }
 
         KvGet {
             unary: kv_get(GetRequest) -> GetResponse,
-            handler: KvHandlers::txn_read, class: Read, errors: key_error, stream: Get,
+            handler: KvHandlers::txn_read, class: Read, errors: key_error,
+            inspect: |response, found| found.errors(&mut response.error),
+            stream: Get,
         }
         KvBatchGet {
             unary: kv_batch_get(BatchGetRequest) -> BatchGetResponse,
-            handler: KvHandlers::txn_read, class: Read, errors: pair, stream: BatchGet,
+            handler: KvHandlers::txn_read, class: Read, errors: pair,
+            inspect: |response, found| found.pairs(&mut response.error, &mut response.pairs),
+            stream: BatchGet,
         }
         KvScan {
             unary: kv_scan(ScanRequest) -> ScanResponse,
-            handler: KvHandlers::txn_read, class: Read, errors: pair, stream: Scan,
+            handler: KvHandlers::txn_read, class: Read, errors: pair,
+            inspect: |response, found| found.pairs(&mut response.error, &mut response.pairs),
+            stream: Scan,
         }
         KvPrewrite {
             unary: kv_prewrite(PrewriteRequest) -> PrewriteResponse,
             handler: KvHandlers::command, class: Write, errors: key_errors,
+            inspect: |response, found| found.errors(&mut response.errors),
             stream: Prewrite, bytes: Message::encoded_len, starts_early: true,
         }
         KvCommit {
@@ -276,7 +298,9 @@ requests! {
         }
         KvPessimisticLock {
             unary: kv_pessimistic_lock(PessimisticLockRequest) -> PessimisticLockResponse,
-            handler: KvHandlers::command, class: Other, errors: key_errors, stream: PessimisticLock,
+            handler: KvHandlers::command, class: Other, errors: key_errors,
+            inspect: |response, found| found.errors(&mut response.errors),
+            stream: PessimisticLock,
         }
         KvPessimisticRollback {
             unary: kv_pessimistic_rollback(PessimisticRollbackRequest)
@@ -290,11 +314,14 @@ requests! {
         }
         KvCleanup {
             unary: kv_cleanup(CleanupRequest) -> CleanupResponse,
-            handler: KvHandlers::cleanup, class: Other, errors: key_error, stream: Cleanup,
+            handler: KvHandlers::cleanup, class: Other, errors: key_error,
+            inspect: |response, found| found.errors(&mut response.error),
+            stream: Cleanup,
         }
         KvCheckTxnStatus {
             unary: kv_check_txn_status(CheckTxnStatusRequest) -> CheckTxnStatusResponse,
             handler: KvHandlers::check_txn_status, class: Other, errors: key_error,
+            inspect: |response, found| found.locks(&mut response.lock_info),
             stream: CheckTxnStatus,
         }
         KvCheckSecondaryLocks {
@@ -317,7 +344,9 @@ requests! {
         }
         MvccGetByKey {
             unary: mvcc_get_by_key(MvccGetByKeyRequest) -> MvccGetByKeyResponse,
-            handler: KvHandlers::txn_read, class: Other, errors: text, stream: MvccGetByKey,
+            handler: KvHandlers::txn_read, class: Other, errors: text,
+            inspect: |response, found| found.history(response.info.as_mut()),
+            stream: MvccGetByKey,
         }
     } with {
         async fn raw_coprocessor(
@@ -396,6 +425,7 @@ requests! {
         CompareAndSwap {
             unary: compare_and_swap(CompareAndSwapRequest) -> CompareAndSwapResponse,
             handler: KvHandlers::write::<CompareAndSwap>, class: Write, errors: result,
+            inspect: |response, found| found.swap_result(response.result.as_ref()),
             stream: CompareAndSwap, short: true, bytes: |swap| swap.value.len(),
         }
         OpenSession {
@@ -405,7 +435,9 @@ requests! {
         }
         Changes {
             unary: changes(ChangesRequest) -> ChangesResponse,
-            handler: KvHandlers::txn_read, class: Other, errors: key_error, stream: Changes,
+            handler: KvHandlers::txn_read, class: Other, errors: key_error,
+            inspect: |response, found| found.changes(response),
+            stream: Changes,
         }
         WaitForWrite {
             unary: wait_for_write(WaitForWriteRequest) -> WaitForWriteResponse,
@@ -456,13 +488,15 @@ impl Service {
         if self.handlers.is_standalone() { Ok(()) } else { require_region(method, context) }
     }
 
-    fn unary<Q: DataAccess, R: KvResponse>(
+    fn unary<Q: DataAccess + Described, R: KvResponse>(
         &self,
         call: Request<Q>,
         handler: impl FnOnce(&KvHandlers, Q, ResponseSink<R>),
     ) -> impl Future<Output = RpcResult<R::Message>> {
         let timer = self.handlers.counters.request_times.start::<R>();
-        let response = sink::unary(call, |request, sink| handler(&self.handlers, request, sink));
+        let counters = self.handlers.counters.clone();
+        let response =
+            sink::unary(call, counters, |request, sink| handler(&self.handlers, request, sink));
         response.map(move |response| {
             drop(timer);
             R::into_unary(response?)
@@ -488,7 +522,7 @@ fn reply<R>(started: Started, wrap: fn(R) -> ResponseCmd) -> ResponseSink<R>
 where
     R: KvResponse<Message = R>,
 {
-    ResponseSink::of_stream(started, wrap)
+    ResponseSink::of_stream(started, wrap, None)
 }
 
 fn refuse<R: KvResponse>(handlers: &KvHandlers, sink: ResponseSink<R>, what: &'static str) {

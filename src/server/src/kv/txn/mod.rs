@@ -206,7 +206,15 @@ impl TxnRunner {
         on_result: CommandCallback,
     ) {
         self.0.counters.txn_commands.increment();
-        let effects = self.0.executor.lock().submit(target, command, bytes, on_result);
+        let mut executor = self.0.executor.lock();
+        let effects = executor.submit(target, command, bytes, on_result);
+        // A command that neither runs nor is refused waits for a latch.
+        if effects.is_empty()
+            && let Some((Target { allowance: Some(allowance), .. }, key)) = executor.last_blocked()
+        {
+            allowance.note_wait(key, None);
+        }
+        drop(executor);
         self.0.run_effects(effects, run_on);
     }
 }

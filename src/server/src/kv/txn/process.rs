@@ -82,12 +82,27 @@ impl Inner {
         Ok(refusal.map_or(Ok(outcome), Err))
     }
 
+    /// Notes whose locks a command writes and releases, or for whose lock it waits.
+    fn attribute(&self, Running { target, command, .. }: &Running, outcome: &Outcome) {
+        let holders = &self.counters.lock_holders;
+        match (outcome, target.allowance.as_deref()) {
+            (Outcome::Done(done), allowance) => {
+                holders.update(command, done, allowance.map(|allowance| &allowance.caller));
+            }
+            (Outcome::Wait(wait), Some(allowance)) => {
+                allowance.note_wait(&wait.key, holders.of(wait.lock.start_ts));
+            }
+            (Outcome::Wait(_), None) | (Outcome::Repeat(_), _) => {}
+        }
+    }
+
     /// Reports the end of the processing to the executor.
     fn finish(self: &Arc<Self>, running: &Running, evaluation: Evaluation) {
         let id = running.id;
         let leadership = running.snapshot.leadership;
         let effects = match evaluation {
             Ok(Ok(outcome)) => {
+                self.attribute(running, &outcome);
                 self.executor.lock().on_processed(id, leadership, outcome, self.now())
             }
             Ok(Err(refusal)) => return self.failed(id, refusal),

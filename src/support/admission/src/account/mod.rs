@@ -66,6 +66,22 @@ impl Display for CallerId {
     }
 }
 
+impl CallerId {
+    /// The name under which operators and other clients see the caller.
+    fn name(&self) -> String {
+        match self {
+            CallerId::Name(name) | CallerId::Relayed(Principal::Certified { name, .. })
+                if !name.is_empty() =>
+            {
+                name.clone()
+            }
+            CallerId::Relayed(Principal::OwnClient) => "etcd gateway".to_owned(),
+            CallerId::Relayed(_) => "relayed clients".to_owned(),
+            other => other.to_string(),
+        }
+    }
+}
+
 /// What the accounts of a server have in common.
 pub(crate) struct Shared {
     pub(crate) limits: MemoryLimits,
@@ -140,6 +156,7 @@ impl Accounts {
             CallerId::Name(_) | CallerId::Address(_) | CallerId::Forwarded(_) => &self.clients,
         };
         let account = Arc::new(Account {
+            name: id.name().into(),
             id: id.clone(),
             limits,
             memory: pools.calls.share(),
@@ -215,6 +232,7 @@ impl Attachment {
 
 pub(crate) struct Account {
     pub(crate) id: CallerId,
+    pub(crate) name: Arc<str>,
     pub(crate) limits: CallerLimits,
     pub(crate) memory: Arc<Share>,
     pub(crate) retries: Retries,

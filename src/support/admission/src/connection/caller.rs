@@ -89,6 +89,11 @@ impl Caller {
         (!name.is_empty() && self.relayed().is_none()).then_some(name)
     }
 
+    /// The name in the certificate of the caller, also behind a relay, or else its address.
+    pub fn name(&self) -> &Arc<str> {
+        &self.0.traffic.account.name
+    }
+
     pub fn ip(&self) -> IpAddr {
         self.0.address.ip().to_canonical()
     }

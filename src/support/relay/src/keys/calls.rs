@@ -37,7 +37,7 @@ pub(super) struct Call {
 impl Call {
     /// The caller's client, once the cluster has the version for these calls.
     pub(super) async fn client(&self) -> Result<Client, Status> {
-        let client = self.cluster.client(self.caller.principal(), RawCf::Default).await;
+        let client = self.cluster.client_for(&self.caller, RawCf::Default).await;
         let client = client.map_err(|error| self.failure(&error))?;
         // No timestamp is below 0, so this only checks the version, and mostly needs no call.
         match client.timestamp_or_now(Some(0)).await {

@@ -2,6 +2,7 @@
 
 mod availability;
 mod clocks;
+mod contention;
 mod divergence;
 mod history;
 mod hosts;

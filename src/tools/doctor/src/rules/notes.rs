@@ -6,6 +6,7 @@ use proto::escape::show;
 use scheduler::overview::Overview;
 use security::{NO_ACCESS_FILE, PLAINTEXT_REMEDY};
 
+use super::contention::contention_notes;
 use super::history::open_break_notes;
 use super::hosts::shared_host_notes;
 use super::hot_spots::hot_spot_notes;
@@ -29,6 +30,7 @@ pub(crate) fn notes(facts: &Facts) -> Vec<String> {
         notes.extend(silence_notes(cluster));
         notes.extend(shared_host_notes(cluster));
         notes.extend(cluster.overview.iter().flat_map(hot_spot_notes));
+        notes.extend(cluster.overview.iter().flat_map(contention_notes));
         notes.extend(barrier(cluster));
         notes.extend(backup_lags(cluster).iter().map(ToString::to_string));
         notes.extend(open_break_notes(cluster));

@@ -27,7 +27,7 @@ use crate::core::backoff::Backoff;
 use crate::core::state::{Core, Settings};
 use crate::core::time::Instant;
 use crate::core::txn_command::{Answer, Command};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, of_client};
 
 /// How often locks are resolved before retries without a backoff.
 const IMMEDIATE_ROUNDS: u32 = 2;
@@ -425,7 +425,7 @@ fn classify_answer(command: Command, mut answer: Answer) -> CommandResult {
 /// The error of a commit that already holds locks and met a lock of another transaction.
 fn aborted_to_avoid_deadlock(lock: &LockInfo) -> Error {
     let key = lock.key.escape_ascii();
-    let holder = lock.lock_version;
+    let holder = format!("{}{}", lock.lock_version, of_client(&lock.holder));
     Error::RolledBack(format!(
         "the key \"{key}\" is locked by the transaction {holder}, which may be waiting for this one"
     ))

@@ -140,8 +140,14 @@ impl Round {
         if end_key != end {
             pages.unread.push((end_key.clone(), end));
         }
-        let page =
-            ChangesRequest { context: None, start_key, end_key, after, up_to: pages.resolved };
+        let page = ChangesRequest {
+            context: None,
+            start_key,
+            end_key,
+            after,
+            up_to: pages.resolved,
+            is_validation: false,
+        };
         pages.running.insert(id, (page.clone(), now));
         let mut command = Command::Changes(page);
         command.ignore_locks_of(&self.pushed);

@@ -3,7 +3,7 @@
 
 use super::*;
 
-async fn release(store: &Store, start_version: u64, name: &str) {
+pub(super) async fn release(store: &Store, start_version: u64, name: &str) {
     let request = PessimisticRollbackRequest {
         start_version,
         for_update_ts: start_version,
@@ -15,7 +15,7 @@ async fn release(store: &Store, start_version: u64, name: &str) {
 }
 
 /// Starts a request and returns when it waits for a lock, as the only one or with others.
-async fn start_waiting(
+pub(super) async fn start_waiting(
     store: &Store,
     request: PessimisticLockRequest,
 ) -> tokio::task::JoinHandle<PessimisticLockResponse> {

@@ -1,5 +1,6 @@
 //! Tests of transactional requests.
 
+mod attribution;
 mod client_faults;
 mod disk_full;
 mod histories;

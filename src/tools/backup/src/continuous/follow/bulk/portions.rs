@@ -170,6 +170,7 @@ impl Copier<'_> {
                 end_key: portion.end.clone(),
                 after,
                 up_to: self.period.up_to,
+                is_validation: false,
             };
             let page = self.cluster.changes_page(request).await?;
             let known = passed.len();
