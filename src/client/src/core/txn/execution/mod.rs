@@ -297,7 +297,9 @@ impl Machine for Execution {
                         Ok(resolution) => self.on_resolved(core, now, resolution),
                         Err(error) => self.fail_externally(match (error, &self.live_lock) {
                             // The deadline came during one more check of this lock.
-                            (Error::Timeout { .. }, Some(lock)) => still_locked(lock),
+                            (Error::Timeout { .. } | Error::Unreachable(_), Some(lock)) => {
+                                still_locked(lock)
+                            }
                             (error, _) => error,
                         }),
                     }

@@ -140,18 +140,22 @@ fn a_read_waits_for_a_live_lock_until_the_deadline() {
 
 #[test]
 fn a_timeout_while_a_live_lock_is_checked_again_names_the_lock() {
-    let live = lock("k", "p", 5, ALIVE_MS);
-    let mut store = store(live.clone(), |_| alive(live.clone()), no_secondaries);
-    let mut checks = 0;
-    let outcome = read(&mut TestDriver::new(&[]), |command, timestamp| {
-        checks += usize::from(matches!(command, Command::CheckTxnStatus(_)));
-        match checks {
-            0 | 1 => store(command, timestamp),
-            _ => Err(Error::Timeout { budget: Duration::ZERO, last: String::new() }),
-        }
-    });
-    let error = outcome.result.unwrap_err();
-    assert!(matches!(error, Error::Locked { holder_ts: 5, .. }), "{error}");
+    let timeout = Error::Timeout { budget: Duration::ZERO, last: String::new() };
+    // A check that starts just before the deadline gets no response at all.
+    for failure in [timeout, Error::Unreachable(String::new())] {
+        let live = lock("k", "p", 5, ALIVE_MS);
+        let mut store = store(live.clone(), |_| alive(live.clone()), no_secondaries);
+        let mut checks = 0;
+        let outcome = read(&mut TestDriver::new(&[]), |command, timestamp| {
+            checks += usize::from(matches!(command, Command::CheckTxnStatus(_)));
+            match checks {
+                0 | 1 => store(command, timestamp),
+                _ => Err(failure.clone()),
+            }
+        });
+        let error = outcome.result.unwrap_err();
+        assert!(matches!(error, Error::Locked { holder_ts: 5, .. }), "{error}");
+    }
 }
 
 /// Runs a prewrite with start timestamp 900 that meets a live lock of `holder` on `k`. Returns its
