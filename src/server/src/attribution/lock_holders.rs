@@ -41,13 +41,13 @@ impl LockHolders {
             && is_of_holder
             && done.modifies.as_slice().iter().any(is_lock)
         {
-            self.remember(command.start_ts(), caller.clone());
+            self.remember(command.start_ts(), caller);
         }
     }
 
-    fn remember(&self, start_ts: TimeStamp, caller: CallerName) {
+    fn remember(&self, start_ts: TimeStamp, caller: &CallerName) {
         let mut holders = self.0.lock();
-        holders.insert(start_ts, caller);
+        holders.entry(start_ts).or_insert_with(|| caller.clone());
         if holders.len() > TRANSACTIONS_MAX {
             holders.pop_first();
         }
@@ -62,7 +62,7 @@ mod tests {
     fn the_oldest_transaction_is_forgotten_beyond_the_limit() {
         let holders = LockHolders::default();
         for start_ts in 0..=TRANSACTIONS_MAX as u64 {
-            holders.remember(start_ts.into(), CallerName::ThisStore);
+            holders.remember(start_ts.into(), &CallerName::ThisStore);
         }
         assert_eq!(holders.of(0.into()), None);
         assert_eq!(holders.of(1.into()), Some(CallerName::ThisStore));

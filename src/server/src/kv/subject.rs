@@ -28,7 +28,7 @@ pub(crate) struct Subject {
 impl Subject {
     /// Returns `None` for a request that is meant to take long.
     pub(super) fn of<Q: Described>(request: &Q) -> Option<Subject> {
-        (!Q::IS_LONG_POLL).then(|| Subject {
+        (!Q::IS_DELAYED).then(|| Subject {
             key: ShortKey::new(request.first_key().map_or(&[], |key| key)),
             relayed_for: request.context().and_then(|context| context.relayed_for).map(Into::into),
             can_contend: request.can_contend(),
@@ -38,15 +38,21 @@ impl Subject {
 }
 
 pub(crate) trait Described: KvRequest {
-    const IS_LONG_POLL: bool = false;
+    /// Whether the store delays the response on purpose.
+    const IS_DELAYED: bool = false;
 
     /// The first key, or the start of the range.
-    fn first_key(&self) -> Option<&Bytes>;
+    fn first_key(&self) -> Option<&Bytes> {
+        None
+    }
 
     /// This is false for requests that end transactions, or that only look at locks and changes.
-    fn can_contend(&self) -> bool;
+    fn can_contend(&self) -> bool {
+        false
+    }
 }
 
+/// Each line has requests, their first key, and whether they can contend.
 macro_rules! described {
     (|$r:ident| $($($request:ident)|+ => $key:expr, $can_contend:expr;)*) => {
         $($(#[allow(unused_variables, reason = "some answers do not depend on the request")]
@@ -78,25 +84,22 @@ described! { |r|
     CommitRequest | BatchRollbackRequest | PessimisticRollbackRequest => r.keys.first(), false;
     CheckSecondaryLocksRequest | ResolveLockRequest => r.keys.first(), false;
     RawScanRequest | RawDeleteRangeRequest | DeleteRangeRequest => Some(&r.start_key), false;
-    ScanLockRequest | ChangedRangesRequest => Some(&r.start_key), false;
+    ScanLockRequest => Some(&r.start_key), false;
     RawBatchScanRequest | RawChecksumRequest => r.ranges.first().map(|it| &it.start_key), false;
     RawBatchPutRequest => r.pairs.first().map(|pair| &pair.key), false;
     WriteRequest => r.mutations.first().and_then(|first| key_of(first.op.as_ref()?)), false;
     CheckTxnStatusRequest => Some(&r.primary_key), false;
     TxnHeartBeatRequest => Some(&r.primary_lock), false;
-    OpenSessionRequest => None, false;
 }
 
+impl Described for OpenSessionRequest {}
+
 impl Described for WaitForWriteRequest {
-    const IS_LONG_POLL: bool = true;
+    const IS_DELAYED: bool = true;
+}
 
-    fn first_key(&self) -> Option<&Bytes> {
-        Some(&self.start_key)
-    }
-
-    fn can_contend(&self) -> bool {
-        false
-    }
+impl Described for ChangedRangesRequest {
+    const IS_DELAYED: bool = true;
 }
 
 /// Whether the prewrite only looks for a copy of its commit. Its condition is meant to fail.

@@ -56,8 +56,8 @@ fn note(key: &str, Contention { conflicts, waits, callers, holders }: &Contentio
     };
     text::line(&format!(
         "the key \"{key}\" is contended: requests of {} had {} there in the last {MINUTES} \
-         minutes{held}. Keep transactions short, count with `add`, or spread the value over \
-         several keys. `flotilla top` lists the requests",
+         minutes{held}. Keep its transactions short, or spread its value over several keys. \
+         `flotilla top` lists the requests",
         names(callers),
         counts.join(" and "),
     ))

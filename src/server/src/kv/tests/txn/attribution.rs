@@ -87,7 +87,7 @@ async fn a_wait_for_a_latch_is_recorded_with_the_shared_key() {
         let kept = oracle.0.lock().take();
         kept.into_iter().flatten().for_each(|then| WallClockOracle.timestamp(then));
     };
-    futures::join!(store.prewrite(first), store.lock(second), resume);
+    futures::future::join3(store.prewrite(first), store.lock(second), resume).await;
     assert_eq!(store.contention(), ["1 Wait of KvPessimisticLock at b"]);
 }
 
