@@ -198,6 +198,7 @@ fn what_is_stored_of_a_key() {
         use_async_commit: true,
         secondaries: vec![b("s")],
         rollback_ts: vec![10],
+        holder: String::new(),
     };
     let mut lock_wire = vec![number(1, 1), number(2, 2), field(3, "p"), field(4, "v")];
     lock_wire.extend([number(5, 5), number(6, 6), number(7, 7), number(8, 1), field(9, "s")]);

@@ -44,6 +44,22 @@ fn one_command_splits_several_regions() {
     playground.run_args(&split).ends(1).says("already");
 }
 
+/// The transactional key `user0030` must be a boundary.
+fn check_printed_boundary(playground: &Playground) {
+    let encoded = "\tuser0030\\xff\\0";
+    for (line, boundary) in [
+        ("region ls -o table", " user0030 "),
+        ("region ls --txn", "\tuser0030\t"),
+        ("why user0031", "from\tuser0030\n"),
+        ("region ls", encoded),
+        ("region ls --txn -o plain", encoded),
+    ] {
+        let listing = playground.run(line).stdout;
+        assert!(listing.contains(boundary), "{line}: {listing}");
+    }
+    playground.run("region split --txn user0030").ends(1).says("split key user0030 already");
+}
+
 #[test]
 fn regions_are_split_merged_and_led_manually() {
     let playground = Playground::new(&["--nodes", "3"]);
@@ -83,18 +99,7 @@ fn regions_are_split_merged_and_led_manually() {
     };
     assert_eq!(listed(&["--txn"]), id(&region_of(&playground, "user0031")));
     assert_ne!(listed(&[]), listed(&["--txn"]));
-    let encoded = "\tuser0030\\xff\\0";
-    for (line, boundary) in [
-        ("region ls -o table", " user0030 "),
-        ("region ls --txn", "\tuser0030\t"),
-        ("why user0031", "from\tuser0030\n"),
-        ("region ls", encoded),
-        ("region ls --txn -o plain", encoded),
-    ] {
-        let listing = playground.run(line).stdout;
-        assert!(listing.contains(boundary), "{line}: {listing}");
-    }
-    playground.run("region split --txn user0030").ends(1).says("split key user0030 already");
+    check_printed_boundary(&playground);
 
     // Leader transfer.
     let region = region_of(&playground, "user0025");

@@ -120,7 +120,7 @@ impl Execution<'_> {
             "write" => RawCf::Write,
             _ => return Err(Stop::invalid("cf must be empty, or default, lock or write")),
         };
-        let client = self.cluster.client_for(&self.caller, cf).await?;
+        let client = self.cluster.client_for(self.caller, cf).await?;
         if ![0, client.cluster_id()].contains(&cluster_id) {
             return Err(Stop::invalid(format!("this is not cluster {cluster_id}")));
         }
