@@ -9,7 +9,7 @@
 //! the same keys would each lock some parts and abort each other. Their rollbacks take so long that
 //! the next attempts meet them, and none ever commits.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::sync::Arc;
 
@@ -116,6 +116,13 @@ impl RegionFanout {
     /// Releases the parts that have waited for the lock of the primary.
     pub fn on_primary_locked(&mut self) {
         self.parts.append(&mut self.after_primary);
+    }
+
+    /// The keys that still wait for the lock of the primary. After an attempt without a response
+    /// there are none, because that attempt may have had them all.
+    pub fn withheld_keys(&self) -> BTreeSet<Bytes> {
+        let parts = self.after_primary.iter().filter(|_| !self.lost);
+        parts.flat_map(Command::keys).cloned().collect()
     }
 
     /// How many requests have been started.

@@ -300,10 +300,13 @@ impl Commit {
     }
 
     fn on_prewritten(&mut self, outcome: Outcome) {
-        let Outcome { result, started, .. } = outcome;
+        let Outcome { result, started, withheld, .. } = outcome;
         let answers = match result {
             Ok(answers) => answers,
             Err(error) => {
+                // A key that was never sent needs no rollback, unless it has a pessimistic lock.
+                let Plan { mutations, locked, .. } = &mut self.plan;
+                mutations.retain(|it| !withheld.contains(&it.key) || locked.contains(&it.key));
                 // A region that refuses a prewrite has written no lock.
                 let refused = matches!(error.class(), Class::Conflict | Class::Refused);
                 let nothing_locked = started == 1 && refused && self.plan.for_update_ts == 0;

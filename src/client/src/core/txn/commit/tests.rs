@@ -2,7 +2,8 @@
 //! lost.
 
 use proto::kvrpcpb::{
-    CommitResponse, CommitTsExpired, KeyError, PrewriteResponse, TxnNotFound, WriteConflict,
+    CheckTxnStatusResponse, CommitResponse, CommitTsExpired, KeyError, PrewriteResponse,
+    TxnNotFound, WriteConflict,
 };
 
 use super::super::machine::TaskOutput;
@@ -426,4 +427,25 @@ fn a_large_prewrite_locks_nothing_until_it_has_its_primary() {
 
     let (count, outcome) = prewritten_keys(prewritten(0, 0));
     assert_eq!((count, outcome.result.is_ok()), (keys.len(), true));
+}
+
+#[test]
+fn a_large_prewrite_that_has_waited_in_vain_rolls_back_only_what_it_may_have_locked() {
+    let keys = Vec::from_iter((10..40).map(|number| number.to_string()));
+    let keys = Vec::from_iter(keys.iter().map(String::as_str));
+    let rival = locked(lock("10", "10", START - 1, 0)).unwrap();
+    let mut answers = [refused(rival), refused(conflict())].into_iter();
+    let plan = Plan { locked: ["25".into()].into(), for_update_ts: START, ..plan(&keys) };
+    let outcome = commit(&mut TestDriver::new(&keys), plan, |command, _| {
+        answered(match command {
+            Command::Prewrite(_) => answers.next().unwrap(),
+            Command::CheckTxnStatus(_) => Answer::CheckTxnStatus(CheckTxnStatusResponse {
+                commit_version: START + 5,
+                ..Default::default()
+            }),
+            _ => Answer::ResolveLock(Default::default()),
+        })
+    });
+    assert_eq!(outcome.result.unwrap_err().class(), Class::Conflict);
+    assert_eq!(outcome.background, [Command::rollback(vec!["10".into(), "25".into()], START)]);
 }

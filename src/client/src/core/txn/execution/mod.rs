@@ -47,6 +47,8 @@ pub struct Outcome {
     pub result: Result<Vec<(Command, Answer)>>,
     /// Number of requests that were started.
     pub started: usize,
+    /// The keys that were not sent, because the primary was never locked.
+    pub withheld: BTreeSet<Bytes>,
     /// If the commit of the primary was refused because its timestamp is too early: the lowest
     /// allowed commit timestamp.
     pub too_early: Option<u64>,
@@ -374,12 +376,13 @@ impl Machine for Execution {
 
     fn finish(self) -> Outcome {
         let started = self.fanout.started();
+        let withheld = self.fanout.withheld_keys();
         let too_early = self.too_early;
         let result = match self.failure.or(self.undetermined) {
             Some(error) => Err(error),
             None => Ok(self.done),
         };
-        Outcome { result, started, too_early }
+        Outcome { result, started, withheld, too_early }
     }
 }
 
