@@ -7,7 +7,6 @@ use proto::pdpb::problem_requests::Kind;
 use proto::problem_requests::{REPORTED_ROWS_MAX, keep_heaviest};
 
 use crate::core::Scheduler;
-use crate::core::cluster::store::StoreInfo;
 use crate::overview::{Problem, ProblemRow};
 
 /// The rows of each kind in the overview.
@@ -29,34 +28,52 @@ impl Scheduler {
             row.kind() == Kind::Slow
                 || !gateway_prefixes.iter().any(|prefix| row.key.starts_with(prefix))
         };
-        let mut rows: Vec<(&StoreInfo, &ProblemRequests)> = Vec::new();
+        let mut rows: Vec<(u64, ProblemRequests)> = Vec::new();
         for store in self.stores.iter().filter(|it| !it.is_disconnected(&self.settings, now_ms)) {
-            let listed = store.problem_requests.iter().filter(|row| is_listed(row));
-            rows.extend(listed.map(|row| (store, row)));
-        }
-        keep_heaviest(&mut rows, ROWS_MAX, |(_, row)| row);
-        let shown = |(store, row): (&StoreInfo, &ProblemRequests)| {
-            let reported_ms = time_ms.saturating_sub(store.heartbeat_age_ms(now_ms));
-            ProblemRow {
-                kind: match row.kind() {
-                    Kind::Conflict => Problem::Conflict,
-                    Kind::Wait => Problem::Wait,
-                    Kind::Slow => Problem::Slow,
-                    Kind::Unknown => Problem::Unknown,
-                },
-                caller: row.caller.clone(),
-                method: row.method.clone(),
-                key: escape::show(&row.key) + if row.is_key_truncated { "…" } else { "" },
-                holder: row.holder.clone(),
-                store: store.meta.id,
-                count: row.count,
-                total_us: row.total_us,
-                longest_us: row.longest_us,
-                last_ms: reported_ms.saturating_sub(row.age_ms),
+            for row in store.problem_requests.iter().filter(|row| is_listed(row)) {
+                let age_ms = row.age_ms.saturating_add(store.heartbeat_age_ms(now_ms));
+                rows.push((store.meta.id, ProblemRequests { age_ms, ..row.clone() }));
             }
+        }
+        join_equal(&mut rows);
+        keep_heaviest(&mut rows, ROWS_MAX, |(_, row)| row);
+        let shown = |(store, row): (u64, ProblemRequests)| ProblemRow {
+            kind: match row.kind() {
+                Kind::Conflict => Problem::Conflict,
+                Kind::Wait => Problem::Wait,
+                Kind::Slow => Problem::Slow,
+                Kind::Unknown => Problem::Unknown,
+            },
+            caller: row.caller.clone(),
+            method: row.method.clone(),
+            key: escape::show(&row.key) + if row.is_key_truncated { "…" } else { "" },
+            holder: row.holder.clone(),
+            store,
+            count: row.count,
+            total_us: row.total_us,
+            longest_us: row.longest_us,
+            last_ms: time_ms.saturating_sub(row.age_ms),
         };
         rows.into_iter().map(shown).collect()
     }
+}
+
+/// Sums up the rows that differ only in their store, as they do after a change of leader. The sum
+/// has the store and the holder of the latest request.
+fn join_equal(rows: &mut Vec<(u64, ProblemRequests)>) {
+    fn id(row: &ProblemRequests) -> (i32, &[u8], &str, &str) {
+        (row.kind, &row.key[..], &row.caller, &row.method)
+    }
+    rows.sort_by(|(_, one), (_, other)| (id(one), one.age_ms).cmp(&(id(other), other.age_ms)));
+    rows.dedup_by(|(_, earlier), (_, sum)| {
+        let is_equal = id(earlier) == id(sum);
+        if is_equal {
+            sum.count = sum.count.saturating_add(earlier.count);
+            sum.total_us = sum.total_us.saturating_add(earlier.total_us);
+            sum.longest_us = sum.longest_us.max(earlier.longest_us);
+        }
+        is_equal
+    });
 }
 
 #[cfg(test)]
@@ -97,5 +114,15 @@ mod tests {
 
         let later_ms = core.time.at(*now_ms) + core.settings.store_disconnect_ms;
         assert_eq!(core.problem_requests(later_ms, later_ms), []);
+    }
+
+    #[test]
+    fn the_rows_of_a_key_whose_leader_has_moved_are_summed_up() {
+        let row = |store, key: &'static str, count, age_ms| {
+            (store, ProblemRequests { key: key.into(), count, age_ms, ..Default::default() })
+        };
+        let mut rows = vec![row(1, "k", 5, 900), row(1, "other", 1, 0), row(2, "k", 7, 100)];
+        join_equal(&mut rows);
+        assert_eq!(rows, [row(2, "k", 12, 100), row(1, "other", 1, 0)]);
     }
 }

@@ -81,6 +81,8 @@ struct Frame {
     overview: Overview,
     /// The regions to show, the busiest first.
     regions: Vec<RegionView>,
+    /// The rows of slow, waiting and conflicting requests that exceed the limit.
+    hidden_requests: usize,
 }
 
 impl Frame {
@@ -90,6 +92,7 @@ impl Frame {
             admin.regions(Default::default()).err_into()
         )?;
         overview.events.truncate(EVENTS_SHOWN);
+        let hidden_requests = overview.problem_requests.len().saturating_sub(limit);
         problem_requests::truncate(&mut overview.problem_requests, limit);
         regions.sort_by_key(|view| {
             Reverse((
@@ -98,7 +101,7 @@ impl Frame {
             ))
         });
         regions.truncate(limit);
-        Ok(Frame { overview, regions })
+        Ok(Frame { overview, regions, hidden_requests })
     }
 
     fn print(&self, output: &Output) -> Result<(), Failure> {
@@ -129,6 +132,9 @@ impl Frame {
         let mut stores = aligned(&STORE_COLUMNS, stores.iter().map(store_cells));
         if let Some(rows) = problem_requests::cells(&self.overview) {
             stores = [stores, aligned(&problem_requests::COLUMNS, rows.into_iter())].join("\n\n");
+            if self.hidden_requests > 0 {
+                stores += &format!("\nand {} more: see --limit", self.hidden_requests);
+            }
         }
         let regions = self.regions.iter().map(|view| region_cells(view, Bounds::Table));
         let regions = aligned(&REGION_COLUMNS, regions);
