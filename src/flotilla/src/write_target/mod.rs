@@ -220,7 +220,11 @@ pub(crate) async fn delete_range(
             return Ok(());
         }
         let deletions: Vec<_> = waiting.drain(..count).collect();
-        Box::pin(db.transact(async |txn| set_all(txn, &deletions).await)).await?;
+        report.uncertain_keys = count;
+        let outcome = Box::pin(db.transact(async |txn| set_all(txn, &deletions).await)).await;
+        // An error says by itself whether the commit may have happened.
+        report.uncertain_keys = 0;
+        outcome?;
         report.keys += count;
         report.transactions += 1;
     }
@@ -231,6 +235,8 @@ pub(crate) async fn delete_range(
 struct DeletionReport {
     keys: usize,
     transactions: usize,
+    /// The keys of the transaction that is under way, which may commit even after Ctrl-C.
+    uncertain_keys: usize,
 }
 
 impl Drop for DeletionReport {
@@ -240,6 +246,10 @@ impl Drop for DeletionReport {
             0 => {}
             1 => note(&format!("deleted {keys} in one transaction")),
             count => note(&format!("deleted {keys} in {count} transactions, in key order")),
+        }
+        if self.uncertain_keys > 0 {
+            let next = counted(self.uncertain_keys, "key");
+            note(&format!("the next {next} may have been deleted too"));
         }
     }
 }
