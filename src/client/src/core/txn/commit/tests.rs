@@ -286,7 +286,7 @@ fn a_lock_after_a_lost_one_phase_commit_is_undetermined() {
         Command::CheckTxnStatus(_) => {
             let lock_ttl = live.lock_ttl;
             let lock_info = Some(live.clone());
-            answered(Answer::CheckTxnStatus(proto::kvrpcpb::CheckTxnStatusResponse {
+            answered(Answer::CheckTxnStatus(CheckTxnStatusResponse {
                 lock_ttl,
                 lock_info,
                 ..Default::default()
