@@ -180,11 +180,12 @@ fn the_timeout_bounds_the_first_connection() {
 #[test]
 fn timeouts_have_exit_codes() {
     let playground = Playground::new(&[]);
-    // On a busy machine, the time may pass before the command has connected (4).
+    // On a busy machine, the time may pass before the command has connected.
     let run = |args: &[&str]| {
         wait_for("a connection", || {
             let output = playground.run_args(&[args, &["--timeout", "700ms"]].concat());
-            (output.code != 4).then_some((output.code, output.stderr))
+            let has_connected = !output.stderr.contains("or raise --timeout");
+            has_connected.then_some((output.code, output.stderr))
         })
     };
     playground.ok(&["put", "k", "before"]);
