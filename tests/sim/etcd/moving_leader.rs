@@ -39,7 +39,9 @@ pub(super) async fn phases(world: Rc<World>) {
         expect_writer(&world, leader, changes, "after a move of the leader");
     }
 
-    for leader in [1, 2, 0, 2, 1, 0] {
+    // A gateway learns the leader only when it reads the log. It could miss a single move between
+    // two turns of its own store, and would then rightly take over.
+    for leader in [1, 2, 0, 1, 2, 0] {
         world.move_log_leader(leader);
         world.sleep_ms(400, 500).await;
     }
