@@ -16,7 +16,7 @@
 //!    then.
 //! 3. The records are no part of a checkpoint. After their loss, the nodes' reports rebuild them.
 //!
-//! Tests: `tests.rs`, and `tests/sim/nodes` of the workspace.
+//! Tests: `tests/mod.rs`, and `tests/sim/nodes` of the workspace.
 
 mod group;
 mod links;
