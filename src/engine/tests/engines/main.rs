@@ -6,6 +6,8 @@ mod compression;
 mod golden;
 mod model;
 #[cfg(feature = "rocksdb")]
+mod open_directory;
+#[cfg(feature = "rocksdb")]
 mod power_cuts;
 #[cfg(feature = "rocksdb")]
 mod reads;

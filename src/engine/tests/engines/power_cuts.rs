@@ -12,6 +12,8 @@ use engine::rocks::{MEMORY_BUDGET_BYTES_MIN, RocksConfig, RocksEngine};
 use engine::{Cf, Engine, Error, WriteBatch};
 use tempfile::TempDir;
 
+use crate::open_directory::{Files, read_files};
+
 const PAGE: usize = 4096;
 /// This many writes fill two log files: column family `lock` begins a new one after 512 KiB.
 const WRITES: u32 = 220;
@@ -45,8 +47,8 @@ struct Moment {
 /// What a running database has written.
 struct Recording {
     /// The other files, as they were before the first write.
-    base: BTreeMap<String, Vec<u8>>,
-    logs: BTreeMap<String, Vec<u8>>,
+    base: Files,
+    logs: Files,
     moments: Vec<Moment>,
 }
 
@@ -87,19 +89,12 @@ fn count(engine: &RocksEngine) -> u32 {
     count
 }
 
-fn read_files(directory: &Path) -> BTreeMap<String, Vec<u8>> {
-    let paths = fs::read_dir(directory).expect("a directory").map(|e| e.expect("an entry").path());
-    let name = |path: &Path| path.file_name().expect("a name").to_string_lossy().into_owned();
-    let files = paths.filter(|path| path.is_file());
-    files.map(|path| (name(&path), fs::read(&path).expect("readable"))).collect()
-}
-
+/// No log file is deleted in these tests, because column family `raw` is never flushed.
 fn log_sizes(directory: &Path) -> Sizes {
     let entries = fs::read_dir(directory).expect("a directory").map(|e| e.expect("an entry"));
     let size = |entry: fs::DirEntry| {
         let name = entry.file_name().to_string_lossy().into_owned();
-        let bytes = entry.metadata().expect("a file").len() as usize;
-        name.ends_with(".log").then_some((name, bytes))
+        name.ends_with(".log").then(|| (name, entry.metadata().expect("a file").len() as usize))
     };
     entries.filter_map(size).collect()
 }
@@ -109,7 +104,7 @@ fn record() -> Recording {
     let engine = open(directory.path()).expect("opens");
     let mut base = read_files(directory.path());
     base.retain(|name, _| !name.ends_with(".log"));
-    let last_sync = |base: &BTreeMap<String, Vec<u8>>| base["LAST_SYNC"].clone();
+    let last_sync = |base: &Files| base["LAST_SYNC"].clone();
     let mut now = Moment {
         sizes: Sizes::new(),
         // Opening a database syncs its log.
@@ -310,7 +305,7 @@ fn the_last_record_of_the_manifest_may_be_torn() {
     assert_eq!(count(&open(directory.path()).expect("opens")), 3);
 }
 
-fn read_logs(directory: &Path) -> BTreeMap<String, Vec<u8>> {
+fn read_logs(directory: &Path) -> Files {
     let read = |name: String| (name.clone(), fs::read(directory.join(name)).expect("readable"));
     log_sizes(directory).into_keys().map(read).collect()
 }

@@ -13,6 +13,8 @@ use engine::rocks::{MEMORY_BUDGET_BYTES_MIN, RocksConfig, RocksEngine};
 use engine::{Cf, Engine, Error, KeyRange, WriteBatch};
 use tempfile::TempDir;
 
+use crate::open_directory::read_files;
+
 fn open(path: &Path) -> engine::Result<RocksEngine> {
     let config =
         RocksConfig { memory_budget_bytes: MEMORY_BUDGET_BYTES_MIN, ..RocksConfig::default() };
@@ -56,12 +58,8 @@ fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
 /// Copies the directory as a kill of the process would leave it.
 fn copy_while_open(from: &Path) -> TempDir {
     let to = tempfile::tempdir().expect("a temporary directory");
-    for entry in fs::read_dir(from).expect("a directory") {
-        let path = entry.expect("an entry").path();
-        if path.is_file() {
-            let name = path.file_name().expect("a file name");
-            fs::copy(&path, to.path().join(name)).expect("a copy");
-        }
+    for (name, content) in read_files(from) {
+        fs::write(to.path().join(name), content).expect("a copy");
     }
     to
 }
@@ -175,13 +173,11 @@ fn data_without_a_current_file_is_refused() {
 
 #[test]
 fn a_damaged_manifest_or_current_file_is_refused() {
-    for damage in ["CURRENT", "MANIFEST"] {
+    for damages_manifest in [false, true] {
         let (directory, _) = killed_after_100_puts();
-        let entries = fs::read_dir(directory.path()).expect("a directory");
-        let file = entries
-            .map(|entry| entry.expect("an entry").path())
-            .find(|path| path.file_name().is_some_and(|n| n.to_string_lossy().starts_with(damage)))
-            .expect("the file");
+        // An earlier manifest may not be deleted yet.
+        let current = fs::read_to_string(directory.path().join("CURRENT")).expect("readable");
+        let file = directory.path().join(if damages_manifest { current.trim() } else { "CURRENT" });
         let length = fs::metadata(&file).expect("a file").len() as usize;
         flip_byte(&file, length / 2);
         let error = open(directory.path()).expect_err("refused");
