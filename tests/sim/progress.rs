@@ -25,8 +25,7 @@ const CATCH_UP_ELECTIONS_MAX: u64 = 100;
 
 impl Run {
     pub(super) fn check_progress(&mut self, election: Nanos) -> Result<(), Failure> {
-        let leaders = self.regions_led();
-        let Some((_, (store, _))) = leaders.first().copied() else { return Ok(()) };
+        let Some(store) = self.leader_without_lag(election)? else { return Ok(()) };
         self.cluster.set_disk_hangs(store, true);
         self.wait_for_others(store, election.times(TAKE_OVER_ELECTIONS_MAX))?;
         self.return_store(store, election)?;
@@ -56,7 +55,8 @@ impl Run {
         Err(Failure::new("I14 liveness during a fault", what))
     }
 
-    /// Waits until all stores have caught up after the last fault. Returns one that leads.
+    /// Waits until all stores have caught up after the last fault, because one that has much to
+    /// apply drops new entries, and so is no part of a working majority. Returns one that leads.
     pub(super) fn leader_without_lag(&mut self, election: Nanos) -> Result<Option<usize>, Failure> {
         let stores = 0..self.cluster.config().stores;
         let entries = |run: &Run, store| run.last_indexes(store).iter().sum::<u64>();
