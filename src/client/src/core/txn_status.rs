@@ -1,6 +1,7 @@
 //! Cache of the outcomes of other transactions, so that their locks can be resolved without asking
 //! the primary again.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Most entries; beyond that the oldest entry is removed.
@@ -29,19 +30,18 @@ impl TxnStatusCache {
         self.statuses.get(&start_ts).copied()
     }
 
-    /// Adds an outcome. Fails with the cached one if that differs: then a store has returned a
-    /// wrong outcome.
-    pub fn insert(&mut self, start_ts: u64, status: TxnStatus) -> Result<(), TxnStatus> {
-        if let Some(known) = self.statuses.insert(start_ts, status) {
-            return if known == status { Ok(()) } else { Err(known) };
-        }
+    /// Adds an outcome, unless there is one. A later one may differ: once garbage collection has
+    /// removed the record of a commit, the transaction is reported as rolled back. That is harmless,
+    /// because garbage collection has resolved all its locks before.
+    pub fn insert(&mut self, start_ts: u64, status: TxnStatus) {
+        let Entry::Vacant(entry) = self.statuses.entry(start_ts) else { return };
+        entry.insert(status);
         self.order.push_back(start_ts);
         if self.order.len() > STATUSES_MAX
             && let Some(oldest) = self.order.pop_front()
         {
             self.statuses.remove(&oldest);
         }
-        Ok(())
     }
 }
 
@@ -53,13 +53,11 @@ mod tests {
     fn the_oldest_entry_is_removed_when_the_cache_is_full() {
         let mut statuses = TxnStatusCache::default();
         for start_ts in 0..=STATUSES_MAX as u64 {
-            assert_eq!(statuses.insert(start_ts, TxnStatus::Committed(start_ts + 1)), Ok(()));
-            assert_eq!(statuses.insert(start_ts, TxnStatus::Committed(start_ts + 1)), Ok(()));
+            statuses.insert(start_ts, TxnStatus::Committed(start_ts + 1));
+            statuses.insert(start_ts, TxnStatus::Committed(start_ts + 1));
         }
         assert_eq!(statuses.get(0), None);
         assert_eq!(statuses.get(1), Some(TxnStatus::Committed(2)));
         assert_eq!(statuses.statuses.len(), STATUSES_MAX);
-        let other = statuses.insert(1, TxnStatus::RolledBack);
-        assert_eq!(other, Err(TxnStatus::Committed(2)), "a transaction has one outcome");
     }
 }

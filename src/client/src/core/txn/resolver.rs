@@ -196,18 +196,21 @@ impl Resolver {
             return Ok(());
         }
         if status.commit_version > 0 {
-            return txn.decide(core, start_ts, TxnStatus::Committed(status.commit_version));
+            txn.decide(core, start_ts, TxnStatus::Committed(status.commit_version));
+            return Ok(());
         }
         let Some(primary) = status.lock_info else {
             // A missing pessimistic lock does not tell the outcome of the transaction.
             if txn.locks.iter().all(is_pessimistic) {
                 txn.release();
-                return Ok(());
+            } else {
+                txn.decide(core, start_ts, TxnStatus::RolledBack);
             }
-            return txn.decide(core, start_ts, TxnStatus::RolledBack);
+            return Ok(());
         };
         if primary.use_async_commit && is_expired(&primary, current_ts) {
-            return txn.check_secondaries(core, start_ts, primary);
+            txn.check_secondaries(core, start_ts, primary);
+            return Ok(());
         }
         match status.action == Action::MinCommitTsPushed as i32 && self.caller_start_ts > 0 {
             true => self.pushed.push(start_ts),
@@ -268,7 +271,8 @@ impl Resolver {
             }
             (None, _) => TxnStatus::RolledBack,
         };
-        txn.decide(core, start_ts, status)
+        txn.decide(core, start_ts, status);
+        Ok(())
     }
 }
 
@@ -291,12 +295,7 @@ impl TxnLocks {
         }));
     }
 
-    fn check_secondaries(
-        &mut self,
-        core: &mut Core,
-        start_ts: u64,
-        primary: LockInfo,
-    ) -> Result<()> {
+    fn check_secondaries(&mut self, core: &mut Core, start_ts: u64, primary: LockInfo) {
         let min_commit_ts = primary.min_commit_ts;
         let keys = primary.secondaries.clone();
         self.stage = Stage::Secondaries { primary, missing: 0, committed: None, min_commit_ts };
@@ -308,17 +307,11 @@ impl TxnLocks {
             keys,
             start_version: start_ts,
         }));
-        Ok(())
     }
 
-    fn decide(&mut self, core: &mut Core, start_ts: u64, status: TxnStatus) -> Result<()> {
-        if let Err(other) = core.txn_statuses.insert(start_ts, status) {
-            let what =
-                format!("the transaction {start_ts} is reported as {other:?} and as {status:?}");
-            return Err(Error::Malformed(what));
-        }
+    fn decide(&mut self, core: &mut Core, start_ts: u64, status: TxnStatus) {
+        core.txn_statuses.insert(start_ts, status);
         self.resolve(core, status);
-        Ok(())
     }
 
     /// Commits or removes the locks that were met; for an async commit all locks of the

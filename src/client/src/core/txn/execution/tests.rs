@@ -8,8 +8,10 @@ use proto::kvrpcpb::{
 };
 
 use super::super::machine::TaskOutput;
+use super::super::resolver::Resolution;
 use super::*;
 use crate::core::test_driver::{TestDriver, answered, lock, locked};
+use crate::core::txn_status::TxnStatus;
 
 const ALIVE_MS: u64 = 1 << 40;
 
@@ -356,6 +358,38 @@ fn an_expired_async_commit_is_decided_by_all_its_locks() {
         resolved.sort();
         assert_eq!(resolved, ["k", "p", "x"], "the locks in all regions");
     }
+}
+
+/// A resolver beside which another one learns of a commit while the first waits for an answer.
+struct Overtaken(Resolver);
+
+impl Machine for Overtaken {
+    type Output = Result<Resolution>;
+
+    fn next(&mut self, core: &mut Core, now: Instant) -> Next {
+        self.0.next(core, now)
+    }
+
+    fn on_task(&mut self, core: &mut Core, now: Instant, id: TaskId, result: Result<TaskOutput>) {
+        if !matches!(result, Ok(TaskOutput::Timestamp(_))) {
+            core.txn_statuses.insert(5, TxnStatus::Committed(70));
+        }
+        self.0.on_task(core, now, id, result);
+    }
+
+    fn finish(self) -> Self::Output {
+        self.0.finish()
+    }
+}
+
+#[test]
+fn a_commit_that_is_collected_before_its_status_is_asked_is_no_error() {
+    let mut driver = TestDriver::new(&[]);
+    let met = lock("k", "p", 5, 10);
+    let resolver = Resolver::new(vec![met.clone()], 0, Settings::default().budget);
+    let rolled_back = |_: &_| CheckTxnStatusResponse::default();
+    driver.drive(Overtaken(resolver), store(met, rolled_back, no_secondaries)).unwrap();
+    assert_eq!(driver.core.txn_statuses.get(5), Some(TxnStatus::Committed(70)));
 }
 
 #[test]
