@@ -15,7 +15,7 @@
 //! a lease must survive a `burst` of writes, and one of lists. A fourth has `changing_writers`.
 //! Short ones have dead `predecessors`, an `unheard_follower`, `large_deletions`, `users`,
 //! `jumping_timestamps`, `lost_answers`, a `frozen_writer`, `old_timestamps`, a `moving_leader`
-//! of the log, `late_watchers`, and the snapshots of `survivors`.
+//! of the log, `late_watchers`, `stalled_reads`, and the snapshots of `survivors`.
 
 mod blobs;
 mod breaks;
@@ -36,6 +36,7 @@ mod moving_leader;
 mod network;
 mod predecessors;
 mod round_trips;
+mod stalled_reads;
 mod store;
 mod survivors;
 mod unheard_follower;
@@ -103,6 +104,7 @@ pub fn run(seed: u64) -> Result<Counts, Failure> {
         run_world(seed, breaks::old_timestamps::prepare, breaks::old_timestamps::phases)?,
         run_world(seed, moving_leader::prepare, moving_leader::phases)?,
         run_world(seed, late_watchers::prepare, late_watchers::phases)?,
+        run_world(seed, stalled_reads::prepare, stalled_reads::phases)?,
     ];
     let hash = others.iter().fold(hash ^ counts.hash, |hash, other| hash ^ other.hash);
     Ok(Counts { hash, breaks, cancelled_watches, ..counts })

@@ -261,7 +261,7 @@ impl Gateway {
         if let Some(refusal) = self.refusal() {
             return Err(refusal);
         }
-        match read(self.tail.view().with_read_timeout(&self.tail.store)).await {
+        match read(self.tail.view().with_read_timeout(&self.tail.store, Duration::ZERO)).await {
             Err(Error::Stalled) => Err(Error::NoLeader),
             outcome => outcome,
         }

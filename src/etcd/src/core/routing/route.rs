@@ -94,14 +94,14 @@ impl Gateway {
         }
         let began = self.tail.store.now();
         let mut caller = caller.clone();
-        let mut is_rehearsed = false;
+        let mut rehearsal_time = None;
         loop {
             self.check_space(&request)?;
             let (reply, replied) = oneshot::channel();
             let pending = Pending {
                 request: Arc::clone(&request),
                 caller: caller.clone(),
-                is_rehearsed,
+                rehearsal_time,
                 if_replaced,
                 memory: memory.clone(),
                 reply,
@@ -125,8 +125,8 @@ impl Gateway {
                     _ => return Err(error),
                 },
                 Err(Error::Stalled) => {
-                    Box::pin(self.rehearse(&request, &caller, memory)).await?;
-                    is_rehearsed = true;
+                    let took = Box::pin(self.rehearse(&request, &caller, memory)).await?;
+                    *rehearsal_time.get_or_insert_default() += took;
                 }
                 Err(Error::NoSpace) if !request.adds_data() => {
                     require(self.tail.store.now() - began < RESERVE_WAIT_MAX, Error::NoSpace)?;
@@ -169,8 +169,15 @@ impl Gateway {
         require(!(self.lacks_space() && request.adds_data()), Error::NoSpace)
     }
 
-    /// Executes a request on a draft that is dropped. Fails if its reads get no answer.
-    async fn rehearse(&self, request: &Request, caller: &Identity, memory: &CallMemory) -> Result {
+    /// Executes a request on a draft that is dropped, and returns how long that took. Fails if its
+    /// reads get no answer.
+    async fn rehearse(
+        &self,
+        request: &Request,
+        caller: &Identity,
+        memory: &CallMemory,
+    ) -> Result<Duration> {
+        let began = self.tail.store.now();
         let mut view = self.tail.view().metered(memory);
         // An expiry reads its keys only if the time has come.
         let now = self.tail.contact_time();
@@ -184,7 +191,7 @@ impl Gateway {
         };
         match rehearsal.await {
             Err(error @ Error::Cluster(_)) if !error.is_too_old() => Err(error),
-            _ => Ok(()),
+            _ => Ok(self.tail.store.now() - began),
         }
     }
 }

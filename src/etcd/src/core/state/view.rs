@@ -178,10 +178,11 @@ impl View {
         self
     }
 
-    /// Makes each read of the base end with [`Error::Stalled`] unless the stores answer soon.
-    pub(crate) fn with_read_timeout(self, store: &Arc<CheckedStore>) -> View {
+    /// Makes each read of the base end with [`Error::Stalled`] unless the stores answer soon after
+    /// the time that it is `expected` to take.
+    pub(crate) fn with_read_timeout(self, store: &Arc<CheckedStore>, expected: Duration) -> View {
         let store = Arc::clone(store);
-        let timer = Box::new(move || store.sleep(READ_TIMEOUT));
+        let timer = Box::new(move || store.sleep(expected + READ_TIMEOUT));
         self.limited(Arc::new(ReadTimeout(timer)))
     }
 

@@ -12,6 +12,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -40,9 +41,9 @@ pub(crate) struct Pending {
     pub(crate) request: Arc<Request>,
     pub(crate) caller: Identity,
     pub(crate) if_replaced: IfReplaced,
-    /// Whether the request has stalled in the writer, and its caller has since made its reads
-    /// successfully. The writer then sets no time limit for them.
-    pub(crate) is_rehearsed: bool,
+    /// If the request has stalled in the writer, and its caller has since made its reads
+    /// successfully, this is the time of all such rehearsals together.
+    pub(crate) rehearsal_time: Option<Duration>,
     pub(crate) memory: CallMemory,
     pub(crate) reply: oneshot::Sender<Result<Outcome>>,
 }
@@ -51,6 +52,10 @@ impl Pending {
     /// The caller may have stopped waiting.
     pub(crate) fn end(self, outcome: Result<Outcome>) {
         drop(self.reply.send(outcome));
+    }
+
+    fn is_rehearsed(&self) -> bool {
+        self.rehearsal_time.is_some()
     }
 
     fn is_renewal(&self) -> bool {
@@ -79,6 +84,8 @@ pub(crate) struct Batch {
     pub(crate) rows: Vec<WantedRow>,
     /// The keys whose values they are likely to need.
     pub(crate) valued_keys: Vec<Bytes>,
+    /// The longest time that one of them has needed for its rehearsals.
+    pub(crate) rehearsal_time: Duration,
 }
 
 impl Batch {
@@ -106,10 +113,10 @@ impl WriteQueue {
     /// A rehearsed request has been through the queue once, and may have stalled only because it
     /// shared a batch. So it returns to the front, unless it is an expiry (invariant 1).
     pub(crate) fn push(&mut self, pending: Pending) {
-        if !pending.is_rehearsed || matches!(*pending.request, Request::Expire { .. }) {
+        if !pending.is_rehearsed() || matches!(*pending.request, Request::Expire { .. }) {
             return self.waiting.push_back(pending);
         }
-        let place = self.waiting.iter().take_while(|other| other.is_rehearsed).count();
+        let place = self.waiting.iter().take_while(|other| other.is_rehearsed()).count();
         self.waiting.insert(place, pending);
     }
 
@@ -141,7 +148,7 @@ impl WriteQueue {
     pub(crate) fn select(&mut self, room: Room) -> Batch {
         let mut batch = Batch::default();
         let Some(due) = self.most_due(room) else { return batch };
-        let is_rehearsed = due.is_rehearsed;
+        let is_rehearsed = due.is_rehearsed();
         if due.is_renewal() || room != Room::Exclusive {
             batch.renewals = self.advance_renewals(is_rehearsed);
         }
@@ -155,16 +162,18 @@ impl WriteQueue {
         };
         let rows_max = batch.rows.len() + BATCH_ROWS;
         for pending in self.waiting.range(batch.renewals..).take(others_max) {
-            if batch.rows.len() >= rows_max || pending.is_rehearsed != is_rehearsed {
+            if batch.rows.len() >= rows_max || pending.is_rehearsed() != is_rehearsed {
                 break;
             }
             pending.request.add_rows(&mut batch.rows);
-            // Without a time limit, the writer reads only what a rehearsal has shown to be there.
+            // After a rehearsal, the writer reads only what that has shown to be there.
             if !is_rehearsed && let Request::Kv(op) = &*pending.request {
                 add_valued_keys(op, &mut batch.valued_keys);
             }
             batch.others += 1;
         }
+        let rehearsals = self.waiting.range(..batch.len()).filter_map(|own| own.rehearsal_time);
+        batch.rehearsal_time = rehearsals.max().unwrap_or_default();
         batch
     }
 
@@ -183,7 +192,7 @@ impl WriteQueue {
         let mut advanced = 0;
         for index in 0..self.waiting.len() {
             let pending = &self.waiting[index];
-            let goes_first = pending.is_renewal() && pending.is_rehearsed == is_rehearsed;
+            let goes_first = pending.is_renewal() && pending.is_rehearsed() == is_rehearsed;
             if goes_first && advanced < BATCH_RENEWALS {
                 let renewal = self.waiting.remove(index).expect("the index is in the queue");
                 self.waiting.insert(advanced, renewal);
@@ -208,7 +217,7 @@ mod tests {
             request: Arc::new(request),
             caller: Identity::trusted(),
             if_replaced,
-            is_rehearsed,
+            rehearsal_time: is_rehearsed.then_some(Duration::ZERO),
             memory: None,
             reply,
         });

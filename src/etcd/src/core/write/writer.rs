@@ -2,7 +2,9 @@
 //!
 //! The writer does not wait long for a read: behind a write to a region without a majority, all
 //! others would time out, and leases would expire. It defers such a request. The caller then tries
-//! the reads by itself, and sends the request again when they have succeeded.
+//! the reads by itself, and sends the request again when they have succeeded. The writer then waits
+//! longer by the time of that *rehearsal*, but not for ever: the region may have failed again, or
+//! the rehearsal may have found in memory what is no longer there.
 //!
 //! Keys are read for one batch at a time. If each request read its keys before it joined the queue,
 //! the gateway would hold the previous values of all waiting puts in memory at once.
@@ -125,13 +127,8 @@ impl Writer {
         !self.places.turns.has_asked() && self.tail.is_following() && self.waiting.hand_back()
     }
 
-    /// The view for the first waiting requests.
-    fn view(&self) -> View {
-        let view = self.tail.view();
-        if self.waiting.iter().next().is_some_and(|first| !first.is_rehearsed) {
-            return view.with_read_timeout(&self.tail.store);
-        }
-        view
+    fn view(&self, batch: &Batch) -> View {
+        self.tail.view().with_read_timeout(&self.tail.store, batch.rehearsal_time)
     }
 
     /// A gateway waits only for its own record. A slow one learns late what is applied, so beside
@@ -226,7 +223,7 @@ impl Writer {
 
     /// Finds the place of the record, and meanwhile reads the rows of its requests.
     async fn find_place(&mut self, batch: &Batch) -> Result<Option<Place>> {
-        let mut view = self.view();
+        let mut view = self.view(batch);
         view.prefetched = self.prefetched.take();
         let (place, ()) =
             try_join(self.places.find(&self.tail), view.prefetch(&batch.rows)).await?;
@@ -236,7 +233,7 @@ impl Writer {
 
     /// Returns `None` if the place is known to be taken.
     async fn begin_draft(&mut self, place: &Place, batch: &Batch) -> Result<Option<Draft>> {
-        let mut view = self.view();
+        let mut view = self.view(batch);
         if view.head != place.previous {
             return Ok(None);
         }
