@@ -44,11 +44,6 @@ impl<S: Storage> RawNode<S> {
         self.has_ready()
     }
 
-    /// Ticks between heartbeats.
-    pub fn heartbeat_interval(&self) -> u32 {
-        self.raft.config.heartbeat_interval_ticks
-    }
-
     /// Changes the ticks between heartbeats, initially [`Config::heartbeat_interval_ticks`].
     pub fn set_heartbeat_interval(&mut self, ticks: u32) {
         self.raft.config.heartbeat_interval_ticks = ticks;
