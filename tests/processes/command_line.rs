@@ -33,11 +33,6 @@ fn arguments_are_taken_as_typed_unless_escapes_are_chosen() {
     let not_utf8 = OsStr::from_bytes(b"\xff");
     Outcome::of(cluster.command().args(["put", "v"]).arg(not_utf8)).ends(2).says("--escaped");
 
-    cluster.run("put v @nobody").is(1, "").says("--literal");
-    cluster.run("put v @nobody --literal").is(0, "").omits("warning");
-    stored("@nobody");
-    cluster.feed("put --literal v -", "input").is(0, "").says("'-' is the value");
-    stored("-");
     for (variable, option, expected) in [
         ("FLOTILLA_ESCAPED", "--timeout=1m", "a\tb"),
         ("FLOTILLA_ESCAPED", "--literal", r"a\tb"),
@@ -56,6 +51,52 @@ fn arguments_are_taken_as_typed_unless_escapes_are_chosen() {
     }
     cluster.feed("shell --literal", r"put --escaped v 'a\'\t").is(0, "");
     stored("a\\\t");
+}
+
+#[test]
+fn a_value_names_a_file_only_with_the_option() {
+    let cluster = Playground::new(&["--nodes=1"]);
+    let file = cluster.dir.join("secret");
+    std::fs::write(&file, "contents").unwrap();
+    let path = &file.display().to_string();
+    let stored = |value: &str| _ = cluster.run("get v -o raw --txn").is(0, value);
+    let at_path = &format!("@{path}");
+    for (typed, option, value) in [
+        (at_path, "", &**at_path),
+        (&"@alice".to_owned(), "", "@alice"),
+        (path, "--file", "contents"),
+    ] {
+        for (runner, lines) in [
+            ("--txn shell", "put v VALUE"),
+            ("--txn shell", "mput v VALUE"),
+            ("--txn shell", "append v VALUE"),
+            ("--txn shell", "cas v --absent VALUE"),
+            ("txn", "insert v VALUE"),
+        ] {
+            cluster.run("del v --txn").ends(0);
+            cluster.feed(runner, lines.replace("VALUE", &format!("{option} {typed}"))).ends(0);
+            stored(value);
+        }
+        cluster.feed("txn", format!("if v = {option} {typed}; get v")).ends(0);
+        cluster.feed("--txn shell", format!("cas v --delete {option} {typed}")).ends(0);
+    }
+
+    cluster.run_args(&["put", "--txn", "v", at_path]).is(0, "").says("--file");
+    cluster.run("put --txn v @alice --literal").is(0, "").omits("--file");
+    // No single word stands for both the option and a path.
+    for word in ["--file".to_owned(), format!("--file={path}")] {
+        cluster.feed_args(&["put", "--txn", "v", &word], b"input").ends(2);
+        stored("@alice");
+    }
+}
+
+#[test]
+fn a_dash_means_stdin_only_on_the_command_line() {
+    let cluster = Playground::new(&["--nodes=1"]);
+    cluster.feed("put a -", "input").is(0, "");
+    cluster.feed("put --literal b -", "input").is(0, "");
+    cluster.feed("shell", "put c -\nscan").is(0, "a\tinput\nb\t-\nc\t-\n");
+    cluster.feed("txn", "put d -\nget d").is(0, "d\t-\n");
 }
 
 #[test]

@@ -294,7 +294,7 @@ fn a_script_is_one_transaction(playground: &Playground) {
 fn a_script_with_a_conflict_fails_or_is_retried(playground: &Playground) {
     let pipe = playground.dir.join("value");
     assert!(Command::new("mkfifo").arg(&pipe).status().expect("coreutils").success());
-    let put = format!("put race @{}", pipe.display());
+    let put = format!("put race --file {}", pipe.display());
     let run = |args: &[&str], meanwhile: &dyn Fn()| {
         std::thread::scope(|scope| {
             let args = [&["txn"], args, &["get race", &put]].concat();
@@ -391,7 +391,7 @@ fn a_shell_does_not_commit_without_a_write_that_has_failed() {
     holder.run("rollback");
 
     let file = dir.path().join("value");
-    let put = format!("put to @{}", file.display());
+    let put = format!("put to --file {}", file.display());
     shell.run(&format!("begin\nput from 0\n{put}"));
     std::fs::write(file, "1").unwrap();
     assert_contains(&shell.run(&format!("{put}\ncommit")), &["committed 2 keys"]);

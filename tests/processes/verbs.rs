@@ -110,7 +110,7 @@ fn errors_are_reported(playground: &Playground) {
     playground.fails(&["put", "", "v"], 1, &["key", "empty"]);
     playground.fails(&["put", &"k".repeat(9_000), "v"], 1, &["key", "9000", "8192"]);
     playground.fails(&["get", "--escaped", "\\q"], 2, &["\\q"]);
-    playground.fails(&["put", "k", "@/no/such/file"], 1, &["/no/such/file"]);
+    playground.fails(&["put", "k", "--file", "/no/such/file"], 1, &["/no/such/file"]);
     playground.fails(&["mput", "a", "b", "c"], 2, &["c"]);
     playground.fails(&["playground", "--schedulers", "2"], 2, &["even"]);
     let big = vec![b'v'; (6 << 20) + 1];

@@ -3,7 +3,6 @@
 
 use std::cell::Cell;
 use std::io::{BufRead, BufReader, IsTerminal, Read, Write};
-use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ use etcd::Guard;
 use crate::etcd_keys::EtcdKeys;
 use crate::failure::Failure;
 use crate::interrupt::Stdin;
-use crate::options::GlobalOptions;
+use crate::options::{GlobalOptions, ValueForm};
 use crate::output::{Output, note};
 use crate::read_source::ReadSource;
 use crate::space::{KeySpace, OtherSpace, Space, Wanted};
@@ -45,8 +44,8 @@ pub(crate) struct Context {
     /// All writes of transactional data pass it.
     pub(crate) guard: Guard,
     other_space: Rc<OtherSpace>,
-    /// The command has said that it takes escapes as they are typed.
-    has_noted_escapes: Cell<bool>,
+    /// The command has said that it takes an argument as it is typed.
+    has_noted_as_typed: Cell<bool>,
     client: Option<Client>,
     admin: Option<Admin>,
 }
@@ -61,7 +60,7 @@ impl Context {
             editor: None,
             guard: Guard::default(),
             other_space: Rc::new(OtherSpace::new()),
-            has_noted_escapes: Cell::new(false),
+            has_noted_as_typed: Cell::new(false),
             client: None,
             admin: None,
         }
@@ -276,10 +275,17 @@ impl Context {
         if self.options.decodes_escapes() {
             return Ok(escape::parse(typed)?);
         }
-        if self.may_be_escaped(typed) && !self.has_noted_escapes.replace(true) {
-            note(&format!("note: an argument is taken as typed; {ESCAPES_ADVICE}"));
+        if self.may_be_escaped(typed) {
+            self.note_as_typed(ESCAPES_ADVICE);
         }
         Ok(Bytes::copy_from_slice(typed.as_bytes()))
+    }
+
+    /// Says once for each command that an argument may have been meant otherwise.
+    fn note_as_typed(&self, advice: &str) {
+        if !self.has_noted_as_typed.replace(true) {
+            note(&format!("note: an argument is taken as typed; {advice}"));
+        }
     }
 
     /// Whether an argument looks like bytes that were copied from a table, and no option says how
@@ -306,29 +312,26 @@ impl Context {
         typed.iter().map(|key| self.key(key)).collect()
     }
 
-    /// Parses a value; `-` reads it from stdin, `@FILE` from a file. Warns where the result may not
-    /// be what the user has meant.
-    pub(crate) fn value(&self, typed: &str) -> Result<Bytes, Failure> {
-        let path = typed.strip_prefix('@');
-        if self.options.literal && !self.options.hex {
-            if typed == "-" || path.is_some_and(|path| Path::new(path).is_file()) {
-                let shown = escape::show(typed.as_bytes());
-                note(&format!("warning: with --literal, '{shown}' is the value, not its source"));
-            }
-            return self.key(typed);
-        }
-        if typed == "-" {
+    /// The bytes of a value. Its text may come from anybody, so only `form` makes it name a file.
+    ///
+    /// `-` stands for stdin on the command line. In a shell or a script it is a value, because
+    /// stdin may hold the following commands.
+    pub(crate) fn value(&self, typed: &str, form: ValueForm) -> Result<Bytes, Failure> {
+        let is_command_line = self.editor.is_none() && self.txn.is_none();
+        if typed == "-" && is_command_line && !self.options.literal {
             let mut bytes = Vec::new();
             let read = Stdin::open().and_then(|mut stdin| stdin.read_to_end(&mut bytes));
             read.map_err(Failure::io("stdin"))?;
             return Ok(bytes.into());
         }
-        if let Some(path) = path {
-            let advice = "--literal takes a value that begins with @ as it is typed";
-            let unreadable = |error| Failure::Input(format!("{path}: {error}; {advice}"));
-            return Ok(std::fs::read(path).map_err(unreadable)?.into());
+        if form.file {
+            return Ok(std::fs::read(typed).map_err(Failure::io(typed))?.into());
         }
-        self.key(typed)
+        let value = self.key(typed)?;
+        if typed.starts_with('@') && !self.options.literal {
+            self.note_as_typed("--file reads a value from a file, --literal confirms it");
+        }
+        Ok(value)
     }
 
     /// Like [`Context::confirm_action`] for a change of the cluster, which is named if it is a

@@ -56,7 +56,7 @@ pub(crate) struct GlobalOptions {
         value_parser = BoolishValueParser::new()
     )]
     pub(crate) escaped: bool,
-    /// Take even the values - and @FILE as they are typed, and not from stdin or a file
+    /// Take keys and values as they are typed, even the value -, which otherwise means stdin
     #[arg(
         long,
         global = true,
@@ -132,6 +132,17 @@ pub(crate) struct WithEtcd<A: Args> {
     /// Use the keys of etcd's API instead of raw data
     #[arg(long)]
     pub(crate) etcd: bool,
+}
+
+/// Whether the values of a verb name files.
+///
+/// The option takes no path of its own. Otherwise the one word `--file=PATH` could replace a value,
+/// and a script that stores the text of its users would read a file of their choice.
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct ValueForm {
+    /// Take each value as the path of a file, and use its contents
+    #[arg(long)]
+    pub(crate) file: bool,
 }
 
 /// An item of a list, which may have a space after each comma.

@@ -10,6 +10,7 @@ use serde_json::json;
 use super::ttl;
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::options::ValueForm;
 use crate::space::Wanted;
 use crate::write_target;
 
@@ -17,9 +18,11 @@ use crate::write_target;
 pub(crate) struct Put {
     /// Key
     pub(super) key: String,
-    /// Value; `-` reads it from stdin, `@FILE` from a file, unless --literal is given
+    /// Value; on the command line, `-` reads it from stdin unless --literal is given
     #[arg(allow_negative_numbers = true)]
     value: String,
+    #[command(flatten)]
+    form: ValueForm,
     /// Time to live: 30s, 10m, 2h; then the key is deleted. Only for raw data
     #[arg(long, value_parser = crate::parse::duration, conflicts_with = "if_version")]
     ttl: Option<Duration>,
@@ -51,7 +54,7 @@ async fn write_if_version(
 
 pub(crate) async fn put(context: &mut Context, args: Put) -> Result<(), Failure> {
     let key = context.key(&args.key)?;
-    let value = context.value(&args.value)?;
+    let value = context.value(&args.value, args.form)?;
     if let Some(version) = args.condition.if_version {
         let mut writes = Writes::new();
         writes.put(&key, value);
@@ -70,6 +73,8 @@ pub(crate) struct Mput {
     /// whole only in a transaction or with --txn
     #[arg(required = true, value_name = "KEY VALUE", allow_negative_numbers = true)]
     pub(super) pairs: Vec<String>,
+    #[command(flatten)]
+    form: ValueForm,
 }
 
 pub(crate) async fn mput(context: &mut Context, args: Mput) -> Result<(), Failure> {
@@ -79,7 +84,7 @@ pub(crate) async fn mput(context: &mut Context, args: Mput) -> Result<(), Failur
             return Err(Failure::Usage(format!("the key '{}' has no value", pair[0])));
         };
         let key = context.key(key)?;
-        let value = context.value(value)?;
+        let value = context.value(value, args.form)?;
         puts.push(write_target::Put { key, value, ttl_seconds: 0 });
     }
     context.write_target().await?.put_many(&puts).await
@@ -119,15 +124,17 @@ pub(crate) async fn del(context: &mut Context, args: Del) -> Result<(), Failure>
 pub(crate) struct Append {
     /// Key; if it does not exist, the suffix becomes its value
     key: String,
-    /// Text to append; `-` reads it from stdin, `@FILE` from a file
+    /// Value to append, as for `put`
     #[arg(allow_negative_numbers = true)]
     suffix: String,
+    #[command(flatten)]
+    form: ValueForm,
 }
 
 /// Appends, and prints the new length of the value.
 pub(crate) async fn append(context: &mut Context, args: Append) -> Result<(), Failure> {
     let key = context.key(&args.key)?;
-    let suffix = context.value(&args.suffix)?;
+    let suffix = context.value(&args.suffix, args.form)?;
     let length = context.write_target().await?.append(key, suffix).await?.to_string();
     context.output.value(&json!({ "length": length }), &length)
 }
@@ -165,6 +172,8 @@ pub(crate) struct Cas {
         value_names = ["OLD", "NEW"]
     )]
     values: Vec<String>,
+    #[command(flatten)]
+    form: ValueForm,
     /// Set the value only if the key does not exist
     #[arg(long)]
     absent: bool,
@@ -188,8 +197,8 @@ pub(crate) async fn cas(context: &mut Context, args: Cas) -> Result<(), Failure>
         [old, new] => (Some(old), Some(new)),
         _ => return usage("cas needs the expected value and the new one, or --absent or --delete"),
     };
-    let old = old.map(|old| context.value(old)).transpose()?;
-    let new = new.map(|new| context.value(new)).transpose()?;
+    let old = old.map(|old| context.value(old, args.form)).transpose()?;
+    let new = new.map(|new| context.value(new, args.form)).transpose()?;
     let target = context.write_target().await?;
     let outcome = target.swap(key.clone(), old, new, ttl::seconds(args.ttl)).await;
     if let Err(Failure::NotSwapped(None)) = outcome {

@@ -8,6 +8,7 @@ pub(crate) mod script;
 
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::options::ValueForm;
 use crate::output::{counted, note};
 use crate::read_source::pairs;
 use crate::timestamp_arg;
@@ -117,13 +118,15 @@ pub(crate) struct Insert {
     /// Value, as for `put`
     #[arg(allow_negative_numbers = true)]
     value: String,
+    #[command(flatten)]
+    form: ValueForm,
 }
 
 /// Inserts. Whether the key exists is checked at once in a pessimistic transaction, at commit in an
 /// optimistic one.
 pub(crate) async fn insert(context: &mut Context, args: Insert) -> Result<(), Failure> {
     let key = context.key(&args.key)?;
-    let value = context.value(&args.value)?;
+    let value = context.value(&args.value, args.form)?;
     context.open_txn_target()?.insert(key, value).await
 }
 

@@ -21,7 +21,7 @@ use crate::context::Context;
 use crate::escape::show;
 use crate::failure::{Failure, describe_value};
 use crate::interrupt::Stdin;
-use crate::options::GlobalOptions;
+use crate::options::{GlobalOptions, ValueForm};
 use crate::output::note;
 use crate::space::Wanted;
 use crate::timestamp_arg::TimestampArg;
@@ -241,11 +241,6 @@ fn parse(lines: &[String], options: &GlobalOptions) -> Result<Script, Failure> {
         let error = |what: &str| Failure::Usage(format!("line {line}: {what}"));
         for words in tokenizer::split(text).map_err(|reason| error(&reason))? {
             let arguments = words.arguments(&grammar, options.decodes_escapes());
-            if !options.literal && arguments.iter().skip(1).any(|word| word == "-") {
-                return Err(error(
-                    "a value cannot be read from stdin in a script (--literal takes a dash as it is)",
-                ));
-            }
             let Line { operation } = Line::try_parse_from(arguments).map_err(|parse_error| {
                 // The usage, which follows an empty line, is left out.
                 let text = parse_error.to_string();
@@ -287,6 +282,8 @@ struct Condition {
     test: Test,
     #[arg(allow_negative_numbers = true)]
     value: Option<String>,
+    #[command(flatten)]
+    form: ValueForm,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -314,7 +311,7 @@ impl Condition {
 /// the result is still true at the commit.
 async fn evaluate(context: &mut Context, args: Condition) -> Result<(), Failure> {
     let key = context.key(&args.key)?;
-    let compared = args.value.map(|value| context.value(&value)).transpose()?;
+    let compared = args.value.map(|value| context.value(&value, args.form)).transpose()?;
     let current = match &mut context.txn {
         Some(OpenTxn::ReadWrite(transaction)) => transaction.get_for_update(key.clone()).await?,
         _ => context.read_source(None).await?.get(key.clone()).await?,
@@ -358,7 +355,6 @@ mod tests {
             ("commit", "line 1: unrecognized"),
             ("put a", "line 1: the following required"),
             ("get 'a", "line 1: missing closing '"),
-            ("put a -", "line 1: a value cannot be read from stdin"),
             ("put a 1 --timeout 1s", "line 1: unexpected argument '--timeout'"),
             ("put a 1\nif a = 1", "line 2: conditions must come before"),
             ("if a exists; else; if b exists", "line 1: conditions must come before"),
