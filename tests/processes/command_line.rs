@@ -316,14 +316,14 @@ async fn nothing_is_committed_without_a_lock_that_was_asked_for() {
     holder.lock_keys(vec!["seats".into()]).await.unwrap();
     // The time limit of a line overrides that of its transaction.
     let lines = "BEGIN --pessimistic --timeout 1h\nLOCK seats --timeout 500ms\nput order 1\ncommit";
-    cluster.feed("shell", lines).is(6, "").says("was not repeated");
+    cluster.feed("shell", lines).is(6, "").says("rolled back after an error");
     let lines = "if seats absent\nput order 1";
     assert_ne!(cluster.feed("txn --timeout 1s", lines).code, 0);
     cluster.run("count --txn").is(0, "0\n");
     holder.rollback().await.unwrap();
 
     let lines = "begin\nput n one\nincr n\nput n 1\nINCR n --timeout 1m\ncommit";
-    cluster.feed("shell", lines).is(0, "2\n").says("committed 1 key");
+    cluster.feed("shell", lines).is(6, "").says("rolled back after an error");
     cluster.feed("shell", "begin\nget n --ca-path other").is(2, "").says("another shell");
 }
 

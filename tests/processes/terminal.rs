@@ -184,8 +184,11 @@ async fn ctrl_c_ends_the_request_and_the_waiting_lines_but_not_the_shell() {
 async fn a_part_of_a_transaction_is_not_committed_after_a_mistake_or_ctrl_c() {
     let Some(terminal) = Terminal::start().await else { return };
     terminal.paste("begin --pessimistic\nget a\nput a 1\nputt b 1\ncommit");
-    let screen = terminal.prompt_after("the command was not run");
-    assert!(screen.contains("lines that were not run: 1") && screen.ends_with("]*>"));
+    terminal.prompt_after("the transaction has failed");
+    terminal.0.run("count --txn").is(0, "0\n");
+    terminal.clear_with("\x0c");
+    terminal.send("begin --pessimistic; put a 1\r");
+    terminal.wait("a write", |screen| screen.ends_with("]*>"));
     let store = terminal.0.stores[0].pid();
     kill(store, Signal::SIGSTOP).unwrap();
     terminal.send("echo waiting; mput a 2 b 2\r");

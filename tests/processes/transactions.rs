@@ -91,7 +91,6 @@ fn transactions_in_shells_and_scripts() {
     a_deadlock_ends_one_transaction(&playground);
     an_interrupted_command_leaves_no_lock(&playground);
     a_second_interrupt_ends_a_command_at_once(&playground);
-    an_invalid_command_does_not_end_a_transaction(&playground);
     after_a_failed_begin_a_script_does_not_write_raw_data(&playground);
     an_open_transaction_is_rolled_back_at_exit(&playground);
     a_script_is_one_transaction(&playground);
@@ -230,22 +229,6 @@ fn a_second_interrupt_ends_a_command_at_once(playground: &Playground) {
     holder.run("rollback");
 }
 
-fn an_invalid_command_does_not_end_a_transaction(playground: &Playground) {
-    let mut shell = Shell::start(playground);
-    shell.run("begin; put kept yes");
-    for verb in ["expire kept 1h", "del-range --all --yes", "load", "txn 'put kept no'"] {
-        assert_contains(&shell.run(verb), &["cannot be used in a transaction", "still open"]);
-    }
-    assert_contains(&shell.run("put kept no --ttl 5s"), &["does not expire"]);
-    assert_contains(&shell.run("begin"), &["is open"]);
-    assert_contains(&shell.run("get kept --at now"), &["as of its start"]);
-    assert_contains(&shell.run("putt kept no"), &["was not run"]);
-    assert_contains(&shell.run("get missing"), &["not found"]);
-    assert_contains(&shell.run("commit"), &["committed 1 key"]);
-    assert_eq!(playground.ok(&["get", "kept", "--at", "now"]), "yes\n");
-    assert_contains(&shell.run("lock kept"), &["no transaction is open"]);
-}
-
 fn after_a_failed_begin_a_script_does_not_write_raw_data(playground: &Playground) {
     let script = "begin --at tomorrow\nput astray 1\ncommit\nput raw 1\n";
     playground
@@ -379,22 +362,47 @@ fn the_locks_of_a_killed_shell_expire() {
 }
 
 #[test]
-fn a_shell_does_not_commit_without_a_write_that_has_failed() {
+fn a_shell_commits_no_part_of_a_transaction_after_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let playground = Playground::start(dir.path(), &["--nodes", "1"]);
     let mut holder = Shell::start(&playground);
     let mut shell = Shell::start(&playground);
     holder.run("begin --pessimistic; lock to");
     let output = shell.run("begin --pessimistic --timeout 1s\nput from 0\nput to 1\ncommit");
-    assert_contains(&output, &["was not repeated"]);
+    assert_contains(&output, &["rolled back after an error"]);
     assert_eq!(playground.ok(&["scan", "--at", "now"]), "");
     holder.run("rollback");
 
-    let file = dir.path().join("value");
-    let put = format!("put to --file {}", file.display());
-    shell.run(&format!("begin\nput from 0\n{put}"));
-    std::fs::write(file, "1").unwrap();
-    assert_contains(&shell.run(&format!("{put}\ncommit")), &["committed 2 keys"]);
+    shell.run("put taken 1 --txn");
+    for (line, error) in [
+        ("putt to 1", "was not run"),
+        ("put to 'open", "missing closing"),
+        ("put to --file /no/such/file", "/no/such/file"),
+        ("put to 1 --ttl 5s", "does not expire"),
+        ("insert taken 2", "already exists"),
+        ("cas taken 0 2", "not swapped"),
+        ("get missing; put to 1", "not found"),
+        ("get from --at now", "as of its start"),
+        ("begin", "is open"),
+        ("expire from 1h", "cannot be used in a transaction"),
+        ("del-range --all --yes", "cannot be used in a transaction"),
+        ("load", "cannot be used in a transaction"),
+        ("txn 'put to 1'", "cannot be used in a transaction"),
+    ] {
+        let script = format!("begin --pessimistic\nput from 0\n{line}\nput late 1\ncommit\n\n");
+        let outcome = playground.feed("shell", script);
+        let last = outcome.ends(6).stderr.rsplit("error: the transaction has failed").next();
+        assert_contains(last.unwrap(), &["rolled back after an error", error]);
+        playground.run("scan --txn").is(0, "taken\t1\n");
+        playground.run("count").is(0, "0\n");
+    }
+
+    // The locks are released before the user ends the transaction.
+    shell.run("begin --pessimistic; put from 0; putt to 1");
+    wait_for("a released lock", || (!is_locked(&playground, "from")).then_some(()));
+    assert_contains(&shell.run("rollback; lock from"), &["no transaction is open"]);
+    assert_contains(&shell.run("begin\nget to\nput to 1\ncommit"), &["committed 1 key"]);
+    assert!(shell.run("begin --read-only\ngett to\nget to").ends_with("\n1\n"));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use client::Database;
 use client::database::{Mode, Snapshot, Transaction};
 
-use crate::failure::{Failure, explain};
+use crate::failure::Failure;
 use crate::past_time;
 use crate::read_source::ReadSource;
 use crate::timestamp_arg::{self, TimestampArg};
@@ -57,7 +57,7 @@ pub(crate) enum OpenTxn {
     ReadWrite(Box<Transaction>),
     /// Reads at one timestamp.
     ReadOnly(Snapshot),
-    /// Rolled back because of a conflict, or never started. It stays open, refusing every
+    /// Rolled back because of an error, or never started. It stays open, refusing every
     /// operation, until the user enters `commit` or `rollback`.
     Failed {
         start_ts: u64,
@@ -138,18 +138,15 @@ impl OpenTxn {
         }
     }
 
-    /// The state after an operation has failed. After a conflict or deadlock the transaction cannot
-    /// continue, so it is rolled back to release its locks; other failures leave it as it is.
+    /// The state after a command has failed. A transaction that may write is rolled back, so that
+    /// no part of it is committed. A snapshot stays usable.
     pub(crate) async fn after(self, failure: &Failure) -> OpenTxn {
-        match (self, failure) {
-            (OpenTxn::ReadWrite(transaction), Failure::Client(error)) if error.is_conflict() => {
-                let start_ts = transaction.start_ts();
-                // Locks that cannot be released now expire.
-                let _ = transaction.rollback().await;
-                OpenTxn::Failed { start_ts, reason: explain(error) }
-            }
-            (txn, _) => txn,
-        }
+        let OpenTxn::ReadWrite(transaction) = self else { return self };
+        let start_ts = transaction.start_ts();
+        // A slow rollback goes on in the background. Locks that it cannot release expire.
+        let _ = tokio::time::timeout(SETTLE_TIMEOUT, transaction.rollback()).await;
+        let reason = format!("it was rolled back after an error ({failure})");
+        OpenTxn::Failed { start_ts, reason }
     }
 }
 

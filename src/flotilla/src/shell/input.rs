@@ -82,17 +82,12 @@ impl Input {
         }
     }
 
-    /// Drops the rest of a pasted block.
-    pub(super) fn discard_pasted(&self) {
+    /// Drops the lines that wait, as the terminal drops its own at Ctrl-C.
+    pub(super) fn discard_pending(&self) -> Result<(), Failure> {
         let count = self.pasted.take().iter().filter(|line| !line.trim().is_empty()).count();
         if count > 0 {
             note(&format!("pasted lines that were not run: {count}"));
         }
-    }
-
-    /// Drops the lines that wait, as the terminal drops its own at Ctrl-C.
-    pub(super) fn discard_pending(&self) -> Result<(), Failure> {
-        self.discard_pasted();
         // An editor cannot be made to drop what it has read ahead.
         let mut old = self.editor.borrow_mut();
         let mut new = editor(old.helper().cloned(), &self.cancel)?;

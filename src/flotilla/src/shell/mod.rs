@@ -7,15 +7,14 @@
 //! space, and scripts, are not recorded.
 //!
 //! `begin` opens a transaction, which the prompt shows until it ends. If it is still open at exit,
-//! it is rolled back. `commit` rolls it back too if one of its writes or locks has failed and was
-//! not repeated.
+//! it is rolled back. An error rolls it back too, as in PostgreSQL, because the following lines
+//! may be piped or pasted, and would commit a part of it.
 
 mod complete;
 mod help;
 mod input;
 mod prompt;
 
-use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -91,20 +90,6 @@ enum Switch {
     Off,
 }
 
-impl Line {
-    /// For a write or lock in a transaction: a text that is the same for every repetition of it,
-    /// also with another `--timeout`.
-    fn write_identity(&self) -> Option<String> {
-        let is_write = match &self.verb {
-            ShellVerb::Data(verb) => verb.writes(),
-            ShellVerb::Txn(verb) => matches!(verb, TxnVerb::Lock(_) | TxnVerb::Insert(_)),
-            _ => false,
-        };
-        let GlobalOptions { hex, escaped, literal, .. } = self.global;
-        is_write.then(|| format!("{:?}", (&self.verb, hex, escaped, literal)))
-    }
-}
-
 impl ShellVerb {
     async fn run(self, context: &mut Context) -> Result<(), Failure> {
         match self {
@@ -143,9 +128,6 @@ struct Shell<'a> {
     ctrl_c: Signal,
     /// Ctrl-C has ended a command of the current line.
     is_interrupted: bool,
-    /// The writes and locks that the open transaction lacks, in whole or in part: see
-    /// [`Line::write_identity`].
-    failed_writes: BTreeSet<String>,
     /// The `--timeout` of the last `begin`, for the lines of its transaction that have none.
     txn_timeout: Duration,
     /// The verbs and options of a line.
@@ -172,7 +154,6 @@ pub(crate) fn run(runtime: &Runtime, mut context: Context) -> Result<(), Failure
         input,
         ctrl_c: ctrl_c.map_err(Failure::io("cannot listen for Ctrl-C"))?,
         is_interrupted: false,
-        failed_writes: BTreeSet::new(),
     };
     let reacted = is_script.then(|| exit_if_blocked(runtime));
     let last = shell.connect().and_then(|()| shell.run_lines());
@@ -202,8 +183,8 @@ impl Shell<'_> {
         let report = |failure: &Failure| note(&format!("error: {failure}"));
         let mut last = Ok(());
         while let Some(line) = self.next_line().inspect_err(report)? {
-            // A comment at the end of a script leaves its exit code as it is.
-            if line.trim_start().starts_with('#') {
+            // A comment or an empty line at the end of a script leaves its exit code as it is.
+            if line.trim_start().starts_with('#') || (self.is_script && line.trim().is_empty()) {
                 continue;
             }
             last = match self.line(&line).inspect_err(report) {
@@ -219,9 +200,11 @@ impl Shell<'_> {
                     return last.and(Err(Failure::Interrupted));
                 }
                 self.input.discard_pending().inspect_err(report)?;
-            } else if !matches!(last, Ok(()) | Err(Failure::NotFound(_))) && self.can_write() {
-                // The rest of the block would commit a part of the transaction.
-                self.input.discard_pasted();
+                self.fail_transaction(&Failure::Interrupted);
+            } else if let Err(failure) = &last
+                && !matches!(failure, Failure::NotFound(_))
+            {
+                self.fail_transaction(failure);
             }
         }
         last
@@ -265,9 +248,10 @@ impl Shell<'_> {
         matches!(self.context.txn, Some(OpenTxn::ReadWrite(_) | OpenTxn::ReadOnly(_)))
     }
 
-    /// Whether a transaction is open that takes writes.
-    fn can_write(&self) -> bool {
-        matches!(self.context.txn, Some(OpenTxn::ReadWrite(_)))
+    /// Rolls back the open transaction, which then refuses all operations until it is ended.
+    fn fail_transaction(&mut self, failure: &Failure) {
+        let open = self.context.txn.take();
+        self.context.txn = open.map(|open| self.runtime.block_on(open.after(failure)));
     }
 
     fn line(&mut self, line: &str) -> Result<Next, Failure> {
@@ -278,6 +262,10 @@ impl Shell<'_> {
             let outcome = self.parse_and_run(words);
             if let Err(failure) = &outcome {
                 self.skip_commands(&commands[at..], failure);
+                // A missing key is a result, but the transaction would lack the rest of the line.
+                if matches!(failure, Failure::NotFound(_)) && at + 1 < commands.len() {
+                    self.fail_transaction(failure);
+                }
             }
             if let Next::Exit = outcome? {
                 return Ok(Next::Exit);
@@ -300,23 +288,6 @@ impl Shell<'_> {
         }
     }
 
-    fn record_write(&mut self, write: Option<String>, failure: Option<&Failure>) {
-        if !self.can_write() {
-            return self.failed_writes.clear();
-        }
-        let Some(write) = write else { return };
-        match failure {
-            Some(Failure::Usage(_)) => {}
-            None | Some(Failure::Client(client::Error::AlreadyExists { .. })) => {
-                self.failed_writes.remove(&write);
-            }
-            Some(_) => {
-                note("repeat this command, or else `commit` will roll the transaction back");
-                self.failed_writes.insert(write);
-            }
-        }
-    }
-
     fn parse_and_run(&mut self, words: &Words) -> Result<Next, Failure> {
         let Some(mut line) = self.parse(words, false)? else { return Ok(Next::Continue) };
         // Only the parsed line tells in which form its words are meant.
@@ -324,10 +295,7 @@ impl Shell<'_> {
             line = self.parse(words, true)?.unwrap_or(line);
         }
         words.warn_of_comment();
-        let write = line.write_identity();
-        let outcome = self.command(line);
-        self.record_write(write, outcome.as_ref().err());
-        outcome
+        self.command(line)
     }
 
     /// `None` if the words ask for help, which has been printed.
@@ -372,13 +340,6 @@ impl Shell<'_> {
             }
             ShellVerb::Echo { words } => return print_line(&words.join(" ")),
             ShellVerb::Clear => return self.input.clear_screen().map(|()| Next::Continue),
-            ShellVerb::Txn(TxnVerb::Commit) if !self.failed_writes.is_empty() => {
-                let verb = ShellVerb::Txn(TxnVerb::Rollback);
-                self.command(Line { global: line.global, verb })?;
-                let reason =
-                    "a write or lock has failed and was not repeated, so nothing was written";
-                return Err(Failure::TransactionFailed(reason.to_owned()));
-            }
             ShellVerb::Data(verb) if verb.handles_interrupt() => {
                 let reason = "this command runs as a process of its own, not in the shell";
                 return Err(Failure::Usage(reason.to_owned()));
@@ -410,11 +371,6 @@ impl Shell<'_> {
             // An interrupted script has left its transaction open.
             if is_txn_script && context.txn.is_some() {
                 verbs::txn::end_session(&mut context).await;
-            }
-            if let Err(failure) = &outcome
-                && let Some(open) = context.txn.take()
-            {
-                context.txn = Some(open.after(failure).await);
             }
             self.context.restore(context);
             self.context.end_edits().await;

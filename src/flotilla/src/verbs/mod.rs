@@ -94,11 +94,9 @@ impl DataVerb {
     pub(crate) async fn run(self, context: &mut Context) -> Result<(), Failure> {
         context.options.etcd |= self.etcd_flag() == Some(true);
         self.check_etcd(context)?;
-        if let (InTransaction::Refused(verb), Some(_)) = (self.in_transaction(), &context.txn) {
-            return Err(Failure::Usage(format!(
-                "'{verb}' cannot be used in a transaction: `commit` or `rollback` first. The \
-                 transaction is still open"
-            )));
+        if let (Some(verb), Some(_)) = (self.name_if_not_transactional(), &context.txn) {
+            let reason = format!("'{verb}' cannot be used in a transaction; `rollback` ends it");
+            return Err(Failure::Usage(reason));
         }
         if context.options.txn && matches!(self, DataVerb::Backup(_)) {
             let reason = "--txn cannot be used: a backup has both raw and transactional data";
@@ -165,26 +163,22 @@ impl DataVerb {
         matches!(self, DataVerb::Watch(verb) if !verb.args.command.is_empty())
     }
 
-    /// Whether the verb writes to the open transaction.
-    pub(crate) fn writes(&self) -> bool {
-        self.in_transaction() == InTransaction::Writes
-    }
-
-    fn in_transaction(&self) -> InTransaction {
+    /// The name of the verb if what it does would not be part of an open transaction.
+    fn name_if_not_transactional(&self) -> Option<&'static str> {
         match self {
-            DataVerb::DelRange(_) => InTransaction::Refused("del-range"),
-            DataVerb::Expire(_) => InTransaction::Refused("expire"),
-            DataVerb::Load(_) => InTransaction::Refused("load"),
-            DataVerb::Backup(_) => InTransaction::Refused("backup"),
-            DataVerb::Watch(_) => InTransaction::Refused("watch"),
-            DataVerb::Txn(_) => InTransaction::Refused("txn"),
+            DataVerb::DelRange(_) => Some("del-range"),
+            DataVerb::Expire(_) => Some("expire"),
+            DataVerb::Load(_) => Some("load"),
+            DataVerb::Backup(_) => Some("backup"),
+            DataVerb::Watch(_) => Some("watch"),
+            DataVerb::Txn(_) => Some("txn"),
             DataVerb::Put(_)
             | DataVerb::Del(_)
             | DataVerb::Mput(_)
             | DataVerb::Append(_)
             | DataVerb::Incr(_)
-            | DataVerb::Cas(_) => InTransaction::Writes,
-            DataVerb::Get(_)
+            | DataVerb::Cas(_)
+            | DataVerb::Get(_)
             | DataVerb::Scan(_)
             | DataVerb::Rscan(_)
             | DataVerb::Count(_)
@@ -192,18 +186,9 @@ impl DataVerb {
             | DataVerb::Ttl(_)
             | DataVerb::Export(_)
             | DataVerb::Mvcc(_)
-            | DataVerb::Status => InTransaction::Reads,
+            | DataVerb::Status => None,
         }
     }
-}
-
-/// What a verb does in an open transaction.
-#[derive(PartialEq, Eq)]
-enum InTransaction {
-    Reads,
-    Writes,
-    /// What the verb with this name does would not be part of the transaction.
-    Refused(&'static str),
 }
 
 /// Verbs for the cluster. `store` and `config` are not here: on the command line they also run a

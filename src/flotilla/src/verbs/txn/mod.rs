@@ -60,7 +60,8 @@ pub(crate) async fn end_session(context: &mut Context) {
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "The transaction reads the data that was committed before it started, and its own \
-                  writes. It does not see raw data. --timeout applies to each of its operations."
+                  writes. It does not see raw data. --timeout applies to each of its operations. \
+                  A command that fails rolls it back."
 )]
 pub(crate) struct Begin {
     #[command(flatten)]
@@ -74,7 +75,7 @@ pub(crate) async fn begin(context: &mut Context, args: Begin) -> Result<(), Fail
         && !matches!(txn, OpenTxn::Failed { start_ts: 0, .. })
     {
         let start_ts = txn.timestamp();
-        let reason = format!("the transaction {start_ts} is open: `commit` or `rollback` first");
+        let reason = format!("the transaction {start_ts} is open already; `rollback` ends it");
         return Err(Failure::Usage(reason));
     }
     let db = context.database().await?;
