@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use client::Client;
+use client::core::txn::physical_ms;
 use nix::sys::signal::Signal;
 use security::Security;
 use serde_json::Value;
@@ -144,6 +145,11 @@ async fn neither_a_destroyed_range_nor_a_stop_needs_a_new_base() {
     follower.stop(Signal::SIGTERM).ends(0).says("the backup reaches until");
     assert_eq!(cluster.json(&["backup", "verify", dir])["transactional"]["keys"], 2);
     cluster.run("doctor --stuck-after 1ms").says("a stopped backup").omits("stale-backup");
+    let barriers = cluster.json(&["gc", "barriers", "ls"]);
+    let mut barriers = barriers.as_array().unwrap().iter();
+    let barrier = barriers.find(|one| one["name"].as_str().unwrap().starts_with("follow/"));
+    let until_ms: u64 = barrier.unwrap()["until_ms"].as_str().unwrap().parse().unwrap();
+    assert!(until_ms > physical_ms(before) + 24 * 3_600_000, "it holds as long as after a crash");
     cluster.run(&format!("backup follow {dir}")).ends(2).says("another cluster or prefix");
     cluster.run("put k/d 5 --txn").ends(0);
     let stopped_at = client.timestamp().await.unwrap();

@@ -167,8 +167,8 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// Writes a last file, whose barrier expires with the versions that it would hold. So garbage
-    /// collection is not held back, and a backup process that starts by then continues the chain.
+    /// Writes a last file. The barrier stays, as after a crash, so that the next start continues
+    /// the chain. Only the end of the backup removes it.
     pub async fn stop(mut self) -> Stopped {
         let host = self.host;
         match host.until(host.clock.now() + STOP_TIMEOUT, self.write_last_file()).await {
@@ -455,6 +455,7 @@ impl<'a> Follower<'a> {
             return Ok(Stopped::WithoutChain);
         };
         self.registration.report(chain.position).await?;
+        self.registration.prolong_barrier().await?;
         Ok(if self.copy.is_some() { Stopped::InCopy } else { Stopped::At(chain.position) })
     }
 }
