@@ -87,6 +87,12 @@ async fn holders_and_callers_are_named_and_a_restricted_client_sees_only_its_key
         let output = run("shop", args);
         assert!(!output.contains("payroll"), "{args}: {output}");
     }
+    // On a busy machine the store may answer too late.
+    wait_for("one sentence about the locks", || {
+        let output = run("shop", "doctor");
+        assert!(!output.contains("CountLocks"), "{output}");
+        output.contains("not checked: locks: they need a client without restrictions").then_some(())
+    });
 }
 
 /// Linux has all of 127.0.0.0/8 on its loopback interface.

@@ -1,19 +1,22 @@
 //! Collects the facts. Servers are asked at the same time and every request has a time limit, so
 //! the duration does not grow with the number of servers that hang.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
-use admin::{Clock, Error};
+use admin::{Clock, Error, describe};
 use client::{ClusterStatus, Settings, StoreRow};
+use futures::TryFutureExt;
 use futures::future::{Either, LocalBoxFuture, join, join_all, join5, select};
 use proto::flotillapb::TransactionLocks;
 use proto::metapb::Store;
 use scheduler::overview::STORE_ADDRESSES_PATH;
 use security::host_port;
+use tonic::Code;
 
-use crate::facts::{Cluster, Facts, Interval, Metrics, Restarts, Server};
+use crate::facts::{Cluster, Facts, Interval, LOCKS_RESTRICTED, Metrics, Restarts, Server};
 use crate::gateways::separate_addresses;
 use crate::servers::{Servers, Session};
 use crate::summary::Summary;
@@ -193,13 +196,21 @@ impl Collector<'_> {
         ClusterStatus { cluster_id, stores, .. }: &ClusterStatus,
         missing: &mut Vec<String>,
     ) -> BTreeMap<u64, TransactionLocks> {
+        let is_restricted = Cell::new(false);
         let ask = async |row: &StoreRow| {
-            let request = self.servers.count_locks(*cluster_id, &row.store);
+            let request = self.servers.count_locks(*cluster_id, &row.store).map_err(|status| {
+                is_restricted.update(|known| known || status.code() == Code::PermissionDenied);
+                describe(&status)
+            });
             (row.id(), self.within(DETAIL_TIMEOUT, request).await)
         };
+        let answers = join_all(stores.iter().filter(|row| row.answer.is_ok()).map(ask)).await;
+        if is_restricted.get() {
+            missing.push(LOCKS_RESTRICTED.to_owned());
+            return BTreeMap::new();
+        }
         let mut all: BTreeMap<u64, TransactionLocks> = BTreeMap::new();
-        for (id, answer) in join_all(stores.iter().filter(|row| row.answer.is_ok()).map(ask)).await
-        {
+        for (id, answer) in answers {
             let answer =
                 known(answer, &format!("locks on store {id}"), missing).unwrap_or_default();
             if answer.is_partial {

@@ -102,6 +102,9 @@ impl Server {
     }
 }
 
+/// What a restricted client is told in place of the locks.
+pub(crate) const LOCKS_RESTRICTED: &str = "locks: they need a client without restrictions";
+
 impl Facts {
     pub(crate) fn stores(&self) -> impl Iterator<Item = &Server> {
         let listed = self.cluster.iter().flat_map(|cluster| &cluster.stores);
@@ -143,7 +146,7 @@ impl Facts {
                 overview.hot_spots.clear();
                 overview.problem_requests.clear();
             }
-            cluster.missing.push("locks: they need a client without restrictions".to_owned());
+            cluster.missing.push(LOCKS_RESTRICTED.to_owned());
         }
     }
 

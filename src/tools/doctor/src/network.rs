@@ -13,6 +13,7 @@ use proto::flotillapb::{
 use proto::metapb::Store;
 use scheduler::overview::{self, Overview};
 use security::Security;
+use tonic::Status;
 
 use crate::servers::{Answer, Servers, Session};
 use crate::summary::SchedulerView;
@@ -53,12 +54,12 @@ impl Servers for Network {
         &'a self,
         cluster_id: u64,
         store: &'a Store,
-    ) -> Answer<'a, CountLocksResponse, String> {
+    ) -> Answer<'a, CountLocksResponse, Status> {
         Box::pin(async move {
-            let mut locks = LocksClient::new(connect_lazily(&store.address, &self.security)?);
+            let channel = connect_lazily(&store.address, &self.security);
+            let mut locks = LocksClient::new(channel.map_err(Status::unavailable)?);
             let request = proto::addressee::addressed(CountLocksRequest {}, cluster_id, store.id);
-            let answer = locks.count_locks(request).await;
-            answer.map(tonic::Response::into_inner).map_err(|status| describe(&status))
+            locks.count_locks(request).await.map(tonic::Response::into_inner)
         })
     }
 

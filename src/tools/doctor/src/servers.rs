@@ -6,6 +6,7 @@ use futures::future::LocalBoxFuture;
 use proto::flotillapb::{CountLocksResponse, GcResponse, HistoryResponse, StoreStatusResponse};
 use proto::metapb::Store;
 use scheduler::overview::Overview;
+use tonic::Status;
 
 use crate::summary::SchedulerView;
 
@@ -25,7 +26,7 @@ pub trait Servers {
         &'a self,
         cluster_id: u64,
         store: &'a Store,
-    ) -> Answer<'a, CountLocksResponse, String>;
+    ) -> Answer<'a, CountLocksResponse, Status>;
 
     /// Opens a session through the scheduler at `address`. The caller limits the time.
     fn connect<'a>(&'a self, address: &'a str, settings: Settings) -> Answer<'a, Box<dyn Session>>;

@@ -115,7 +115,7 @@ impl Servers for ScriptedCluster {
         })
     }
 
-    fn count_locks(&self, _: u64, store: &Store) -> Answer<'_, CountLocksResponse, String> {
+    fn count_locks(&self, _: u64, store: &Store) -> Answer<'_, CountLocksResponse, tonic::Status> {
         assert!(!self.frozen.contains(&&*store.address), "a silent store is asked again");
         self.answer(Request::Locks, self.locks.clone())
     }
