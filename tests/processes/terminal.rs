@@ -238,6 +238,14 @@ async fn a_command_that_waits_shows_its_progress_and_removes_it() {
         let screen = terminal.prompt_after(&format!("\n{result}\n"));
         assert!(!screen.contains(status), "{screen}");
     }
+
+    kill(store, Signal::SIGSTOP).unwrap();
+    terminal.send("get a\r");
+    terminal.wait("a status line", |screen| screen.ends_with("working"));
+    terminal.send("\x03");
+    let screen = terminal.prompt_after("error: interrupted");
+    kill(store, Signal::SIGCONT).unwrap();
+    assert!(!screen.contains("working"), "{screen}");
 }
 
 #[tokio::test]

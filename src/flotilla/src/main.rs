@@ -144,7 +144,9 @@ fn run(matches: &ArgMatches) -> Result<(), Failure> {
             run_verb(options, async |context| verbs::cert::run(context, verb).await)
         }
         Some(Verb::Playground(playground::Playground { verb: Some(verb), .. })) => {
-            run_with_progress(playground::control::run(verb, &options))
+            run_verb(options, async |context| {
+                playground::control::run(verb, &context.options).await
+            })
         }
         Some(Verb::Playground(playground::Playground { verb: None, options })) => {
             with_runtime(|runtime| runtime.block_on(playground::run(options)))
@@ -166,7 +168,7 @@ fn run_server(server: impl Future<Output = Result<(), Failure>>) -> Result<(), F
     with_runtime(|runtime| runtime.block_on(server))
 }
 
-/// Runs a command that has no transaction to end after Ctrl-C.
+/// Runs a command that reacts to Ctrl-C by itself.
 fn run_with_progress(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     with_runtime(|runtime| runtime.block_on(progress::show_during(Box::pin(command))))
 }

@@ -17,13 +17,16 @@ use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use admin::{Clock, SystemClock, text};
+use console::Term;
 use futures::future::BoxFuture;
-use indicatif::{ProgressBar, ProgressStyle, WeakProgressBar};
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle, TermLike, WeakProgressBar};
 use tokio::time::{Instant, sleep};
 
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 /// The status line appears after this many intervals without output.
 const QUIET_INTERVALS: u32 = 5;
+/// A bar that changes often is drawn at most this many times a second.
+const REDRAWS_PER_SECOND_MAX: u8 = 20;
 /// The text of the status line until the command reports something.
 const DEFAULT_TEXT: &str = "working";
 
@@ -89,9 +92,7 @@ impl StatusLine {
         if self.quiet_intervals < QUIET_INTERVALS || self.is_within_line {
             return;
         }
-        let line = self.drawn.get_or_insert_with(|| {
-            ProgressBar::no_length().with_style(style("{spinner} {prefix}  {wide_msg}"))
-        });
+        let line = self.drawn.get_or_insert_with(|| line(None, "{spinner} {prefix}  {wide_msg}"));
         line.set_prefix(format!("{}s", self.started.elapsed().as_secs()));
         line.set_message(self.text.clone());
         line.tick();
@@ -246,15 +247,70 @@ pub(crate) fn bar(length: Option<u64>, template: &str) -> ProgressBar {
     end_step();
     let mut screen = screen();
     screen.erase_status();
-    let bar = length.map_or_else(ProgressBar::no_length, ProgressBar::new);
-    let bar = bar.with_style(style(template));
+    let bar = line(length, template);
     bar.enable_steady_tick(REDRAW_INTERVAL);
     screen.bar = Some(bar.downgrade());
     bar
 }
 
-fn style(template: &str) -> ProgressStyle {
-    ProgressStyle::with_template(template).expect("templates are constants")
+fn line(length: Option<u64>, template: &str) -> ProgressBar {
+    let mut target = ProgressDrawTarget::stderr();
+    if !target.is_hidden() {
+        let terminal = Box::new(Terminal(Term::buffered_stderr()));
+        target = ProgressDrawTarget::term_like_with_hz(terminal, REDRAWS_PER_SECOND_MAX);
+    }
+    let style = ProgressStyle::with_template(template).expect("templates are constants");
+    ProgressBar::with_draw_target(length, target).with_style(style)
+}
+
+/// A terminal whose cursor rests at the start of the line that was drawn.
+///
+/// `indicatif` leaves it at the right edge. There the echo of Ctrl-C would begin a new line, which
+/// would then be erased instead of the drawn one.
+#[derive(Debug)]
+struct Terminal(Term);
+
+impl TermLike for Terminal {
+    fn width(&self) -> u16 {
+        self.0.width()
+    }
+
+    fn height(&self) -> u16 {
+        self.0.height()
+    }
+
+    fn move_cursor_up(&self, lines: usize) -> io::Result<()> {
+        self.0.move_cursor_up(lines)
+    }
+
+    fn move_cursor_down(&self, lines: usize) -> io::Result<()> {
+        self.0.move_cursor_down(lines)
+    }
+
+    fn move_cursor_right(&self, columns: usize) -> io::Result<()> {
+        self.0.move_cursor_right(columns)
+    }
+
+    fn move_cursor_left(&self, columns: usize) -> io::Result<()> {
+        self.0.move_cursor_left(columns)
+    }
+
+    fn write_line(&self, text: &str) -> io::Result<()> {
+        self.0.write_line(text)
+    }
+
+    fn write_str(&self, text: &str) -> io::Result<()> {
+        TermLike::write_str(&self.0, text)
+    }
+
+    fn clear_line(&self) -> io::Result<()> {
+        self.0.clear_line()
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        self.write_str("\r")?;
+        self.0.flush()
+    }
 }
 
 #[cfg(test)]
