@@ -419,6 +419,26 @@ fn a_shell_writes_no_raw_data_after_a_skipped_begin() {
     assert!(!dir.path().join("flotilla/history").exists(), "scripts have no history");
 }
 
+/// The deletion locks `a`, and then waits for `b`, which is in another region.
+#[test]
+fn an_interrupted_deletion_says_which_keys_are_uncertain() {
+    let playground = Playground::new(&["--nodes=1"]);
+    playground.run("config set merge_schedule_limit=0").ends(0);
+    playground.run("mput a 1 b 2 --txn").ends(0);
+    playground.run("region split --txn b").ends(0);
+    let mut holder = Shell::start(&playground);
+    holder.run("begin --pessimistic; lock b");
+    let mut command = playground.command();
+    command.args(["del-range", "a", "c", "--txn", "--yes", "--timeout=10m"]);
+    let deletion = command.stderr(Stdio::piped()).spawn().expect("the binary starts");
+    wait_for("a commit", || playground.run("mvcc a").stdout.contains("locked").then_some(()));
+    kill(pid_of(&deletion), Signal::SIGINT).expect("it is running");
+    let output = deletion.wait_with_output().expect("a child");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(130), "{stderr}");
+    assert_contains(&stderr, &["the next 2 keys may have been deleted too"]);
+}
+
 #[test]
 fn a_shell_stays_with_its_cluster() {
     let dir = tempfile::tempdir().unwrap();
