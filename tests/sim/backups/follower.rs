@@ -46,8 +46,8 @@ pub(super) struct Runs<'a> {
     covered: RefCell<CoveredTime>,
     /// The moments that were reported as restorable, and have not expired.
     promised: RefCell<BTreeSet<u64>>,
-    /// The barrier of a stopped backup process expires if the scheduler's clock jumps.
-    was_stopped: Cell<bool>,
+    /// The drill has let the barrier of a chain expire.
+    has_expired: Cell<bool>,
 }
 
 /// Most drills have a restorable moment before their faults, under which a base may take long.
@@ -70,7 +70,7 @@ pub(super) async fn prepare(source: &Source) -> Result<Runs<'_>, Failure> {
         },
         covered: RefCell::default(),
         promised: RefCell::default(),
-        was_stopped: Cell::new(false),
+        has_expired: Cell::new(false),
     };
     if world.chance(800) {
         let cluster = Connection::fast(world);
@@ -138,7 +138,7 @@ impl Runs<'_> {
         world.sleep_ms(1100, 1500).await;
         let safe_point = change(Change::SafePoint(present())).await.safe_point;
         world.cluster.borrow_mut().grant_safe_point(safe_point);
-        self.was_stopped.set(true);
+        self.has_expired.set(true);
     }
 
     /// Lets a whole loss happen while a new base is planned. No chain runs then that could see it.
@@ -216,7 +216,6 @@ impl Runs<'_> {
             assert!(!error.is_retryable(), "a backup process does not outlast this: {error}");
             return Err(error);
         }
-        self.was_stopped.set(true);
         Ok(follower.stop().await)
     }
 
@@ -227,7 +226,7 @@ impl Runs<'_> {
         counts.backlogs += noticed.backlogs;
         counts.resumed_copies += noticed.resumed_copies;
         let needs_break =
-            noticed.has_broken_chain || (noticed.later_chains > 0 && !self.was_stopped.get());
+            noticed.has_broken_chain || (noticed.later_chains > 0 && !self.has_expired.get());
         if noticed.has_damaged_chain
             || (needs_break && !self.source.has_begun(Operation::ends_chains))
         {

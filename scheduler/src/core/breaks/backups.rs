@@ -53,8 +53,7 @@ impl Draft {
 
     /// Adds or replaces a registration, and sets its barrier as near to `held` as possible.
     pub(super) fn register_backup(&mut self, backup: &BackupRegistration, held: u64) {
-        let ttl_ms = if backup.is_stopped { self.life_ms } else { LASTING_SECONDS * 1000 };
-        let until_ms = self.wall_ms.saturating_add(ttl_ms);
+        let until_ms = self.wall_ms.saturating_add(LASTING_SECONDS * 1000);
         self.barriers.set(&of_backup(backup.id), held.max(self.safe_point), until_ms);
         let backups = &mut self.registrations.backups;
         backups.retain(|known| known.id != backup.id);

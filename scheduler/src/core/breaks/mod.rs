@@ -39,8 +39,6 @@ struct Draft {
     registrations: Registrations,
     barriers: Barriers,
     safe_point: u64,
-    /// The life time of versions.
-    life_ms: u64,
     /// The timestamp for the breaks that this decision opens.
     begin: u64,
     /// The next timestamp, for the breaks that it closes and for the revisions.
@@ -163,7 +161,6 @@ impl Scheduler {
             registrations: self.registrations.clone(),
             barriers: self.barriers.clone(),
             safe_point: self.safe_point,
-            life_ms: self.settings.gc_life_ms,
             begin,
             end: begin + 1,
             wall_ms: now_ms,

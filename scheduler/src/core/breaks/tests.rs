@@ -203,12 +203,14 @@ fn a_backup_stays_registered_until_its_barrier_is_removed() {
     leader.report_backup(&ahead, stopped.read + 1);
     assert_eq!(leader.core.registrations.backups, [stopped]);
     assert_eq!(leader.barrier_names(), ["follow/7"]);
-    assert_eq!(leader.core.followed_prefixes(leader.now_ms), [""], "a follower may come back");
     leader.pass(1000);
+    assert_eq!(leader.core.followed_prefixes(leader.now_ms), [""], "a follower may come back");
+    assert_eq!(leader.core.backup_ages_ms(leader.now_ms), [1000]);
+    leader.now_ms += proto::barriers::LASTING_SECONDS * 1000;
     assert!(leader.core.followed_prefixes(leader.now_ms).is_empty());
     leader.barrier("other", 0);
     assert!(leader.barrier_names().is_empty());
-    assert_eq!(leader.core.backup_ages_ms(leader.now_ms), [1000]);
+    assert_eq!(leader.core.registrations.backups.len(), 1);
     leader.barrier("follow/7", 0);
     assert_eq!(leader.core.registrations.backups, []);
 }

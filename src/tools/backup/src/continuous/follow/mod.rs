@@ -455,7 +455,6 @@ impl<'a> Follower<'a> {
             return Ok(Stopped::WithoutChain);
         };
         self.registration.report(chain.position).await?;
-        self.registration.prolong_barrier().await?;
         Ok(if self.copy.is_some() { Stopped::InCopy } else { Stopped::At(chain.position) })
     }
 }

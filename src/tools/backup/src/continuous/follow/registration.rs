@@ -2,11 +2,10 @@
 //! needs.
 
 use client::core::txn::physical_ms;
-use proto::barriers::{LASTING_SECONDS, of_backup};
+use proto::barriers::of_backup;
 use proto::flotillapb::history_request::BackupReport;
 use proto::flotillapb::{BackupRegistration, HistoryRequest, HistoryResponse};
 
-use crate::barriers;
 use crate::cluster::Cluster;
 use crate::error::Result;
 use crate::notice::ChainEnd;
@@ -37,17 +36,6 @@ impl<'a> Registration<'a> {
     /// that the backup process has got there, which [`Registration::check`] then shows.
     pub(super) async fn report(&self, position: u64) -> Result<HistoryResponse> {
         self.send(position, Some(position)).await
-    }
-
-    /// Makes the barrier last as it does after a crash. When a stop is reported, the scheduler lets
-    /// it expire after the life time of versions, which a reboot may exceed.
-    pub(super) async fn prolong_barrier(&self) -> Result {
-        let name = of_backup(self.own.id);
-        let listed = self.cluster.gc(None).await?.barriers.unwrap_or_default().barriers;
-        if let Some(own) = listed.iter().find(|barrier| barrier.name == name) {
-            barriers::set(self.cluster, name, own.timestamp, LASTING_SECONDS).await?;
-        }
-        Ok(())
     }
 
     /// Sends a report that holds the versions from `held` on. If `continues` is given, the
