@@ -62,7 +62,7 @@ fn a_value_names_a_file_only_with_the_option() {
     let stored = |value: &str| _ = cluster.run("get v -o raw --txn").is(0, value);
     let at_path = &format!("@{path}");
     for (typed, option, value) in [
-        (at_path, "", &**at_path),
+        (at_path, "--literal", &**at_path),
         (&"@alice".to_owned(), "", "@alice"),
         (path, "--file", "contents"),
     ] {
@@ -81,8 +81,9 @@ fn a_value_names_a_file_only_with_the_option() {
         cluster.feed("--txn shell", format!("cas v --delete {option} {typed}")).ends(0);
     }
 
-    cluster.run_args(&["put", "--txn", "v", at_path]).is(0, "").says("--file");
-    cluster.run("put --txn v @alice --literal").is(0, "").omits("--file");
+    cluster.run("put --txn v @alice").is(0, "").omits("--file");
+    cluster.run_args(&["put", "--txn", "v", at_path]).is(2, "").says("--file");
+    stored("@alice");
     // No single word stands for both the option and a path.
     for word in ["--file".to_owned(), format!("--file={path}")] {
         cluster.feed_args(&["put", "--txn", "v", &word], b"input").ends(2);

@@ -3,6 +3,7 @@
 
 use std::cell::Cell;
 use std::io::{BufRead, BufReader, IsTerminal, Read, Write};
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -44,8 +45,8 @@ pub(crate) struct Context {
     /// All writes of transactional data pass it.
     pub(crate) guard: Guard,
     other_space: Rc<OtherSpace>,
-    /// The command has said that it takes an argument as it is typed.
-    has_noted_as_typed: Cell<bool>,
+    /// The command has said that it takes escapes as they are typed.
+    has_noted_escapes: Cell<bool>,
     client: Option<Client>,
     admin: Option<Admin>,
 }
@@ -60,7 +61,7 @@ impl Context {
             editor: None,
             guard: Guard::default(),
             other_space: Rc::new(OtherSpace::new()),
-            has_noted_as_typed: Cell::new(false),
+            has_noted_escapes: Cell::new(false),
             client: None,
             admin: None,
         }
@@ -275,17 +276,10 @@ impl Context {
         if self.options.decodes_escapes() {
             return Ok(escape::parse(typed)?);
         }
-        if self.may_be_escaped(typed) {
-            self.note_as_typed(ESCAPES_ADVICE);
+        if self.may_be_escaped(typed) && !self.has_noted_escapes.replace(true) {
+            note(&format!("note: an argument is taken as typed; {ESCAPES_ADVICE}"));
         }
         Ok(Bytes::copy_from_slice(typed.as_bytes()))
-    }
-
-    /// Says once for each command that an argument may have been meant otherwise.
-    fn note_as_typed(&self, advice: &str) {
-        if !self.has_noted_as_typed.replace(true) {
-            note(&format!("note: an argument is taken as typed; {advice}"));
-        }
     }
 
     /// Whether an argument looks like bytes that were copied from a table, and no option says how
@@ -327,11 +321,15 @@ impl Context {
         if form.file {
             return Ok(std::fs::read(typed).map_err(Failure::io(typed))?.into());
         }
-        let value = self.key(typed)?;
-        if typed.starts_with('@') && !self.options.literal {
-            self.note_as_typed("--file reads a value from a file, --literal confirms it");
+        // Storing `@PATH` in place of a file that was meant would destroy the previous value.
+        let names_file = typed.strip_prefix('@').is_some_and(|path| Path::new(path).exists());
+        if names_file && !self.options.literal {
+            let shown = escape::show(typed.as_bytes());
+            return Err(Failure::Usage(format!(
+                "'{shown}' names a file: `--file PATH` stores its contents, and --literal this text"
+            )));
         }
-        Ok(value)
+        self.key(typed)
     }
 
     /// Like [`Context::confirm_action`] for a change of the cluster, which is named if it is a
