@@ -27,7 +27,8 @@ pub use self::response_op::Answer;
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 /// The release whose API is served. Kubernetes decides by it whether to use progress requests.
-pub const ETCD_VERSION: &str = "3.7.4";
+/// One of etcd's own tests requires that it is the release of those tests.
+pub const ETCD_VERSION: &str = "3.7.5";
 /// etcd names the version of its cluster and of its storage without the patch.
 pub(crate) const ETCD_MINOR_VERSION: &str = "3.7.0";
 
