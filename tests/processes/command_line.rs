@@ -61,11 +61,15 @@ fn a_value_names_a_file_only_with_the_option() {
     let path = &file.display().to_string();
     let stored = |value: &str| _ = cluster.run("get v -o raw --txn").is(0, value);
     let at_path = &format!("@{path}");
-    for (typed, option, value) in [
-        (at_path, "--literal", &**at_path),
-        (&"@alice".to_owned(), "", "@alice"),
-        (path, "--file", "contents"),
+    for (global, typed, value) in [
+        ("--literal", at_path, &**at_path),
+        ("", &"@alice".to_owned(), "@alice"),
+        ("", &format!("--file {path}"), "contents"),
     ] {
+        let feed = |runner: &str, lines: &str| {
+            let command = format!("{runner} {global}");
+            cluster.feed(command.trim_end(), lines.replace("VALUE", typed)).ends(0);
+        };
         for (runner, lines) in [
             ("--txn shell", "put v VALUE"),
             ("--txn shell", "mput v VALUE"),
@@ -74,11 +78,11 @@ fn a_value_names_a_file_only_with_the_option() {
             ("txn", "insert v VALUE"),
         ] {
             cluster.run("del v --txn").ends(0);
-            cluster.feed(runner, lines.replace("VALUE", &format!("{option} {typed}"))).ends(0);
+            feed(runner, lines);
             stored(value);
         }
-        cluster.feed("txn", format!("if v = {option} {typed}; get v")).ends(0);
-        cluster.feed("--txn shell", format!("cas v --delete {option} {typed}")).ends(0);
+        feed("txn", "if v = VALUE; get v");
+        feed("--txn shell", "cas v --delete VALUE");
     }
 
     cluster.run("put --txn v @alice").is(0, "").omits("--file");
