@@ -31,8 +31,8 @@ impl TxnStatusCache {
     }
 
     /// Adds an outcome, unless there is one. A later one may differ: once garbage collection has
-    /// removed the record of a commit, the transaction is reported as rolled back. That is harmless,
-    /// because garbage collection has resolved all its locks before.
+    /// removed the record of a commit, the transaction is reported as rolled back. That does no
+    /// harm, because garbage collection has resolved all its locks before.
     pub fn insert(&mut self, start_ts: u64, status: TxnStatus) {
         let Entry::Vacant(entry) = self.statuses.entry(start_ts) else { return };
         entry.insert(status);
