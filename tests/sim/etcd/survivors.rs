@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Pair, ScanOptions};
-use etcd::api::KeyValue;
+use etcd::api::{KeyValue, Op, PutRequest};
 use etcd::core::{Error, Gateway, Page, Result, Row, Space, Transaction};
 use futures::future::{BoxFuture, ready};
 
@@ -19,10 +19,13 @@ use super::world::World;
 const SNAPSHOTS: u32 = 12;
 /// Within this time the gateways start.
 const START: Duration = Duration::from_secs(1);
+/// Within this time the log is applied.
+const APPLYING: Duration = Duration::from_secs(1);
 
 pub(super) async fn phases(world: Rc<World>) {
     (0..world.gateways.len()).for_each(|number| world.start(number));
     world.sleep(START).await;
+    miss_only_overwrites(&world).await;
     for _ in 0..3 {
         world.spawn(clients::use_keys(Rc::clone(&world)));
     }
@@ -47,6 +50,25 @@ pub(super) async fn phases(world: Rc<World>) {
         }
     }
     world.outcome.borrow_mut().get_or_insert(Ok(()));
+}
+
+/// Lets the rows of keys lag by changes that leave their number and size as they were.
+async fn miss_only_overwrites(world: &World) {
+    let overwrite = async |value: &'static str| {
+        let put =
+            PutRequest { key: key(0), value: value.into(), prev_kv: true, ..Default::default() };
+        clients::execute(world, world.any_gateway(), Op::Put(put)).await;
+        world.sleep(APPLYING).await;
+        (world.history().newest(), world.cluster.newest_values())
+    };
+    let (revision, earlier) = overwrite("first").await;
+    let (_, mut lagging) = overwrite("later").await;
+    lagging.extend(earlier.into_iter().filter(|(row, _)| row.starts_with(b"k/")));
+    if let Ok(snapshot) = export(world, lagging).await
+        && !world.history().may_be_compacted(revision)
+    {
+        compare(world, &snapshot);
+    }
 }
 
 fn gateway(world: &World) -> Gateway {
