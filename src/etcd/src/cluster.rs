@@ -244,6 +244,14 @@ impl Transaction for Running {
         })
     }
 
+    fn scan_in_bulk(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>> {
+        Box::pin(async move {
+            let txn = self.txn.read().await;
+            let txn = txn.as_ref().expect(NOT_COMMITTED);
+            self.keys.scan(options, |options| txn.scan(options).in_bulk()).await
+        })
+    }
+
     fn at(&self, timestamp: u64) -> Option<Arc<dyn Transaction>> {
         let txn = self.client.begin_reserved(timestamp, Duration::ZERO, options());
         Some(Running::share(txn, &self.client, &self.keys))

@@ -60,7 +60,7 @@ fn page(first: u64, revision: i64) -> Op {
 }
 
 /// Puts every key in records of ten, and returns the revision after that.
-async fn put_all(world: &World) -> i64 {
+pub(super) async fn put_all(world: &World) -> i64 {
     for first in (0..KEYS).step_by(10) {
         let puts = (first..first + 10).map(|number| Some(put(world, key(number), 0)));
         let success = puts.map(|op| RequestOp { op }).collect();
@@ -80,7 +80,7 @@ async fn expect(world: &World, name: &str, reads_max: u64, op: Op) {
 }
 
 /// Fills the keys, and restarts the gateway so that it has to load them.
-async fn start_on_stored_keys(world: &Rc<World>) -> i64 {
+pub(super) async fn start_on_stored_keys(world: &Rc<World>) -> i64 {
     world.start(0);
     world.sleep(SETTLING).await;
     let revision = put_all(world).await;

@@ -22,6 +22,7 @@ mod breaks;
 mod burst;
 mod changing_writers;
 mod clients;
+mod exports;
 mod full_disk;
 mod history;
 mod index;
@@ -117,6 +118,7 @@ pub fn count_round_trips(seed: u64) -> Result<(), Failure> {
 
 /// Checks how much each kind of read takes from the stores, with a large index and a small one.
 pub fn count_reads(seed: u64) -> Result<(), Failure> {
+    run_world(seed, exports::prepare, exports::phases)?;
     run_world(seed, index::prepare_large, index::phases_of_large)?;
     run_world(seed, index::prepare_small, index::phases_of_small).map(drop)
 }

@@ -84,6 +84,8 @@ pub(super) struct State {
     pub(super) durable_calls: u64,
     /// The number of keys and events that gateways have read, by their rows or parts.
     pub(super) data_reads: u64,
+    /// The number of blobs that were read by their keys, and not by a scan.
+    pub(super) blob_gets: u64,
     /// The size of the values that were read, for each kind of the parts of records.
     pub(super) read_bytes: BTreeMap<u8, usize>,
     /// The parts of records that have continued a lost log after its repair had begun. No gateway
@@ -129,6 +131,7 @@ impl Cluster {
             version_life: Duration::from_secs(40),
             durable_calls: 0,
             data_reads: 0,
+            blob_gets: 0,
             read_bytes: BTreeMap::new(),
             late_parts: BTreeSet::new(),
             last_ts: 0,
@@ -526,6 +529,7 @@ impl Transaction for Snapshot {
                     keys.iter().filter_map(|key| Some((key.clone(), value(key)?))).collect();
                 state.data_reads += keys.iter().filter(|key| has_data(key)).count() as u64;
                 for (_, blob) in pairs.iter().filter(|(key, _)| kind_of_part(key) == Some(b'b')) {
+                    state.blob_gets += 1;
                     self.connection.occupy(state.byte_time * blob.len() as u32);
                 }
                 state.count_read(&pairs);

@@ -20,7 +20,7 @@ use crate::rng::{Rng, Stream};
 
 /// A client stops waiting after this time.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-const BLOB_BYTES_MIN: usize = 16;
+pub(super) const BLOB_BYTES_MIN: usize = 16;
 /// With this limit, the large unique values have two pieces.
 const PIECE_BYTES_MAX: usize = 16;
 
@@ -38,7 +38,7 @@ pub(super) struct World {
     /// This gateway has no links, like that of a command.
     pub(super) without_network: Option<usize>,
     /// Otherwise all unique values are small enough to stay in their rows.
-    has_large_values: bool,
+    pub(super) has_large_values: bool,
     /// Without these, each start of a gateway draws its own.
     pub(super) distances: Option<[Distances; 3]>,
     /// The time of one message between two gateways.

@@ -29,6 +29,9 @@ const CACHED_BYTES_MAX: usize = 1 << 20;
 pub(crate) struct ScannedBytes(usize);
 
 impl ScannedBytes {
+    /// The start of a scan that continues the work of earlier ones.
+    pub(crate) const BULK: ScannedBytes = ScannedBytes(CACHED_BYTES_MAX);
+
     pub(crate) fn add(&mut self, pairs: &[Pair]) {
         let bytes = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
         self.0 = self.0.saturating_add(bytes);

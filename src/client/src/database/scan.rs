@@ -6,6 +6,7 @@ use futures::stream::{self, TryStreamExt};
 use super::results::Results;
 use crate::client::Client;
 use crate::core::arguments::check_bound;
+use crate::core::scan::ScannedBytes;
 use crate::core::{self, Pair};
 use crate::error::Result;
 use crate::key_value::{KeyValue, named};
@@ -120,6 +121,16 @@ impl Scan<'_> {
         if let Pages::Transactional(scanner) = &mut self.pages {
             scanner.cursor.set_page_pairs(pairs);
         }
+    }
+
+    /// Makes this a bulk read from its first page on, which a scan otherwise becomes after a MiB.
+    /// The stores then read ahead in their files, and cache nothing.
+    pub fn in_bulk(mut self) -> Self {
+        match &mut self.pages {
+            Pages::Raw(_, scan) => scan.scanned = ScannedBytes::BULK,
+            Pages::Transactional(scanner) => scanner.cursor.scanned = ScannedBytes::BULK,
+        }
+        self
     }
 
     /// Reads the next pairs in scan order; `None` at the end. The list is never empty.

@@ -341,6 +341,10 @@ impl Transaction for CheckedTransaction {
         self.read(self.txn.scan(options))
     }
 
+    fn scan_in_bulk(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>> {
+        self.read(self.txn.scan_in_bulk(options))
+    }
+
     fn at(&self, timestamp: u64) -> Option<Arc<dyn Transaction>> {
         let store = Arc::clone(&self.store);
         let txn = self.txn.at(timestamp)?;

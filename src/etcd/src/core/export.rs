@@ -12,7 +12,7 @@ use super::keys;
 use super::kv::request::ImportedLease;
 use super::lease::calls::leases_by_time_left;
 use super::state::accounts::StoredAccounts;
-use super::state::blobs::read_blobs;
+use super::state::blobs::BlobSweep;
 use super::state::cursor::Cursor;
 use super::state::record::key_value;
 use super::state::stored::{Blobs, StoredKv};
@@ -51,22 +51,24 @@ impl ExportedKeys {
 }
 
 /// The blobs of an export. Their snapshot keeps garbage collection back while it is held.
-pub struct LargeValues(View);
+pub struct LargeValues {
+    view: View,
+    sweep: BlobSweep,
+}
 
 impl LargeValues {
-    /// Reads the values of keys with one request. They are not cached, because each is read once.
+    /// Reads the values of keys, which is fastest for those of consecutive revisions. They are not
+    /// cached, because each is read once.
     pub async fn load(&self, mut kvs: Vec<StoredKv>) -> Result<Vec<KeyValue>> {
         let mut blobs = Blobs::default();
         let mut unknown = Vec::new();
         for id in kvs.iter().filter_map(|kv| kv.blob) {
-            match self.0.known_blob(id) {
+            match self.view.known_blob(id) {
                 Some(blob) => _ = blobs.0.insert(id, blob),
                 None => unknown.push(id),
             }
         }
-        if !unknown.is_empty() {
-            blobs.0.append(&mut read_blobs(&*self.0.base.txn, unknown).await?.0);
-        }
+        blobs.0.append(&mut self.sweep.read(&*self.view.base.txn, unknown).await?.0);
         kvs.iter_mut().try_for_each(|kv| blobs.load(kv))?;
         Ok(kvs.into_iter().map(StoredKv::into_loaded).collect())
     }
@@ -108,7 +110,7 @@ impl Gateway {
         Ok(Export {
             revision: view.head.revision,
             keys: ExportedKeys(view.scan(keys::all('k'), PAGE_PAIRS_FIRST)),
-            values: LargeValues(held),
+            values: LargeValues { view: held, sweep: BlobSweep::default() },
             leases: leases_by_time_left(view, self.tail.contact_time()).await?,
             accounts: view.accounts.stored.clone(),
         })

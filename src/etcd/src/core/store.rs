@@ -108,6 +108,11 @@ pub trait Transaction: Send + Sync {
     /// Returns the first pairs of a range, perhaps fewer than the limit.
     fn scan(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>>;
 
+    /// Like [`Transaction::scan`], for a page of many that are read once.
+    fn scan_in_bulk(&self, options: ScanOptions) -> BoxFuture<'_, Result<Page>> {
+        self.scan(options)
+    }
+
     /// A transaction that reads at the timestamp of an earlier one, unless there are no old
     /// versions. Garbage collection may have passed that timestamp.
     fn at(&self, _timestamp: u64) -> Option<Arc<dyn Transaction>> {

@@ -23,7 +23,7 @@ pub struct Cursor {
     pub(crate) needs_versions: bool,
     version: u64,
     page_pairs: u32,
-    scanned: ScannedBytes,
+    pub(crate) scanned: ScannedBytes,
     finished: bool,
 }
 

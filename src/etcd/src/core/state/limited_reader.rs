@@ -45,8 +45,13 @@ impl Transaction for LimitedReader {
     }
 
     fn scan(&self, options: ScanOptions) -> Read<'_, Page> {
-        let values_max = if options.keys_only { 0 } else { options.limit.unwrap_or(u64::MAX) };
+        let values_max = values_max(&options);
         self.limit.scan(self.txn.scan(options), values_max)
+    }
+
+    fn scan_in_bulk(&self, options: ScanOptions) -> Read<'_, Page> {
+        let values_max = values_max(&options);
+        self.limit.scan(self.txn.scan_in_bulk(options), values_max)
     }
 
     fn at(&self, timestamp: u64) -> Option<Arc<dyn Transaction>> {
@@ -57,6 +62,10 @@ impl Transaction for LimitedReader {
     fn commit(&self, rows: Vec<Row>, space: Space) -> BoxFuture<'_, Result> {
         self.txn.commit(rows, space)
     }
+}
+
+fn values_max(options: &ScanOptions) -> u64 {
+    if options.keys_only { 0 } else { options.limit.unwrap_or(u64::MAX) }
 }
 
 /// Ends a read with [`Error::Stalled`] after some time. The function starts the timer of one read.
