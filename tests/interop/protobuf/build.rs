@@ -47,12 +47,8 @@ fn generate_messages(paths: &[String]) {
             .wrapper_options(protobuf_build::GenOpt::from_bits_truncate(0))
             .generate();
     };
-    if let Err(failure) = panic::catch_unwind(generate) {
-        let is_of_getters = |text: &String| text.ends_with("Unknown field kind");
-        if !failure.downcast_ref().is_some_and(is_of_getters) {
-            panic::resume_unwind(failure);
-        }
-    }
+    // It empties its folder first. So after an earlier panic, this crate does not compile.
+    drop(panic::catch_unwind(generate));
 }
 
 /// Adds a message and those inside of it. `path` leads to the module of the message.
