@@ -132,6 +132,21 @@ async fn only_a_client_behind_a_forwarded_port_is_sent_to_the_relay() {
     assert!(own.scheduler().security().is_direct(), "it reaches the true addresses");
 }
 
+/// After `StoreNotMatch`, TiKV's client for Go closes its connection to that address.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_call_for_an_unknown_store_does_not_end_a_shared_connection() {
+    let cluster = Cluster::start(1).await;
+    let (node, context) = only_region(&cluster.client(patient()).await).await;
+    let mut context = context.unwrap();
+    context.peer.as_mut().unwrap().store_id += 1_000;
+    for (address, is_shared) in [(forward(&node).await, true), (node, false)] {
+        let response = stub(&address).raw_put(put("\x01", Some(context.clone()))).await;
+        let error = response.unwrap().into_inner().region_error.unwrap();
+        assert_eq!(error.not_leader.is_some(), is_shared, "{error:?}");
+        assert_eq!(error.store_not_match.is_some(), !is_shared, "{error:?}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_of_etcd_is_relayed_behind_a_forwarded_port_and_else_told_of_the_gateway() {
     let cluster = Playground::new(&["--stores=1", "--etcd"]);
