@@ -117,7 +117,7 @@ export class Cluster {
   async read(request: ReadRequest, signal: AbortSignal | undefined, deadline?: number): Promise<Page> {
     const body = JSON.stringify(request);
     const began = performance.now();
-    const attempt = (endpoint: Endpoint, ms: number) => endpoint.post("read", body, signal).next<Page>(ms);
+    const attempt = (endpoint: Endpoint, ms: number) => endpoint.call<Page>("read", body, ms, signal);
     const page = await this.retry(attempt, signal, deadline);
     if (!request.at) this.#note(page.at, began);
     return page;
@@ -130,7 +130,7 @@ export class Cluster {
     let mayHaveWritten = false;
     const attempt = async (endpoint: Endpoint, ms: number): Promise<Commit> => {
       try {
-        const response = await endpoint.post("commit", body, signal).next<{ version: string; at: string }>(ms);
+        const response = await endpoint.call<{ version: string; at: string }>("commit", body, ms, signal);
         this.#note(response.at, began);
         return { version: BigInt(response.version), at: response.at };
       } catch (error) {

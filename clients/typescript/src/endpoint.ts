@@ -16,6 +16,8 @@ export interface Tls {
 
 /** Further calls wait for one of these connections. */
 const CONNECTIONS_MAX = 256;
+/** The header `grpc-timeout` has at most eight digits. */
+const HEADER_MS_MAX = 99_999_999;
 
 /** A failure after which the request can be sent again. */
 export class Interruption extends Error {
@@ -51,9 +53,19 @@ export class Endpoint {
     this.#watchAgent = agent({});
   }
 
-  post(call: "read" | "commit" | "watch", body: string, signal: AbortSignal | undefined): Exchange {
+  /** The server learns the time limit, so that it can say in time whose lock the call waits for. */
+  call<T extends object>(name: "read" | "commit", body: string, timeoutMs: number, signal: AbortSignal | undefined) {
+    const limit = { "grpc-timeout": `${Math.ceil(Math.min(timeoutMs, HEADER_MS_MAX))}m` };
+    return this.#post(name, body, limit, signal).next<T>(timeoutMs);
+  }
+
+  watch(body: string, signal: AbortSignal | undefined): Exchange {
+    return this.#post("watch", body, {}, signal);
+  }
+
+  #post(call: string, body: string, headers: http.OutgoingHttpHeaders, signal: AbortSignal | undefined): Exchange {
     const agent = call === "watch" ? this.#watchAgent : this.#callAgent;
-    const options = { method: "POST", headers: { "content-type": "application/json" }, agent, signal };
+    const options = { method: "POST", headers: { "content-type": "application/json", ...headers }, agent, signal };
     const request = (agent instanceof https.Agent ? https : http).request(`${this.#origin}/v1/${call}`, options);
     this.#requests.add(request);
     request.once("close", () => this.#requests.delete(request));

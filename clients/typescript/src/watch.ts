@@ -32,7 +32,7 @@ export async function* watch(cluster: Cluster, options: WatchOptions): AsyncGene
   let { after } = options;
   for (let failures = 0; ; failures++) {
     const { endpoint, exchange, first } = await cluster.retry(async (endpoint, timeoutMs) => {
-      const exchange = endpoint.post("watch", JSON.stringify({ range, after }), signal);
+      const exchange = endpoint.watch(JSON.stringify({ range, after }), signal);
       return { endpoint, exchange, first: await exchange.next<Message>(timeoutMs) };
     }, signal);
     try {

@@ -1,7 +1,10 @@
 """Each failure has its type and its key, the limits hold on both sides, and each client's fixture starts a cluster."""
 
-from harness import Case, step, timestamp
+import subprocess
+
+from harness import Case, cluster, step, timestamp
 from packages import driver_program
+from polling import retry
 from toolchains import run
 
 MIB = 1 << 20
@@ -75,6 +78,21 @@ class Errors(Case):
         self.assertTrue([row[:2] for row in self.db.scan({"prefix": self.prefix})] == list(values.items()))
         keys = list(values)[::-1]
         self.assertEqual([row[0] for row in self.db.call("get_many", keys=keys)["rows"]], [key.hex() for key in keys])
+
+    def test_a_write_that_waits_in_vain_names_the_holder_of_the_lock(self):
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL, "text": True}
+        # The shell holds its lock until its input ends.
+        shell = subprocess.Popen([cluster().binary, "shell"], env=cluster().environment("admin"), **pipes)
+        self.enterContext(shell)
+        print(f"begin --pessimistic\nput {self.prefix.decode()} held", file=shell.stdin, flush=True)
+        waiter = self.driver(timeout=2.5)
+
+        def put():
+            message = waiter.attempt("put", key=self.prefix, value=b"1").get("message", "")
+            self.assertRegex(message, r"is locked by the transaction \d+ of .*127\.0\.0\.1")
+
+        # At first the shell may lack its lock, and a busy node may answer too late.
+        retry(put, (AssertionError,))
 
     def test_the_fixture(self):
         self.assertEqual(run(driver_program(self.client), "fixture").strip(), "ok")

@@ -66,6 +66,7 @@ class Session:
         attempts = Attempts(self.endpoints, backoff)
         began = time.monotonic()
         maybe_written = False
+        reason = ""
         while isinstance(reply := (yield Call(attempts.endpoint(), request, attempts.seconds())), Failure):
             if reply.error:
                 # Only these two also speak for the earlier copies of a commit.
@@ -73,8 +74,11 @@ class Session:
                     raise UnknownOutcome(reply.message)
                 raise reply.error
             maybe_written |= is_commit and reply.maybe_sent
+            # A timeout says less about the cause than an earlier failure does.
+            if not (reason and reply.timed_out):
+                reason = reply.message
             if (pause := attempts.handle_failure(reply)) is None:
-                raise (UnknownOutcome if maybe_written else Unavailable)(reply.message)
+                raise (UnknownOutcome if maybe_written else Unavailable)(reason)
             yield pause
         if is_commit or not request.at:
             received = _Received(int(reply.at.partition("@")[0]), began, reply.at)

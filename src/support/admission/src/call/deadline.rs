@@ -13,10 +13,15 @@ impl Deadline {
     /// Must be called as the request arrives. tonic sets a timer of its own just after that, and
     /// reports the call as cancelled unless the service answers first.
     pub fn note<B>(mut request: Request<B>) -> Request<B> {
-        if let Some(time) = time_left(request.headers()) {
-            request.extensions_mut().insert(Deadline(Instant::now() + time));
+        if let Some(deadline) = Deadline::of(request.headers()) {
+            request.extensions_mut().insert(deadline);
         }
         request
+    }
+
+    /// The deadline of a request with these headers, counted from now.
+    pub fn of(headers: &HeaderMap) -> Option<Deadline> {
+        Some(Deadline(Instant::now() + time_left(headers)?))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use admission::{Caller, ResultMemory};
+use admission::{Caller, Deadline, ResultMemory};
 use bytes::Bytes;
 use client::core::txn::guarded::{KEYS_MAX, Request, Write};
 use client::{Client, KeyRange, Keys, PageOptions, RawCf};
@@ -17,7 +17,7 @@ use proto::limits::KEY_BYTES_MAX;
 use ring::digest::{SHA256, digest};
 use tonic::Status;
 
-use super::failure;
+use super::{failure, patience};
 use crate::cluster::Cluster;
 
 /// The rows of a page whose request has no limit.
@@ -32,6 +32,7 @@ pub(super) struct Call {
     pub(super) cluster: Arc<Cluster>,
     pub(super) caller: Caller,
     pub(super) memory: ResultMemory,
+    pub(super) deadline: Option<Deadline>,
 }
 
 impl Call {
@@ -94,7 +95,8 @@ impl Call {
                 self.memory.restart_with(self.caller.reserve_result(bytes)).await;
             }
             let options = PageOptions { limit, reverse, keys_only };
-            let page = client.read_page(at, keys.clone(), options).await;
+            let read = async |client: Client| client.read_page(at, keys.clone(), options).await;
+            let page = patience::before(self.deadline, &client, read).await;
             let page = page.map_err(|error| self.failure(&error))?;
             bytes = page.size_bytes();
             // Without memory the page is dropped, so that the call holds none while it waits.
@@ -133,7 +135,9 @@ impl Call {
         for prefix in prefixes.map_err(|error| self.failure(&error))? {
             refuse_gateway_data(&request.writes, &prefix)?;
         }
-        let version = client.commit(request).await.map_err(|error| self.failure(&error))?;
+        let commit = async |client: Client| client.commit(request).await;
+        let version = patience::before(self.deadline, &client, commit).await;
+        let version = version.map_err(|error| self.failure(&error))?;
         Ok(CommitResponse { version, at: cursor(&client, version) })
     }
 }

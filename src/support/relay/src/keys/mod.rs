@@ -4,18 +4,19 @@
 //! needs none of its logic. A server keeps no transaction open between two calls.
 //!
 //! `calls` has `Read` and `Commit`, and `watch` the stream. `json` translates their messages, and
-//! `failure` their errors.
+//! `failure` their errors. `patience` limits their waits for locks.
 //!
 //! Tests: `tests/processes/keys.rs`; with the clients of other languages in `tests/clients/api`.
 
 mod calls;
 mod failure;
 mod json;
+mod patience;
 mod watch;
 
 use std::sync::Arc;
 
-use admission::{Caller, ResultMemory, UnaryCall, is_grpc};
+use admission::{Caller, Deadline, ResultMemory, UnaryCall, is_grpc};
 use futures::{StreamExt, TryStreamExt};
 use tonic::Status;
 use tonic::body::Body;
@@ -31,7 +32,8 @@ pub(crate) async fn serve(
     request: Request<Body>,
 ) -> Response<Body> {
     let memory = ResultMemory::new(caller.reservation());
-    let call = Call { cluster, caller, memory };
+    let deadline = Deadline::of(request.headers());
+    let call = Call { cluster, caller, memory, deadline };
     let mut response = match is_grpc(request.headers()) {
         true => serve_grpc(&call, request).await.unwrap_or_else(Status::into_http),
         false => Box::pin(serve_json(&call, request)).await.unwrap_or_else(json::refusal),
