@@ -132,6 +132,27 @@ async fn empty_nodes_answer_nobody_until_their_backup_is_restored() {
 }
 
 #[test]
+fn a_cluster_that_is_founded_from_a_backup_has_its_revoked_names() {
+    let mut cluster = founded(3, &[]);
+    let [single, continuous] =
+        ["single", "continuous"].map(|name| cluster.dir.path().join(name).display().to_string());
+    let mut follower = Background::start(&cluster, &["backup", "follow", &continuous]);
+    follower.prints("following from", 1);
+    let earlier = cluster.json(&["backup", "verify", &continuous])["timestamp"].clone();
+    cluster.ok(&["cert", "revoke", "gone"]);
+    cluster.ok(&["backup", "save", &single]);
+    follower.stop(Signal::SIGTERM).ends(0);
+
+    let earlier = earlier.as_str().expect("a timestamp");
+    for source in [&[&*single][..], &[&continuous, "--at", earlier]] {
+        cluster.stores.iter_mut().for_each(empty);
+        cluster.stores.iter_mut().for_each(ServerProcess::start);
+        cluster.ok(&[&["init", "--from"], source].concat());
+        cluster.run("cert revoke -o plain").is(0, "gone\n");
+    }
+}
+
+#[test]
 fn a_refused_removal_changes_nothing_and_a_dead_scheduler_is_replaced() {
     let mut cluster = founded(3, &["--store-down-ms=3000", "--max-store-down-ms=6000"]);
     cluster.stores[2].kill();

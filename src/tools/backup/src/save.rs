@@ -133,7 +133,9 @@ impl Save<'_> {
         let estimated_bytes = self.cluster.approximate_bytes(&scope.prefix).await?;
         let (header, snapshot) =
             self.find_moment(&mut spool, &scope, None, estimated_bytes).await?;
-        let mut writer = Writer::start(&mut *stream, header).map_err(Error::Stream)?;
+        let revoked_names = breaks::read(self.cluster).await?.revoked_names;
+        let mut writer =
+            Writer::start(&mut *stream, header, revoked_names).map_err(Error::Stream)?;
         self.copy(&spool, snapshot, &mut writer, &Error::Stream, estimated_bytes).await?;
         let summary = writer.summary;
         stream.flush().map_err(Error::Stream)?;
@@ -223,7 +225,11 @@ impl Save<'_> {
             let write_error = partial.output.error();
             let mut writer = match saved {
                 Some(saved) => Writer::resume(partial.truncate(saved.file_bytes())?, saved),
-                None => Writer::start(partial.truncate(0)?, header).map_err(&write_error)?,
+                None => {
+                    let revoked_names = breaks::read(self.cluster).await?.revoked_names;
+                    Writer::start(partial.truncate(0)?, header, revoked_names)
+                        .map_err(&write_error)?
+                }
             };
             let copied =
                 self.copy(&spool, snapshot, &mut writer, &write_error, estimated_bytes).await;

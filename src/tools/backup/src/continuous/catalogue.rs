@@ -1,5 +1,5 @@
 //! The catalogue of a continuous backup: its chains and why they have ended, the wall times of its
-//! timestamps, and the time that retention does not count.
+//! timestamps, the time that retention does not count, and the names that its cluster has revoked.
 //!
 //! The file is one line with a checksum, followed by JSON. It changes rarely, and only the backup
 //! process writes it. Data can be restored without it.
@@ -7,6 +7,8 @@
 //! The first line is `FLOTILLA CATALOGUE 1` and the checksum of the rest in eight hex digits. A
 //! backup process that finds no catalogue writes a new one, and removes nothing for a whole period
 //! of `--keep`.
+
+use std::collections::BTreeSet;
 
 use client::core::txn::physical_ms;
 use serde::{Deserialize, Serialize};
@@ -31,6 +33,9 @@ pub(crate) struct Catalogue {
     pub(crate) wall_times: WallTimes,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     destroyed: Vec<Destroyed>,
+    /// They hold for every moment, because the restore of an earlier one must not admit them again.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) revoked_names: BTreeSet<String>,
 }
 
 /// Keys that were destroyed while a base or a backlog was copied, which may therefore lack them.

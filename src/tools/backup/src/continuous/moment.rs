@@ -17,7 +17,7 @@ use super::pieces::{Pieces, PiecesReader};
 use crate::error::{Error, Result};
 use crate::files::{Cursor, File, Files};
 use crate::format::{
-    BLOCK_BYTES, BLOCK_ENTRIES, Block, Header, Period, Piece, Place, Reader, Version,
+    BLOCK_BYTES, BLOCK_ENTRIES, Block, Header, Period, Piece, Place, Reader, Summary, Version,
 };
 
 /// The open files of a moment. A single save is a moment without changes.
@@ -27,6 +27,8 @@ pub(crate) struct Moment {
     pub(crate) header: Header,
     /// The size of all its files.
     pub(crate) file_bytes: u64,
+    /// Those of a single save. A continuous backup has them in its catalogue.
+    pub(crate) revoked_names: Vec<String>,
     base: Arc<dyn File>,
     base_path: PathBuf,
     base_header: Header,
@@ -45,7 +47,7 @@ impl Moment {
         let mut reader =
             Reader::start(Cursor::new(&base)).map_err(Error::unreadable(&base_path))?;
         let listed = reader.read_pieces().map_err(Error::unreadable(&base_path))?;
-        let base_header = reader.summary.header;
+        let Summary { header: base_header, revoked_names, .. } = reader.summary;
         let owner = Part::base(base_header.created, base_header.timestamp);
         let base_pieces = listed.map(|listed| Pieces::new(files, &base_path, owner, &listed));
         let own_bytes = base.size().map_err(Error::io(&base_path))?;
@@ -55,6 +57,7 @@ impl Moment {
         Ok(Moment {
             header,
             file_bytes,
+            revoked_names,
             base,
             base_path,
             base_header,
@@ -295,7 +298,7 @@ mod tests {
         let file = LocalFiles.temporary().unwrap();
         let save = |created| {
             let header = Header { created, ..Header::default() };
-            Writer::start(Cursor::new(&file), header).unwrap().finish().unwrap();
+            Writer::start(Cursor::new(&file), header, Vec::new()).unwrap().finish().unwrap();
         };
         save(1);
         let moment =

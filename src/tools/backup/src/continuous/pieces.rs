@@ -203,7 +203,8 @@ impl Pieces {
             let value = value.expect("a base has no deletes");
             entries.entry(section).or_default().push(Entry { key, value, expires_at_ms });
         }
-        let mut writer = Writer::start(output.cursor(), header.clone()).map_err(output.error())?;
+        let mut writer =
+            Writer::start(output.cursor(), header.clone(), Vec::new()).map_err(output.error())?;
         for (section, entries) in entries {
             writer.append(section, &entries).map_err(output.error())?;
         }

@@ -10,6 +10,8 @@
 //!
 //! - **The header** has the kind `H`. It holds the format version, 1 (4), the cluster id (8), the
 //!   timestamps of the raw data (8) and of the transactional data (8), and then the prefix.
+//! - **The revoked names** follow the header only in format 3, which a save has if its cluster has
+//!   revoked any. The frame has the kind `R`, and each name is its length (4) and its UTF-8.
 //! - **A block** has the kind 0 for transactional data, or 1 to 3 for the raw column families
 //!   `default`, `lock` and `write`. It is a zlib stream of at most 1,024 entries and 8 MiB. An
 //!   entry has the key's length (4), the key, the value's length (4), the value, and the expiry
@@ -33,11 +35,13 @@ use super::frames::{
 };
 use super::pieces::{PIECE_FRAME, Piece};
 
-/// The latest format of a backup, which is that of a manifest.
-pub const ARCHIVE_FORMAT: u32 = 2;
-const MANIFEST: FileType = FileType { magic: b"FLOTILLA BACKUP\n", format: ARCHIVE_FORMAT };
-/// A backup that is one file has the format that every release reads.
-const FILE_TYPE: FileType = FileType { format: 1, ..MANIFEST };
+/// The latest format of a backup, which is that of a save with revoked names.
+pub const ARCHIVE_FORMAT: u32 = 3;
+/// Any other backup that is one file has the format that every release reads.
+const FILE_TYPE: FileType = FileType { magic: b"FLOTILLA BACKUP\n", format: 1 };
+const MANIFEST: FileType = FileType { format: 2, ..FILE_TYPE };
+const WITH_REVOKED_NAMES: FileType = FileType { format: ARCHIVE_FORMAT, ..FILE_TYPE };
+const REVOKED_FRAME: u8 = b'R';
 /// A block also ends with this many entries. It is restored as one write.
 pub(crate) const BLOCK_ENTRIES: usize = 1024;
 
@@ -158,6 +162,8 @@ pub struct Summary {
     pub header: Header,
     /// The totals of each [`Section`].
     pub totals: [Totals; 4],
+    /// The names of certificates that the cluster had revoked.
+    pub revoked_names: Vec<String>,
     last_key: Option<(Section, Bytes)>,
     file: Frames,
 }
@@ -233,9 +239,22 @@ pub(crate) struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    pub(crate) fn start(mut output: W, header: Header) -> io::Result<Writer<W>> {
-        let file = Frames::write_start(&mut output, FILE_TYPE, &header.fields())?;
-        Ok(Writer { output, summary: Summary { header, file, ..Summary::default() } })
+    pub(crate) fn start(
+        mut output: W,
+        header: Header,
+        revoked_names: Vec<String>,
+    ) -> io::Result<Writer<W>> {
+        let file_type = if revoked_names.is_empty() { FILE_TYPE } else { WITH_REVOKED_NAMES };
+        let mut file = Frames::write_start(&mut output, file_type, &header.fields())?;
+        if !revoked_names.is_empty() {
+            let mut payload = Vec::new();
+            revoked_names.iter().for_each(|name| put_field(&mut payload, name.as_bytes()));
+            file.write(&mut output, REVOKED_FRAME, &payload)?;
+        }
+        Ok(Writer {
+            output,
+            summary: Summary { header, revoked_names, file, ..Summary::default() },
+        })
     }
 
     /// Continues a file; `output` is positioned after the part that `summary` describes.
@@ -296,16 +315,19 @@ pub(crate) struct Reader<R> {
 }
 
 impl<R: Read> Reader<R> {
-    /// Reads the header.
+    /// Reads the header and the revoked names.
     pub(crate) fn start(mut input: R) -> Result<Reader<R>, ReadError> {
-        let Start { frames, format, numbers, rest } = Frames::read_start(&mut input, MANIFEST)?;
+        let Start { mut frames, format, numbers, rest } =
+            Frames::read_start(&mut input, WITH_REVOKED_NAMES)?;
         let [cluster_id, created, timestamp] = numbers;
         let header = Header { cluster_id, created, timestamp, prefix: rest };
-        Ok(Reader {
-            input,
-            format,
-            summary: Summary { header, file: frames, ..Summary::default() },
-        })
+        let mut revoked_names = Vec::new();
+        if format == WITH_REVOKED_NAMES.format {
+            let invalid = ReadError::Damaged(frames.bytes, "it is no list of revoked names");
+            revoked_names = names_of(frames.read(&mut input)?).ok_or(invalid)?;
+        }
+        let summary = Summary { header, revoked_names, file: frames, ..Summary::default() };
+        Ok(Reader { input, format, summary })
     }
 
     /// Reads the rest of a manifest. Returns `None`, and reads nothing, if the file has blocks.
@@ -353,6 +375,14 @@ impl<R: Read> Reader<R> {
     }
 }
 
+fn names_of((kind, mut payload): (u8, Bytes)) -> Option<Vec<String>> {
+    let mut names = Vec::new();
+    while !payload.is_empty() {
+        names.push(String::from_utf8(take_field(&mut payload)?.into()).ok()?);
+    }
+    (kind == REVOKED_FRAME).then_some(names)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;
@@ -373,7 +403,7 @@ mod tests {
 
     fn writer() -> Writer<Vec<u8>> {
         let header = Header { cluster_id: 1, created: 3, timestamp: 2, prefix: "k".into() };
-        Writer::start(Vec::new(), header).unwrap()
+        Writer::start(Vec::new(), header, vec!["shop".into(), "käse".into()]).unwrap()
     }
 
     /// A file with a block in each section, and the offsets of the blocks.
@@ -466,8 +496,8 @@ mod tests {
             assert!(matches!(read(&writer.output), Err(ReadError::Damaged(..))), "{what}");
         }
         let mut newer = Writer::resume(FILE_TYPE.magic.to_vec(), Summary::default());
-        newer.frame(HEADER_FRAME, &3_u32.to_be_bytes()).unwrap();
-        assert!(matches!(read(&newer.output), Err(ReadError::Format { found: 3, .. })));
+        newer.frame(HEADER_FRAME, &4_u32.to_be_bytes()).unwrap();
+        assert!(matches!(read(&newer.output), Err(ReadError::Format { found: 4, .. })));
     }
 
     /// Damage below the checksums reaches the parsers of the header, of zlib and of the entries.

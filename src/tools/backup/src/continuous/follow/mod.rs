@@ -300,7 +300,7 @@ impl<'a> Follower<'a> {
 
         if period.after < period.up_to {
             // 3. Write the catalogue and the file.
-            self.write_file(period, &checked)?;
+            self.write_file(period, &checked, &history.revoked_names)?;
 
             // 4. Write the head, and report the file.
             if self.copy.is_none() {
@@ -360,10 +360,16 @@ impl<'a> Follower<'a> {
         Ok((history, end))
     }
 
-    fn write_file(&mut self, period: Period, checked: &Checked) -> Result {
+    fn write_file(
+        &mut self,
+        period: Period,
+        checked: &Checked,
+        revoked_names: &[String],
+    ) -> Result {
         // The timekeeper must stay unchanged if the catalogue cannot be written.
         let mut timekeeper = self.timekeeper;
         self.directory.change_catalogue(|catalogue| {
+            catalogue.revoked_names.extend(revoked_names.iter().cloned());
             timekeeper.record_wall_time(catalogue);
             let now = self.host.clock.now();
             match self.copy {
