@@ -333,6 +333,20 @@ async fn json_has_text_and_base64_and_refuses_what_it_does_not_know() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_call_in_json_whose_deadline_passes_is_no_success() {
+    let cluster = Cluster::start(1).await;
+    cluster.run("put k v --etcd").ends(0);
+    for path in ["/v1/commit", "/v3/kv/put"] {
+        let mut socket = TcpStream::connect(&cluster.endpoints[0]).expect("connected");
+        // The body never comes.
+        let head = "Content-Type: application/json\r\nContent-Length: 2\r\ngrpc-timeout: 1m";
+        write!(socket, "POST {path} HTTP/1.0\r\n{head}\r\n\r\n").expect("sent");
+        let status = BufReader::new(socket).lines().next().expect("a line").expect("text");
+        assert_eq!(status, "HTTP/1.0 504 Gateway Timeout", "{path}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rust_and_the_command_line_have_versions_conditions_and_adds() {
     let cluster = Cluster::start(3).await;
     let db = Database::from(cluster.client(patient()).await);

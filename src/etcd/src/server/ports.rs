@@ -8,14 +8,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, LazyLock};
 
 use admission::{
-    Acceptor, Authorize, Deadline, Limit, Listener, MemoryLimits, NodeRole, OpenPort, Port,
-    Readiness, Reservation, Schema, SharedPort, Wildcard, http_server, listen, until_first_success,
+    Acceptor, Authorize, Limit, Listener, MemoryLimits, NodeRole, OpenPort, Port, Readiness,
+    Reservation, Schema, SharedPort, Wildcard, http_server, listen, until_first_success,
 };
 use futures::future::{BoxFuture, join_all, pending, try_join_all};
 use futures::{FutureExt, StreamExt};
 use security::{Security, host_port};
 use slog::{Logger, info};
-use tower::ServiceExt;
 
 use super::config::{Config, is_https};
 use super::link::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
@@ -203,7 +202,7 @@ impl ServedPort {
 
 fn serve_own(listener: Listener, router: Router) -> Serving {
     Box::pin(async move {
-        let limited = Limit(Authorize(router.clone().map_request(Deadline::note)), &SCHEMA);
+        let limited = Limit(Authorize(router.clone()), &SCHEMA);
         let incoming = listener.start(router.readiness()).map(std::io::Result::Ok).boxed();
         http_server(STREAMS_PER_CONNECTION_MAX)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)

@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
-use tonic::codegen::http::{HeaderMap, Request};
+use tokio::time::{Instant, timeout_at};
+use tonic::body::Body;
+use tonic::codegen::http::{HeaderMap, Request, Response, StatusCode};
+
+use crate::refusals::plain_response;
 
 /// An extension of a request that has a time limit.
 #[derive(Clone, Copy)]
@@ -12,16 +15,22 @@ pub struct Deadline(pub Instant);
 impl Deadline {
     /// Must be called as the request arrives. tonic sets a timer of its own just after that, and
     /// reports the call as cancelled unless the service answers first.
-    pub fn note<B>(mut request: Request<B>) -> Request<B> {
-        if let Some(deadline) = Deadline::of(request.headers()) {
-            request.extensions_mut().insert(deadline);
-        }
-        request
+    pub(super) fn note<B>(request: &mut Request<B>) -> Option<Deadline> {
+        let deadline = Deadline(Instant::now() + time_left(request.headers())?);
+        request.extensions_mut().insert(deadline);
+        Some(deadline)
     }
 
-    /// The deadline of a request with these headers, counted from now.
-    pub fn of(headers: &HeaderMap) -> Option<Deadline> {
-        Some(Deadline(Instant::now() + time_left(headers)?))
+    /// Ends a call that is not in gRPC before tonic does. tonic's response has the HTTP status 200,
+    /// which such a caller takes for success.
+    pub(super) async fn end_plain_call<E>(
+        self,
+        response: impl Future<Output = Result<Response<Body>, E>>,
+    ) -> Result<Response<Body>, E> {
+        timeout_at(self.0, response).await.unwrap_or_else(|_| {
+            let text = "the deadline of grpc-timeout has passed; a write may still take effect";
+            Ok(plain_response(StatusCode::GATEWAY_TIMEOUT, text))
+        })
     }
 }
 

@@ -10,6 +10,7 @@ use tonic::codegen::{BoxFuture, Service};
 use tonic::{Code, Status};
 
 use super::Call;
+use super::deadline::Deadline;
 use super::link_body::LinkBody;
 use super::messages::limit_body;
 use super::response::ResponseBody;
@@ -70,6 +71,7 @@ impl<S> Service<Request<Body>> for Limit<S>
 where
     S: Service<Request<Body>, Response = Response<Body>>,
     S::Future: Send + 'static,
+    S::Error: 'static,
 {
     type Response = Response<Body>;
     type Error = S::Error;
@@ -111,9 +113,10 @@ where
         }
         let call = Arc::new(call);
         limit_body(&mut request, &call, method);
+        let deadline = Deadline::note(&mut request);
         // Routes do nothing until they are polled.
         let response = self.0.call(request);
-        Box::pin(async move {
+        let admitted = async move {
             if let Err(exceeded) = call.pace().await {
                 call.refuse(exceeded);
                 return Ok(exceeded.response(is_grpc));
@@ -133,6 +136,10 @@ where
                 Box::pin(call.prepare_retry()).await;
             }
             Ok(exceeded.response(is_grpc))
-        })
+        };
+        match deadline {
+            Some(deadline) if !is_grpc => Box::pin(deadline.end_plain_call(admitted)),
+            _ => Box::pin(admitted),
+        }
     }
 }

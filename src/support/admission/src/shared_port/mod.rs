@@ -36,7 +36,6 @@ pub use self::foreign_calls::{Callers, ForeignCalls, claim_for_cluster};
 pub use self::gate::Gate;
 use self::paths::target;
 use crate::call::authorize::Authorize;
-use crate::call::deadline::Deadline;
 use crate::call::limit::Limit;
 use crate::call::schema::Schema;
 use crate::call::unary::UnaryCall;
@@ -348,7 +347,6 @@ impl Service<Request<Body>> for SharedPort {
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let port = self.clone();
-        let request = Deadline::note(request);
         Box::pin(async move { Ok(port.dispatch(request).await) })
     }
 }

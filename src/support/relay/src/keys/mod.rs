@@ -32,7 +32,7 @@ pub(crate) async fn serve(
     request: Request<Body>,
 ) -> Response<Body> {
     let memory = ResultMemory::new(caller.reservation());
-    let deadline = Deadline::of(request.headers());
+    let deadline = request.extensions().get::<Deadline>().copied();
     let call = Call { cluster, caller, memory, deadline };
     let mut response = match is_grpc(request.headers()) {
         true => serve_grpc(&call, request).await.unwrap_or_else(Status::into_http),
