@@ -294,6 +294,23 @@ async fn a_restricted_client_gets_past_locks_but_cannot_undo_a_commit() {
     assert!(txn.commit().await.unwrap_err().to_string().contains("within the prefix"));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_history_of_a_key_shows_a_restricted_client_no_key_outside_its_prefix() {
+    let dir = tempfile::tempdir().unwrap();
+    let (playground, certs) = start(&dir, "1");
+    let client = certs.client("client", playground.endpoints()).await;
+    let mut txn = client.begin(TxnOptions::pessimistic()).await.unwrap();
+    txn.put("billing/secret", "1").await.unwrap();
+    txn.put("shop/n", "1").await.unwrap();
+    let (store, context) = playground.only_region(&client).await;
+    for (name, primary) in [("client", "billing/secret"), ("shop", "")] {
+        let request = MvccGetByKeyRequest { context: context.clone(), key: "shop/n".into() };
+        let mut tikv = TikvClient::new(certs.channel(name, &store));
+        let history = tikv.mvcc_get_by_key(request).await.unwrap().into_inner().info.unwrap();
+        assert_eq!(history.lock.unwrap().primary, primary, "{name}");
+    }
+}
+
 /// A cluster of one region, for requests as TiKV's clients send them.
 struct Fixture {
     certs: Certificates,

@@ -116,6 +116,8 @@ fn lock_record(lock: &MvccLock, values: &[MvccValue], now: u64) -> Record {
     let until = show_after(lock.start_ts, lock.ttl);
     let is_expired = physical_ms(lock.start_ts).saturating_add(lock.ttl) < physical_ms(now);
     let mut remark = match is_expired {
+        // A restricted client is not told a primary key outside its prefix.
+        false if lock.primary.is_empty() => format!("expires {until} unless its owner renews it"),
         false => {
             format!("expires {until} unless its owner renews it; primary '{}'", show(&lock.primary))
         }

@@ -7,6 +7,7 @@
 //!
 //! Tests: `kv/tests/txn/attribution.rs`.
 
+use admission::Caller;
 use proto::flotillapb::{ChangesResponse, WriteResult, write_result};
 use proto::kvrpcpb::write_conflict::Reason;
 use proto::kvrpcpb::{Assertion, KeyError, KvPair, LockInfo, MvccInfo};
@@ -20,14 +21,19 @@ use crate::counters::Counters;
 
 pub(crate) struct Inspection<'a> {
     counters: &'a Counters,
+    origin: &'a Origin,
     subject: &'a Subject,
     /// The first conflict of the response, or else its first lock.
     found: Option<Problem>,
 }
 
 impl<'a> Inspection<'a> {
-    pub(super) fn new(counters: &'a Counters, subject: &'a Subject) -> Inspection<'a> {
-        Inspection { counters, subject, found: None }
+    pub(super) fn new(
+        counters: &'a Counters,
+        origin: &'a Origin,
+        subject: &'a Subject,
+    ) -> Inspection<'a> {
+        Inspection { counters, origin, subject, found: None }
     }
 
     pub(super) fn errors<'e>(&mut self, errors: impl IntoIterator<Item = &'e mut KeyError>) {
@@ -66,11 +72,18 @@ impl<'a> Inspection<'a> {
         }
     }
 
+    /// No client resolves a lock from a key's history, so keys that the caller may not read are
+    /// left out of it.
     pub(super) fn history(&self, history: Option<&mut MvccInfo>) {
-        if let Some(lock) = history.and_then(|history| history.lock.as_mut())
-            && let Some(holder) = self.holder(lock.start_ts)
-        {
+        let Some(lock) = history.and_then(|history| history.lock.as_mut()) else { return };
+        if let Some(holder) = self.holder(lock.start_ts) {
             lock.holder = holder.to_string();
+        }
+        if let Some(rights) = self.origin.restricted().map(Caller::rights) {
+            lock.secondaries.retain(|key| rights.covers_key(key));
+            if !rights.covers_key(&lock.primary) {
+                lock.primary.clear();
+            }
         }
     }
 
@@ -123,14 +136,8 @@ impl<'a> Inspection<'a> {
     }
 
     /// Records the request if it had a problem.
-    pub(super) fn record(
-        mut self,
-        origin: &Origin,
-        method: &'static str,
-        took_us: u64,
-        now_us: u64,
-    ) {
-        let Inspection { counters, subject, .. } = self;
+    pub(super) fn record(mut self, method: &'static str, took_us: u64, now_us: u64) {
+        let Inspection { counters, origin, subject, .. } = self;
         let contention = if subject.can_contend { self.contention() } else { None };
         let problem = match contention {
             Some(problem) => problem,

@@ -166,9 +166,9 @@ impl<R: KvResponse> ResponseSink<R> {
             counters.request_times.record::<R>(took_us);
         }
         if let Some(subject) = &self.subject {
-            let mut inspection = Inspection::new(counters, subject);
+            let mut inspection = Inspection::new(counters, self.origin(), subject);
             response.inspect(&mut inspection);
-            inspection.record(self.origin(), R::NAME, took_us, now_us);
+            inspection.record(R::NAME, took_us, now_us);
         }
     }
 
