@@ -116,6 +116,7 @@ async fn empty_nodes_answer_nobody_until_their_backup_is_restored() {
     assert_ne!(cluster.feed("init --from -", "no backup").code, 0);
     cluster.run("init").ends(1).says("waits for its restore");
     cluster.run("status").ends(7).says("init --from");
+    assert!(cluster.run("doctor").ends(7).stdout.contains("init --from"));
     for address in &cluster.endpoints {
         assert_eq!(etcd_get(address).await.unwrap_err().code(), Code::Unavailable);
         let unready = Security::default().get(address, "/readyz").await.unwrap_err();
@@ -140,7 +141,7 @@ fn a_cluster_that_is_founded_from_a_backup_has_its_revoked_names() {
     follower.prints("following from", 1);
     let earlier = cluster.json(&["backup", "verify", &continuous])["timestamp"].clone();
     cluster.ok(&["cert", "revoke", "gone"]);
-    cluster.ok(&["backup", "save", &single]);
+    assert_eq!(cluster.json(&["backup", "save", &single])["revoked"][0], "gone");
     follower.stop(Signal::SIGTERM).ends(0);
 
     let earlier = earlier.as_str().expect("a timestamp");

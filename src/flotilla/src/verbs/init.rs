@@ -41,7 +41,8 @@ pub(super) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
         (None, Opening::Open) => {}
         (Some(first_data), Opening::AwaitsRestore) => {
             let restored = Box::pin(restore(context, &admin, first_data)).await;
-            restored.inspect_err(|_| note("the cluster serves no data until this is repeated"))?;
+            let closed = "the cluster serves no data until `init --from` has succeeded";
+            restored.inspect_err(|_| note(closed))?;
             admin.opening(true).await?;
         }
         (Some(_), Opening::Open) => {

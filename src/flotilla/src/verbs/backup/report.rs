@@ -103,6 +103,9 @@ fn describe(path: &Path, summary: &Summary, wall_ms: u64) -> (Vec<(&'static str,
         ("as of", format!("{time} ({})", header.timestamp)),
     ];
     fields.extend((!header.prefix.is_empty()).then(|| ("prefix", show(&header.prefix))));
+    if !summary.revoked_names.is_empty() {
+        fields.push(("revoked", text::line(&summary.revoked_names.join(", "))));
+    }
     let mut json = json!({
         "file": path.to_string_lossy(),
         "file_bytes": summary.file_bytes(),
@@ -110,6 +113,7 @@ fn describe(path: &Path, summary: &Summary, wall_ms: u64) -> (Vec<(&'static str,
         "timestamp": header.timestamp.to_string(),
         "time": time,
         "prefix": show(&header.prefix),
+        "revoked": summary.revoked_names,
     });
     for (section, totals) in Section::ALL.into_iter().zip(summary.totals) {
         let checksum = format!("{:08x}", totals.checksum);
