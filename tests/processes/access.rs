@@ -304,7 +304,8 @@ async fn the_history_of_a_key_shows_a_restricted_client_no_key_outside_its_prefi
     txn.put("shop/n", "1").await.unwrap();
     let (store, context) = playground.only_region(&client).await;
     for (name, primary) in [("client", "billing/secret"), ("shop", "")] {
-        let request = MvccGetByKeyRequest { context: context.clone(), key: "shop/n".into() };
+        let context = context.clone();
+        let request = MvccGetByKeyRequest { context, key: "shop/n".into(), ..Default::default() };
         let mut tikv = TikvClient::new(certs.channel(name, &store));
         let history = tikv.mvcc_get_by_key(request).await.unwrap().into_inner().info.unwrap();
         assert_eq!(history.lock.unwrap().primary, primary, "{name}");
