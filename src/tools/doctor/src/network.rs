@@ -10,7 +10,6 @@ use proto::flotillapb::{
     CountLocksRequest, CountLocksResponse, GcResponse, HistoryResponse, ListStoresRequest,
     StoreStatusRequest, StoreStatusResponse, StoreView,
 };
-use proto::internalpb::Opening;
 use proto::metapb::Store;
 use scheduler::overview::{self, Overview};
 use security::Security;
@@ -124,12 +123,10 @@ impl Session for Connections {
 async fn scheduler_view(admin: &Admin) -> Result<SchedulerView, Error> {
     let listed = admin.call(ListStoresRequest::default()).await?;
     let scheduled = admin.operators(false, 0).await?;
-    let opening = admin.opening(false).await;
     let by_id = |view: StoreView| (view.store.as_ref().map_or(0, |store| store.id), view);
     Ok(SchedulerView {
         stores: listed.stores.into_iter().map(by_id).collect(),
         recovery_advice: listed.recovery_advice,
-        awaits_restore: opening.is_ok_and(|state| state.opening() == Opening::AwaitsRestore),
         members: admin.members().await?.members,
         regions: admin.regions(Default::default()).await?,
         operators: scheduled.operators,
