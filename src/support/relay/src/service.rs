@@ -192,8 +192,8 @@ impl Relay {
         if named.is_replica_read() {
             store = self.cluster.leader_store(named.region()).await.or(store);
         }
-        // The client may belong to another cluster. The answer of this store tells it so, but behind
-        // a forwarded port it would also end the connection that all stores share.
+        // The client may belong to another cluster. The answer of this store tells it so, but
+        // behind a forwarded port it would also end the connection that all stores share.
         let is_direct =
             self.local.as_ref().is_some_and(|own| own.is_called_directly(&call.parts.uri));
         if is_direct && self.cluster.store_address(store).await == Ok(None) {

@@ -1,4 +1,4 @@
-//! Ends a wait for a lock just before the caller's deadline, so that the caller learns who holds it.
+//! Ends a wait for a lock before the caller's deadline, so that the caller learns who holds it.
 
 use std::time::Duration;
 
