@@ -116,6 +116,7 @@ async fn empty_nodes_answer_nobody_until_their_backup_is_restored() {
     assert_ne!(cluster.feed("init --from -", "no backup").code, 0);
     cluster.run("init").ends(1).says("waits for its restore");
     cluster.run("status").ends(7).says("init --from");
+    assert!(cluster.run("doctor").ends(7).stdout.contains("init --from"));
     for address in &cluster.endpoints {
         assert_eq!(etcd_get(address).await.unwrap_err().code(), Code::Unavailable);
         let unready = Security::default().get(address, "/readyz").await.unwrap_err();

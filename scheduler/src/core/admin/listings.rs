@@ -115,6 +115,7 @@ impl Scheduler {
         if id.is_none() {
             response.stores.extend(self.stores.iter().map(|store| self.store_view(store, now_ms)));
             response.recovery_advice = self.recovery_advice().unwrap_or_default();
+            response.awaits_restore = self.awaits_restore();
             response.is_second_copy_undelayed = Some(self.settings.second_copy_delay_ms == 0);
         } else {
             let store = self.stores.get(id).ok_or(Error::StoreUnknown(id))?;

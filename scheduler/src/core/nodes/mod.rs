@@ -164,6 +164,10 @@ impl Scheduler {
         Record::Nodes(NodeRecords { opening: opening.into(), ..self.nodes.records.clone() })
     }
 
+    pub(super) fn awaits_restore(&self) -> bool {
+        self.nodes.records.opening() == Opening::AwaitsRestore
+    }
+
     pub(super) fn awaits_recovery(&self) -> bool {
         self.nodes.records.opening() == Opening::AwaitsRecovery
     }

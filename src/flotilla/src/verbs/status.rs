@@ -7,7 +7,6 @@ use admin::nodes::machines::absences;
 use client::StoreRow;
 use doctor::{BackupLag, Gateway, Health, Summary};
 use proto::flotillapb::{RaftRole, RegionView, StoreLife, StoreView};
-use proto::internalpb::Opening;
 use serde_json::{Value, json};
 
 use super::doctor::health;
@@ -20,14 +19,8 @@ use crate::output::{counted, note};
 pub(crate) async fn run(context: &mut Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let admin = context.admin().await?;
-    let Health { summary, mut problems, warnings, backups, gateways } =
+    let Health { summary, problems, warnings, backups, gateways } =
         health(client, admin.clone()).await?;
-    // Only an administrator may ask this.
-    if admin.opening(false).await.is_ok_and(|state| state.opening() == Opening::AwaitsRestore) {
-        let problem = "the cluster serves no data until its restore has ended: wait for `flotilla \
-                       init --from BACKUP`, or repeat that command";
-        problems.insert(0, problem.to_owned());
-    }
     // A cluster without a leader does not tell this.
     let machines = admin.machines(absences(&summary.status)).await.ok();
     if context.output.is_json() {

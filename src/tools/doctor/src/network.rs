@@ -127,6 +127,7 @@ async fn scheduler_view(admin: &Admin) -> Result<SchedulerView, Error> {
     Ok(SchedulerView {
         stores: listed.stores.into_iter().map(by_id).collect(),
         recovery_advice: listed.recovery_advice,
+        awaits_restore: listed.awaits_restore,
         members: admin.members().await?.members,
         regions: admin.regions(Default::default()).await?,
         operators: scheduled.operators,

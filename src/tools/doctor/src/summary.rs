@@ -23,6 +23,8 @@ pub struct SchedulerView {
     pub stuck_work: Vec<proto::flotillapb::StuckWork>,
     /// What to do if the scheduler has lost the records of the stores' cluster; otherwise empty.
     pub recovery_advice: String,
+    /// Whether the cluster is closed until `init --from` has ended.
+    pub awaits_restore: bool,
 }
 
 /// The servers' own answers, beside the scheduler's view of them.

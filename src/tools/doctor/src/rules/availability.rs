@@ -198,6 +198,18 @@ pub(super) fn no_regions(facts: &Facts, cluster: &Cluster) -> Option<Finding> {
     })
 }
 
+pub(super) fn awaits_restore(cluster: &Cluster) -> Option<Finding> {
+    cluster.summary.scheduler.awaits_restore.then(|| Finding {
+        rule: Rule::AwaitsRestore,
+        store: None,
+        what: "the cluster serves no data until its restore has ended".to_owned(),
+        age_ms: None,
+        why: "nothing can be read or written",
+        remedy: "wait for `flotilla init --from BACKUP`, or repeat that command".to_owned(),
+        next: "status".to_owned(),
+    })
+}
+
 pub(super) fn no_leader(facts: &Facts, cluster: &Cluster) -> Option<Finding> {
     let down = down_stores(cluster);
     let stores = &cluster.summary.status.stores;

@@ -36,6 +36,7 @@ pub(crate) fn findings(facts: &Facts, stuck_ms: u64) -> Vec<Finding> {
     if let Ok(cluster) = &facts.cluster {
         found.extend(availability::no_quorum(facts, cluster));
         found.extend(availability::no_regions(facts, cluster));
+        found.extend(availability::awaits_restore(cluster));
         found.extend(availability::no_leader(facts, cluster));
         found.extend(divergence::diverged(cluster));
         found.extend(links::broken_links(cluster));
