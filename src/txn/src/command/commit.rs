@@ -50,7 +50,7 @@ impl Commit {
     }
 
     /// The lock to commit. `None`: the key is already committed.
-    pub(super) fn lock_to_commit(
+    fn lock_to_commit(
         &self,
         reader: &mut MvccReader<'_>,
         key: &Key,

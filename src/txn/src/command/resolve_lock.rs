@@ -6,6 +6,11 @@
 //! that appears behind the search position is missed. That is safe: the transaction had already
 //! ended, so either its prewrite fails at the rollback record, or the next reader of the lock
 //! resolves it.
+//!
+//! A key without a lock is never an error, even if its records contradict the request. Garbage
+//! collection may overtake a caller: it resolves all locks of the transaction, and then removes
+//! records. The caller may then take a committed transaction for rolled back, but no lock is left
+//! to which it could apply that.
 
 use bytes::Bytes;
 use engine::{Cf, KeyRange};
@@ -104,7 +109,7 @@ impl ResolveLock {
                 }
                 // Another command has resolved the lock meanwhile.
                 _ if !is_requested => Ok(()),
-                _ => self.resolve_missing_lock(&mut writer, concurrency, key)?,
+                _ => Ok(self.forbid_late_prewrite(&mut writer, concurrency, key)?),
             };
             if let Err(error) = resolved {
                 return Ok(Reply::ResolveLock(Err(error)).into());
@@ -123,21 +128,21 @@ impl ResolveLock {
         }))
     }
 
-    /// Resolves a requested key that has no lock of the transaction.
-    fn resolve_missing_lock(
+    /// Leaves a rollback record on a requested key that has no lock, if the transaction is rolled
+    /// back. A key that is committed stays so.
+    fn forbid_late_prewrite(
         &self,
         writer: &mut RollbackWriter<'_, '_>,
         concurrency: &dyn Concurrency,
         key: &Key,
-    ) -> Result<Result<(), KeyError>, Error> {
+    ) -> Result<(), Error> {
         let (&start_ts, &commit_ts) =
             self.txn_status.first_key_value().expect("keys are of one transaction");
         if commit_ts.is_zero() {
             concurrency.update_max_ts(start_ts);
-            return rollback_key(writer, key, start_ts, false);
+            let _fails_if_committed = rollback_key(writer, key, start_ts, false)?;
         }
-        let commit = Commit { keys: Vec::new(), start_ts, commit_ts };
-        Ok(commit.lock_to_commit(writer.reader, key)?.map(|_| ()))
+        Ok(())
     }
 }
 

@@ -154,6 +154,30 @@ fn a_garbage_collected_commit_is_not_reported_as_failed() {
     assert!(matches!(store.commit(&["k"], 27, 28), Err(KeyError::Retryable(_))));
 }
 
+/// A reader meets a lock. Before it has resolved that, the collector does, and removes records.
+#[test]
+fn a_resolver_that_garbage_collection_has_overtaken_gets_no_error() {
+    let resolve = |store: &Store, key, commit_ts: u64| {
+        let txn_status = BTreeMap::from([(10.into(), commit_ts.into())]);
+        let step = ResolveStep::Keys(vec![k(key)]);
+        store.run(Command::ResolveLock(ResolveLock { txn_status, step }))
+    };
+    let collected = Store::new();
+    collected.write(&[("gone", MutationOp::Lock), ("kept", put("v"))], 10, 15);
+    gc(&collected, 20);
+    let not_yet_collected = Store::new();
+    not_yet_collected.write(&[("kept", put("v"))], 10, 15);
+
+    // The reader has learned the outcome before the collection.
+    assert_eq!(resolve(&collected, "gone", 15), Reply::ResolveLock(Ok(())));
+    // It asks afterwards, and so takes the transaction for rolled back.
+    assert_eq!(collected.secondaries(&["gone"], 10), SecondaryLocks::RolledBack);
+    for store in [&collected, &not_yet_collected] {
+        assert_eq!(resolve(store, "kept", 0), Reply::ResolveLock(Ok(())));
+        assert_eq!(store.get("kept", 20).as_deref(), Some("v"));
+    }
+}
+
 #[test]
 fn a_scan_returns_when_there_will_be_garbage() {
     let store = Store::new();
