@@ -1,8 +1,10 @@
-//! What an administrator does to the data under a prefix, with the rights to write them directly.
+//! Administrative commands for the data under a prefix. They need the right to write these data
+//! directly.
 //!
-//! Each command runs a gateway of its own, which serves nobody (`own_gateway`). So an `import`
-//! passes the log, and running gateways refuse until it has finished. Its `source` is a file, or a
-//! `live` etcd. `adoption` chooses the source when nodes start on the directories of etcd.
+//! Each command runs a gateway of its own, which serves no clients (`own_gateway`). So an `import`
+//! writes through the log, and running gateways refuse requests until it has finished. Its `source`
+//! is a file, or a `live` etcd. `adoption` chooses the source when nodes start on the directories
+//! of etcd.
 
 mod adoption;
 mod error;
@@ -27,7 +29,8 @@ use crate::cluster;
 use crate::core::{Gateway, Identity, Limits};
 
 /// Repairs the data, skips `by` revisions and compacts all earlier ones. Returns the new revision.
-/// By default it is above all that gateways can have handed out, also before a restore.
+/// Without `by`, it is above every revision that gateways can have handed out, including those from
+/// before a restore.
 pub async fn raise_revision(client: &Client, prefix: &str, by: Option<i64>) -> Result<i64, Error> {
     let store = cluster::store(client, prefix, Arc::default());
     let raising = crate::core::raise_revision(store, Limits::default(), cluster::random(), by);

@@ -11,9 +11,9 @@ use futures::FutureExt;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// Prefixes of this age admit no write.
+/// Cached prefixes expire at this age, and must be read again before the next write.
 const AGE_MAX: Duration = Duration::from_secs(1);
-/// A use of prefixes of this age starts a refresh.
+/// If the cached prefixes are at least this old when they are used, a refresh starts.
 const REFRESH_AGE: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]
@@ -30,7 +30,8 @@ struct Refresh {
 }
 
 impl PrefixCache {
-    /// A refresh that is under way may have read earlier, so its result is ignored.
+    /// Replaces the cached prefixes. The result of a refresh that is under way is ignored, because
+    /// it may be older.
     pub(super) fn set(&mut self, prefixes: Vec<Bytes>, read_at: Instant) {
         *self = PrefixCache { prefixes, read_at: Some(read_at), refresh: None };
     }

@@ -53,8 +53,9 @@ impl Peer {
         }
     }
 
-    /// A leader without space refuses new data, so it leaves if another one would accept them.
-    /// Returns whether it has to, even if no other store can lead at the moment.
+    /// A leader without space refuses new data, so it transfers its leadership if another leader
+    /// would accept them. Returns whether it should do so, even if no other store can lead at the
+    /// moment.
     pub(super) fn leave_low_disk(&mut self, context: &Context<'_>) -> bool {
         let must_leave =
             context.disk != DiskUsage::Normal && self.lacks_space_to_lead(self.peer_id(), context);
@@ -66,7 +67,8 @@ impl Peer {
         must_leave
     }
 
-    /// Whether a peer lacks space while a majority has some, or gets no entries.
+    /// Whether a peer lacks space, and in addition either gets no entries or is in a region where a
+    /// majority has space.
     pub(super) fn lacks_space_to_lead(&self, id: PeerId, context: &Context<'_>) -> bool {
         let takes_data = |peer: &metapb::Peer| {
             self.has_space(peer, context) && self.is_live_and_replicating(peer.id.into(), context)

@@ -4,7 +4,7 @@
 //! snapshot counts as received only once it is durable.
 //!
 //! The file belongs to the [`SnapshotReceiver`] while it is written, then to the
-//! [`UnclaimedSnapshot`]. Whichever is dropped removes it, so a reception that ends early, for
+//! [`UnclaimedSnapshot`]. Dropping its owner removes the file, so a reception that ends early, for
 //! whatever reason, leaves no file behind. What a crash leaves is removed when the store opens.
 
 use std::io;
@@ -88,7 +88,7 @@ impl UnclaimedSnapshot {
         &self.file
     }
 
-    /// The file stays; whoever gets it removes it.
+    /// Takes over the file. From now on the caller is responsible for removing it.
     pub fn claim(mut self) -> ReceivedSnapshot {
         self.claimed = true;
         self.file.clone()

@@ -1,13 +1,14 @@
-//! Answers `ChangedRanges`: names the led regions that a reader has to read, and so attests to the
-//! others.
+//! Answers `ChangedRanges`: names those of the regions led by this store that a reader has to read,
+//! and so attests that the others are unchanged.
 //!
 //! For transactional data, a region that is not named has no commit above `after`, and gets none up
 //! to `up_to`:
 //! 1. The caller has raised `max_ts` to `up_to`, and has then collected the memory locks. So a
 //!    commit timestamp that this store computes later is above `up_to`.
-//! 2. The region has no such commit and no lock. Any other commit up to `up_to` would have one.
+//! 2. The region has no commit above `after` and no lock. A transaction that can still commit at or
+//!    below `up_to` would hold a lock.
 //! 3. Its lease has held since the request arrived, so there was no later leader when `up_to` was
-//!    allocated. One that follows fetches a timestamp first.
+//!    allocated. A leader that is elected afterwards fetches a timestamp first.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -50,7 +51,7 @@ impl ChangeIndex {
             true => state.with_raw_writes(request.version),
             false => state.with_commits_or_locks(request.after, memory_locks),
         };
-        // The clock is read last, so each lease that holds has held for all that was read.
+        // The clock is read last, so a lease that is valid now was valid during all reads above.
         named.extend(state.without_lease(last_ping, now()));
         let changed = state.regions_of(named);
         let differences = state.list_differences(request.version);
@@ -71,7 +72,8 @@ impl ChangeIndex {
     }
 
     /// Widens a range of raw keys to the bounds of the led regions that overlap it. An answer names
-    /// whole regions, so a write to any of these keys makes it name a part of the range.
+    /// whole regions, so after a write anywhere in the widened range, it names a part of the
+    /// original range.
     pub fn widen_to_regions(&self, start: &Bytes, end: &Bytes) -> (Bytes, Bytes) {
         let state = self.lock();
         let region_around = |key: &Bytes| {

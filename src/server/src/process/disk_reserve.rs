@@ -2,9 +2,10 @@
 //!
 //! The reserve (setting `reserve_disk_bytes`) has two parts. A quarter of it is a file that is only
 //! there to be deleted: a process that starts on a full disk then has the space to replay its logs
-//! and to serve deletions. While less than the other three quarters are free, writes that add
-//! data are refused ([`DiskSpace`]); compactions and writes that mostly delete still use them.
-//! With half of the reserve left, and again with an eighth, replication is limited ([`DiskUsage`]).
+//! and to serve deletions. The other three quarters are the *low-water mark*. While less space than
+//! that is free, writes that add data are refused ([`DiskSpace`]); compactions and writes that
+//! mostly delete may still use the space. Replication is limited when the free space falls below
+//! half of the reserve, and is limited further below an eighth ([`DiskUsage`]).
 
 use std::fs::{self, File};
 use std::io;
@@ -147,8 +148,8 @@ impl DiskReserve {
         }
     }
 
-    /// Returns the level for this much space. To leave a level takes an eighth of the low-water
-    /// mark more than its limit, so that the level does not flap.
+    /// Returns the level for this much space. A level ends only when the space exceeds its limit by
+    /// an eighth of the low-water mark, so that the level does not flap.
     fn usage(&self, available_bytes: u64, before: DiskUsage) -> DiskUsage {
         let low = self.low_water_bytes;
         let levels = [
@@ -187,12 +188,12 @@ impl DiskReserve {
         fs::metadata(self.file()).is_ok_and(|file| file.len() == self.file_bytes)
     }
 
-    /// There is no file if the file system refuses the space.
+    /// Creates the file of the reserve. Leaves no file if the file system refuses the space.
     fn create_file(&self) {
         if self.file_bytes == 0 || !self.data_dir.is_dir() {
             return;
         }
-        // A file of another size comes from another setting.
+        // This replaces a file of another size, which an earlier setting has left.
         let created = File::create(self.file())
             .and_then(|file| allocate(&file, self.file_bytes))
             .and_then(|()| File::open(&self.data_dir)?.sync_all());

@@ -13,7 +13,8 @@ use crate::facts::Cluster;
 pub struct Gateway {
     /// The prefix of its keys, with the command line's escapes.
     pub prefix: String,
-    /// Its advertised address. A gateway that knows none appends a space and a random tag.
+    /// Its advertised address. If the gateway has no address to advertise, this ends with a space
+    /// and a random tag.
     pub address: String,
     /// Whether it has stopped reporting to the schedulers.
     pub is_silent: bool,
@@ -42,7 +43,7 @@ pub(crate) fn gateways(cluster: &Cluster) -> Vec<Gateway> {
     all
 }
 
-/// The addresses of the running gateways that have one, and that are no part of a node.
+/// The addresses of the running gateways that advertise an address and are not part of a node.
 pub(crate) fn separate_addresses(cluster: &Cluster) -> Vec<String> {
     let running = gateways(cluster).into_iter().filter(|gateway| !gateway.is_silent);
     let addresses = running.map(|gateway| gateway.address);

@@ -1,8 +1,9 @@
 //! The position of a transactional scan. All pages are read at one timestamp, so the scan is a
 //! snapshot.
 //!
-//! As with raw scans, a store may return fewer pairs than fit the limit (at least one). So only an
-//! empty page, or one that the store calls complete, means that the region has no more keys.
+//! As with raw scans, a store may return fewer pairs than the limit allows, but at least one if
+//! there is any. So only an empty page, or one that the store marks as complete, means that the
+//! region has no more keys.
 
 use bytes::Bytes;
 use proto::keys::successor;

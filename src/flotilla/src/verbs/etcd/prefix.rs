@@ -11,8 +11,8 @@ pub(crate) struct Data {
 }
 
 impl Data {
-    /// These verbs do not read the settings of a gateway. If the environment has some, defaults
-    /// could name other data than the user means.
+    /// These verbs do not read the settings of a gateway. If the environment has such settings,
+    /// this fails unless flags replace them, because the defaults could select the wrong data.
     pub(super) fn prefix(&self, context: &Context) -> Result<String, Failure> {
         let has_endpoints = context.options.endpoints.iter().any(|address| !address.is_empty());
         for (variable, is_given, flags) in [

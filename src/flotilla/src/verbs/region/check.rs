@@ -39,7 +39,7 @@ pub(crate) struct Args {
 }
 
 /// Prints the compared index and hash of each region; exit code 7 if a region could not be checked,
-/// or not on all its peers, or if a peer has wrong data.
+/// if some of its peers could not be compared, or if a peer has wrong data.
 pub(super) async fn run(context: &mut Context, args: Args) -> Result<(), Failure> {
     let admin = context.admin().await?;
     let ids: Vec<u64> = if args.all {

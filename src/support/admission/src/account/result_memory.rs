@@ -1,9 +1,9 @@
 //! The memory of a result whose size is not known in advance.
 //!
-//! A handler covers its result while it grows. If there is no room, the handler drops the result,
-//! waits for more memory than it has needed so far, and starts again. So it holds nothing while it
-//! waits, and handlers cannot wait for each other in a circle. Stores, gateways and the relay all
-//! work this way.
+//! A handler *covers* its result: it reserves memory for the result while that grows. If there is
+//! no room, the handler drops the result, waits for more memory than it has needed so far, and
+//! starts again. So it holds nothing while it waits, and handlers cannot wait for each other in a
+//! circle. Stores, gateways and the relay all work this way.
 
 use parking_lot::Mutex;
 
@@ -24,13 +24,15 @@ struct State {
 }
 
 impl ResultMemory {
-    /// Begins with `memory`, which may be empty. Only a large result counts, and none is too large.
+    /// Begins with `memory`, which may be empty. By default only a result of at least `LARGE_BYTES`
+    /// needs a reservation, and there is no maximum size.
     pub fn new(memory: Reservation) -> ResultMemory {
         let state = Mutex::new(State { memory, wanted_bytes: 0 });
         ResultMemory { state, counted_bytes_min: LARGE_BYTES, bytes_max: usize::MAX }
     }
 
-    /// Counts a result from `counted_bytes_min` on, and covers none above `bytes_max`.
+    /// Sets the size from which a result needs a reservation, and the size above which it is
+    /// refused.
     pub fn with_bounds(self, counted_bytes_min: usize, bytes_max: usize) -> ResultMemory {
         ResultMemory { counted_bytes_min, bytes_max, ..self }
     }
@@ -45,7 +47,7 @@ impl ResultMemory {
         if bytes < self.counted_bytes_min {
             return true;
         }
-        // Rounding up keeps most rows from changing the counters of the pool.
+        // The size is rounded up, so that most added rows need no update of the pool's counters.
         let step = if bytes < LARGE_BYTES { 1 } else { LARGE_BYTES };
         memory.try_grow_result(bytes.next_multiple_of(step))
     }
@@ -65,8 +67,8 @@ impl ResultMemory {
         Some(std::mem::replace(memory, memory.another()))
     }
 
-    /// Releases the memory of a dropped result, and only then waits for `granted`, which is
-    /// [`crate::Caller::reserve_result`].
+    /// Releases the memory of a dropped result, and only then waits for the new reservation.
+    /// `granted` is the future that [`crate::Caller::reserve_result`] returns.
     pub async fn restart_with(&self, granted: impl Future<Output = Reservation>) {
         drop(self.take());
         let memory = granted.await;

@@ -10,8 +10,9 @@
 //!
 //! - **The header** has the kind `H`. It holds the format version, 1 (4), the cluster id (8), the
 //!   timestamps of the raw data (8) and of the transactional data (8), and then the prefix.
-//! - **The revoked names** follow the header only in format 3, which a save has if its cluster has
-//!   revoked any. The frame has the kind `R`, and each name is its length (4) and its UTF-8.
+//! - **The revoked names** follow the header only in format 3. A save has that format if its
+//!   cluster has revoked the name of any certificate. The frame has the kind `R`, and each name is
+//!   its length (4) and its UTF-8.
 //! - **A block** has the kind 0 for transactional data, or 1 to 3 for the raw column families
 //!   `default`, `lock` and `write`. It is a zlib stream of at most 1,024 entries and 8 MiB. An
 //!   entry has the key's length (4), the key, the value's length (4), the value, and the expiry
@@ -37,12 +38,12 @@ use super::pieces::{PIECE_FRAME, Piece};
 
 /// The latest format of a backup, which is that of a save with revoked names.
 pub const ARCHIVE_FORMAT: u32 = 3;
-/// Any other backup that is one file has the format that every release reads.
+/// A single-file backup without revoked names has format 1, which every release reads.
 const FILE_TYPE: FileType = FileType { magic: b"FLOTILLA BACKUP\n", format: 1 };
 const MANIFEST: FileType = FileType { format: 2, ..FILE_TYPE };
 const WITH_REVOKED_NAMES: FileType = FileType { format: ARCHIVE_FORMAT, ..FILE_TYPE };
 const REVOKED_FRAME: u8 = b'R';
-/// A block also ends with this many entries. It is restored as one write.
+/// The maximum number of entries in a block. A block is restored as one write.
 pub(crate) const BLOCK_ENTRIES: usize = 1024;
 
 /// The separate sets of keys of a cluster, in the order of the file. Transactional data are first,
@@ -107,7 +108,7 @@ pub struct Header {
 }
 
 impl Header {
-    /// The header of a moment and a prefix that are taken out of this backup.
+    /// The header for a part of this backup: its keys under `prefix`, as of `timestamp`.
     pub(crate) fn part(&self, timestamp: u64, prefix: &Bytes) -> Header {
         let prefix = if self.prefix.starts_with(prefix) { &self.prefix } else { prefix }.clone();
         Header { timestamp, prefix, ..*self }
@@ -169,7 +170,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// The summary, without entries yet, of data that are computed from files of this size.
+    /// An empty summary for data that are computed from files with a total size of `file_bytes`.
     pub(crate) fn new(header: Header, file_bytes: u64) -> Summary {
         let mut summary = Summary { header, ..Summary::default() };
         summary.file.bytes = file_bytes;

@@ -22,7 +22,8 @@ pub(super) fn unfinished_restore(cluster: &Cluster) -> Option<Finding> {
     })
 }
 
-/// A backup process that was stopped on purpose may pause for the life time of versions.
+/// If a backup process was stopped on purpose, its backup is not reported until it is `gc_life_ms`
+/// behind.
 pub(super) fn stale_backup(cluster: &Cluster, stuck_ms: u64) -> Option<Finding> {
     let pause_ms = cluster.gc.as_ref().map_or(u64::MAX, |gc| gc.life_ms);
     let mut stale = backup_lags(cluster);
@@ -43,7 +44,8 @@ pub(super) fn stale_backup(cluster: &Cluster, stuck_ms: u64) -> Option<Finding> 
     })
 }
 
-/// A break that expires is no finding: its operation runs, or it ends by itself.
+/// A break with an expiry time is not reported: either its operation is still running, or the break
+/// closes by itself.
 pub(super) fn open_break(cluster: &Cluster, stuck_ms: u64) -> Option<Finding> {
     let oldest = open_breaks(cluster).find(|one| one.expires == 0)?;
     let age_ms = text::age_ms(oldest.begin, cluster.present()?);

@@ -90,7 +90,7 @@ pub(super) fn explain_answer(status: StatusCode, body: &str) -> io::Error {
     if let Some(message) = element(body, "Message").filter(|message| !message.is_empty()) {
         answer += &format!(": {}", readable(message));
     }
-    // The answer to HEAD has no body, so only its status can stand for `SlowDown`.
+    // The answer to HEAD has no body, so a 503 without a body counts as `SlowDown`.
     let is_bare_slow_down = status == StatusCode::SERVICE_UNAVAILABLE && body.is_empty();
     if status == StatusCode::TOO_MANY_REQUESTS
         || is_bare_slow_down
