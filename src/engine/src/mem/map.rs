@@ -6,8 +6,9 @@
 //! otherwise nothing is copied. With the thousands of keys of a simulation this takes about a
 //! microsecond; a tree would only be faster with millions.
 //!
-//! **Invariants.** 1. No chunk is empty or above [`CHUNK_MAX`]. 2. Keys ascend strictly within and
-//! across chunks.
+//! Invariants:
+//! 1. No chunk is empty or above [`CHUNK_MAX`].
+//! 2. Keys ascend strictly within and across chunks.
 //! 3. After a deletion, neighbouring chunks that are both small are merged, so that the number of
 //!    chunks stays low.
 

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use admin::text::counted;
 use admin::{Admin, connect_lazily, describe};
 use doctor::silent_peers::silent_peers;
 use futures::stream::{self, StreamExt};
@@ -39,7 +40,7 @@ pub(crate) struct Args {
 }
 
 /// Prints the compared index and hash of each region; exit code 7 if a region could not be checked,
-/// if some of its peers could not be compared, or if a peer has wrong data.
+/// if one of its voters could not be compared, or if a peer has wrong data.
 pub(super) async fn run(context: &mut Context, args: Args) -> Result<(), Failure> {
     let admin = context.admin().await?;
     let ids: Vec<u64> = if args.all {
@@ -70,11 +71,13 @@ pub(super) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     match (failed, damaged) {
         (0, 0) => Ok(()),
         (0, count) => Err(Failure::Unhealthy(format!(
-            "{count} regions have a peer with wrong data, see above"
+            "a peer has wrong data in {}, see above",
+            counted(count, "region")
         ))),
-        (count, _) => {
-            Err(Failure::Unhealthy(format!("{count} regions could not be checked, see above")))
-        }
+        (count, _) => Err(Failure::Unhealthy(format!(
+            "{} could not be checked, see above",
+            counted(count, "region")
+        ))),
     }
 }
 

@@ -8,7 +8,7 @@
 //! The file begins with the 16 bytes `FLOTILLA BACKUP\n`. Frames follow: one header, any number of
 //! blocks, and one end.
 //!
-//! - **The header** has the kind `H`. It holds the format version, 1 (4), the cluster id (8), the
+//! - **The header** has the kind `H`. It holds the format version (4), the cluster id (8), the
 //!   timestamps of the raw data (8) and of the transactional data (8), and then the prefix.
 //! - **The revoked names** follow the header only in format 3. A save has that format if its
 //!   cluster has revoked the name of any certificate. The frame has the kind `R`, and each name is
