@@ -216,9 +216,14 @@ class Trial:
         assert self.readers["follower"].has_said("continuing the base"), self.readers["follower"].stderr()
 
     def send_requests(self) -> None:
-        """Overwrites values all over one prefix, each by a request of its own."""
+        """Overwrites values all over one prefix, each by a request of its own.
+
+        Each kind of request begins with stores at rest. Otherwise a pause after the step before it may start a
+        compaction of that step's data, which moves many times the bytes of all these requests.
+        """
         rows = [f"--generate={REQUESTS}", f"--value-bytes={VALUE_BYTES}", "--batch=1", f"--key-prefix={PREFIXES[0]}"]
         for name, kind in zip(["a raw put", "a watched commit"], KINDS):
+            self.costs_after_compactions()
             with self.measuring(name, lambda: REQUESTS):
                 self.long_command("load", *rows, *kind)
                 self.wait_until_backup_is_current()
