@@ -59,6 +59,11 @@ fn draw_operations(source: &Source) -> Vec<Operation> {
     let mut operations = Operation::ALL.to_vec();
     operations.retain(|operation| *operation != Operation::LostRanges || has_fourth_store);
     source.world.rng.borrow_mut().shuffle(&mut operations);
+    // Only clusters with a fourth store can lose ranges. They prefer that operation, which would
+    // otherwise be too rare to meet each reader.
+    if let Some(place) = operations[..4].iter().position(|one| *one == Operation::LostRanges) {
+        operations.swap(0, place);
+    }
     operations.dedup_by(|next, first| next.ends_chains() && first.ends_chains());
     operations.truncate(source.world.pick(&[0, 1, 1, 1, 2, 2, 2, 2]));
     operations
