@@ -15,12 +15,13 @@ use crate::model::{DataKey, contains};
 use crate::time::Nanos;
 use bytes::Bytes;
 use engine::{Cf, Engine};
-use proto::flotillapb::RecoveryPlan;
+use prost::Message;
+use proto::flotillapb::{RecoveryPlan, SessionRecord};
 use proto::metapb::Region;
 use proto::quorum::has_majority;
 use raftstore::Reply;
 use raftstore::command::{Mutation, Request};
-use raftstore::keys::{self, Family, RawCf};
+use raftstore::keys::{self, Family, Key, RawCf};
 use raftstore::msg::{StoreMsg, WriteRequest};
 use std::collections::BTreeMap;
 
@@ -123,7 +124,7 @@ pub(crate) fn adopt(
         let data = read(&*engine, &region);
         check_data(&region, &data)?;
         let replaced = replaced_by(cluster, &region)?;
-        cluster.model.recover(region, data, &replaced)?;
+        cluster.model.recover(region, data, read_sessions(&*engine, id), &replaced)?;
     }
     Ok(())
 }
@@ -190,4 +191,21 @@ fn read(engine: &dyn Engine, region: &Region) -> Data {
         }
     }
     data
+}
+
+/// The last sequence number of each client whose session a new region has from its survivor.
+fn read_sessions(engine: &dyn Engine, region: u64) -> BTreeMap<u64, u64> {
+    let snapshot = engine.snapshot();
+    let mut sessions = BTreeMap::new();
+    let mut iter = snapshot.iter(Cf::Raft, keys::session_range(region.into()));
+    let mut more = iter.seek_to_first().unwrap_or(false);
+    while more {
+        let Ok(Key::Session(_, client)) = Key::decode(Cf::Raft, iter.key()) else {
+            panic!("the range of sessions has another key");
+        };
+        let record = SessionRecord::decode(iter.value()).expect("a stored session is valid");
+        sessions.insert(client.0, record.sequence);
+        more = iter.next().unwrap_or(false);
+    }
+    sessions
 }

@@ -98,11 +98,13 @@ impl ClusterModel {
         model.record_state();
     }
 
-    /// Adds a region that a recovery has created with these data, in place of those in `replaced`.
+    /// Adds a region that a recovery has created with these data and sessions, in place of those in
+    /// `replaced`.
     pub fn recover(
         &mut self,
         region: metapb::Region,
         data: BTreeMap<DataKey, Bytes>,
+        sessions: BTreeMap<u64, u64>,
         replaced: &[u64],
     ) -> Result<(), Failure> {
         self.writes += 1;
@@ -117,6 +119,7 @@ impl ClusterModel {
         }
         let mut model = RegionModel::new(region, FIRST_APPLIED);
         model.fill(data);
+        model.sessions = sessions;
         model.record_state();
         self.regions.insert(model.region.id, model);
         Ok(())
