@@ -8,9 +8,9 @@
 //! resolves it.
 //!
 //! A key without a lock is never an error, even if its records contradict the request. Garbage
-//! collection may overtake a caller: it resolves all locks of the transaction, and then removes
-//! records. The caller may then take a committed transaction for rolled back, but no lock is left
-//! to which it could apply that.
+//! collection may remove records of a transaction while a caller is still checking its status. The
+//! caller then takes a committed transaction for rolled back. That does no harm, because garbage
+//! collection resolves the locks of a transaction before it removes any of its records.
 
 use bytes::Bytes;
 use engine::{Cf, KeyRange};
