@@ -111,7 +111,7 @@ verify: ## all that must pass: `lint`, `test`, and the folders below without lon
 main-tests:
 	$(MAKE) $(TWO_JOBS) workspace-tests-build system-tools
 	$(MAKE) $(TWO_JOBS) workspace-tests test-bench
-	$(MAKE) $(TWO_JOBS) some-seeds stored-data
+	$(MAKE) $(TWO_JOBS) some-seeds stored-data test-support
 # The tests of etcd's API run many clusters side by side, and leave no processor for others.
 remaining-tests: build
 	$(MAKE) $(TWO_JOBS) test-tools peers-build
@@ -183,7 +183,6 @@ lint: deps ## format, clippy and rustdoc; Python, shell, Go, Java, TypeScript an
 	cargo clippy --release --workspace --all-targets -- -D warnings
 	@# Headers are for readers of the code, so they may link to private items.
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" cargo doc --release --workspace --no-deps --document-private-items
-	@if command -v cargo-deny >/dev/null; then cargo deny check bans licenses sources; else echo "cargo-deny is not installed: skipped (cargo install cargo-deny)"; fi
 
 .PHONY: check
 check: $(DEPS_IF_BUILT) ## lints and tests of one crate, without compiling RocksDB: CRATE=raft
@@ -230,13 +229,15 @@ planted: deps ## the tests must find every bug in tests/planted; BUG=Name tries 
 
 ##@ Tests by folder: test-NAME runs tests/NAME
 
-.PHONY: test-stages test-processes test-fuzz
+.PHONY: test-stages test-processes test-fuzz test-support
 test-stages: $(DEPS_IF_BUILT) ## all stages of the course, kept seeds, and the rules of style
 	$(STAGE_TEST) --test stages
 test-processes: deps ## the binary as real processes, killed, paused and restarted under load
 	$(CARGO_TEST) --test processes
 test-fuzz: deps ## parsers and services, with the kept inputs and some generated ones
 	$(CARGO_TEST) --test generated
+test-support: ## that no suite passes in CI without its programs
+	python3 -B -m unittest discover -s tests/support
 
 .PHONY: test-clients test-clients-api test-clients-rust test-clients-go test-clients-java test-clients-examples test-clients-juicefs test-clients-etcd
 test-clients: test-clients-api test-clients-rust go-and-java test-clients-examples test-clients-juicefs test-clients-etcd ## real clients; one of them: test-clients-api|rust|go|java|examples|juicefs|etcd

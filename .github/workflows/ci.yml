@@ -35,4 +35,5 @@ jobs:
       - uses: actions/setup-node@v7
         with:
           node-version: "26"
+      - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from polling import wait_until
-from toolchains import require
+from toolchains import skip_without
 
 CONTROLLERS = {"blkio", "cpu", "cpuacct", "cpuset", "devices", "freezer", "memory", "pids"}
 # On a busy host, the lab gets as much processor time as four processes. By default it would get that of one.
@@ -21,7 +21,7 @@ def own_groups() -> dict[str, Path]:
         _, controllers, path = line.split(":", 2)
         if CONTROLLERS & set(controllers.split(",")):
             groups[controllers] = Path("/sys/fs/cgroup", controllers, path.lstrip("/"))
-    require("cgroups of version 1", CONTROLLERS <= set(",".join(groups).split(",")))
+    skip_without("cgroups of version 1", CONTROLLERS <= set(",".join(groups).split(",")))
     return groups
 
 

@@ -13,7 +13,6 @@ import socket
 import subprocess
 import sys
 import tempfile
-import unittest
 import urllib.error
 import urllib.parse
 import urllib.request
@@ -21,6 +20,7 @@ import urllib.request
 sys.path += [str(pathlib.Path(__file__).resolve().parents[2] / path) for path in ["src/test-cluster", "tests/support"]]
 import playground
 import polling
+import toolchains
 
 BINARY = os.environ.get("FLOTILLA_BIN", "flotilla")
 DEADLINE_SECONDS = 120
@@ -32,8 +32,7 @@ wait_until = functools.partial(polling.wait_until, seconds=DEADLINE_SECONDS, int
 
 def require(*tools):
     for tool in tools:
-        if not shutil.which(tool):
-            raise unittest.SkipTest(f"{tool} is not installed")
+        toolchains.require(tool, shutil.which(tool))
 
 
 def http(url, body=None, method=None, tls=None):

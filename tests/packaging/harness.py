@@ -10,8 +10,8 @@ import subprocess
 import tempfile
 import threading
 from pathlib import Path
-from unittest import SkipTest
 
+import toolchains
 from polling import retry
 
 CHECKOUT = Path(__file__).resolve().parents[2]
@@ -58,11 +58,16 @@ def _prepare(command):
 
 
 def require(what, *command):
-    """Runs a command once that does not involve Flotilla; skips the test if it fails."""
+    """Runs a command once that does not involve Flotilla, and returns its output. If it fails, a program is missing."""
     done = _prepare(command)
-    if done.returncode != 0:
-        raise SkipTest(f"SKIPPED, it needs {what}: {done.stderr.strip()[-400:]}")
+    toolchains.require(f"{what}: {done.stderr.strip()[-400:]}", done.returncode == 0)
     return done.stdout.strip()
+
+
+def skip_without(what, *command):
+    """Runs a command once that shows what the machine allows; skips the test if it fails."""
+    done = _prepare(command)
+    toolchains.skip_without(f"{what}: {done.stderr.strip()[-400:]}", done.returncode == 0)
 
 
 def yaml_documents(text):
@@ -74,8 +79,11 @@ def yaml_documents(text):
 
 def base_image():
     """The name of a Docker image with Debian's required packages, apt and CA certificates, and nothing else."""
-    image = require("a Docker engine, root and a Debian mirror", CHECKOUT / "scripts/base-image")
-    require("a Docker that runs containers", "docker", "run", "--rm", "--init", image, "true")
+    # Many machines of CI may not run an engine. The tests in namespaces check the same files there.
+    skip_without("a Docker engine", "docker", "info")
+    toolchains.skip_without("root", os.geteuid() == 0)
+    image = require("Debian, debootstrap and a mirror", CHECKOUT / "scripts/base-image")
+    skip_without("a Docker that runs containers", "docker", "run", "--rm", "--init", image, "true")
     return image
 
 

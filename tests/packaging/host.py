@@ -5,7 +5,17 @@ import re
 import shlex
 import subprocess
 
-from harness import CHECKOUT, Dialogue, clean_up, documented, eventually, require, run, temporary_directory
+from harness import (
+    CHECKOUT,
+    Dialogue,
+    clean_up,
+    documented,
+    eventually,
+    require,
+    run,
+    skip_without,
+    temporary_directory,
+)
 
 BOOT = CHECKOUT / "tests/packaging/boot"
 TOOLS = ["systemd", "man-db", "bash-completion", "zsh", "fish"]
@@ -31,7 +41,8 @@ def debian(*packages):
     overlay = "mkdir a b c && mount -t overlay -o lowerdir=a,upperdir=b,workdir=c overlay a"
     probe = f"ip link set lo up && mount -t tmpfs tmpfs /tmp && cd /tmp && {overlay}"
     unshare = ["unshare", *NAMESPACES.values(), "--cgroup", "--fork", "--mount-proc"]
-    require("root, namespaces, overlay mounts and `ip`", *unshare, "sh", "-c", probe)
+    require("iproute2", "ip", "-Version")
+    skip_without("root, namespaces and overlay mounts", *unshare, "sh", "-c", probe)
     return require("Debian, debootstrap and a mirror", CHECKOUT / "scripts/debian-root", *packages)
 
 
@@ -40,7 +51,7 @@ class Host:
 
     def __init__(self, test, root, name="host", mounts=(), systemd=False):
         if systemd:
-            require("a writable cgroup2", "findmnt", "--types=cgroup2", "--options=rw")
+            skip_without("a writable cgroup2", "findmnt", "--types=cgroup2", "--options=rw")
         self.name = name
         boot = [BOOT, *(["--cgroup"] if systemd else []), root, temporary_directory(), name, *mounts, "--"]
         self._supervisor = subprocess.Popen(
@@ -137,7 +148,7 @@ class Network:
 
     def __init__(self, test):
         self.switch, self.numbers = Host(test, debian(), "switch"), {}
-        require(
+        skip_without(
             "bridges and veth pairs", "unshare", "--net", "sh", "-c", "ip link add type bridge && ip link add type veth"
         )
         self._ip(self.switch, "link add bridge0 up type bridge")

@@ -12,7 +12,7 @@ from pathlib import Path
 from unittest import TestCase, mock
 
 import machines
-from harness import CHECKOUT, WAIT_SECONDS_MAX, documented, eventually, require, run, temporary_directory
+from harness import CHECKOUT, WAIT_SECONDS_MAX, documented, eventually, require, run, skip_without, temporary_directory
 
 # The lab's machines get the addresses that the README prints. They have no route to any other host.
 README_NETWORK = "10.0.0"
@@ -76,7 +76,8 @@ class Writer:
 
 class ThreeMachines(TestCase):
     def setUp(self):
-        require("root and network namespaces", "unshare", "--net", "ip", "tuntap", "add", "mode", "tun")
+        require("iproute2", "ip", "-Version")
+        skip_without("root and network namespaces", "unshare", "--net", "ip", "tuntap", "add", "mode", "tun")
         require("curl", "curl", "--version")
         export, *lines, self.init, create = [line for line, _ in documented("README.md", "Run it on three machines")]
         lines += re.findall(r"`(flotilla node .* --replace .*)`", (CHECKOUT / "docs/operate/nodes.md").read_text())

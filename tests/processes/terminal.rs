@@ -6,6 +6,7 @@ use std::process::Command;
 
 use nix::sys::signal::{Signal, kill};
 
+use crate::harness::machine::is_installed;
 use crate::harness::{Cluster, Commands, Layout, binary, command, wait_for};
 
 struct Terminal(Cluster);
@@ -17,8 +18,7 @@ impl Terminal {
     }
 
     async fn start_with(layout: Layout<'_>) -> Option<Terminal> {
-        if Command::new("tmux").arg("-V").output().is_err() {
-            println!("skipped: tmux is not installed");
+        if !is_installed("tmux") {
             return None;
         }
         let terminal = Terminal(Cluster::start_with(layout).await);

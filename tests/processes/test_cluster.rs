@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 use client::Client;
 use flotilla_test_cluster::{Builder, Cluster};
 
+use crate::harness::machine::is_installed;
 use crate::harness::{binary, command, patient, wait_for};
 
 fn builder(stores: usize) -> Builder {
@@ -142,8 +143,8 @@ input(f"data in {cluster.data_dir}\n")
 
 #[test]
 fn the_python_recipe_starts_and_ends_clusters() {
-    if Command::new("python3").arg("--version").output().is_err() {
-        return println!("SKIPPED: python3 is not installed");
+    if !is_installed("python3") {
+        return;
     }
     let recipe = concat!(env!("CARGO_MANIFEST_DIR"), "/../test-cluster");
     let mut python = Command::new("python3");

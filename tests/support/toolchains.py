@@ -1,6 +1,6 @@
 """Downloads and compiles what the programs in Python, Go and Java need, and Kubernetes. CACHE keeps the results.
 
-A function that lacks a tool raises `unittest.SkipTest`.
+A function that lacks a tool raises `unittest.SkipTest`, or fails if the variable CI is set.
 """
 
 import hashlib
@@ -26,9 +26,17 @@ def run(*command: str | Path, timeout: float = COMMAND_SECONDS_MAX, **options: A
     return str(done.stdout)
 
 
-def require(what: str, is_installed: object) -> None:
-    if not is_installed:
+def skip_without(what: str, is_available: object) -> None:
+    """Skips a test that needs what nobody can install, such as root or a feature of the kernel."""
+    if not is_available:
         raise unittest.SkipTest(f"SKIPPED, it needs {what}")
+
+
+def require(what: str, is_installed: object) -> None:
+    """Skips a test that lacks a toolchain or a program. With CI set it fails, so that no run passes untested."""
+    if not is_installed and os.environ.get("CI"):
+        raise AssertionError(f"CI is set, and the test needs {what}")
+    skip_without(what, is_installed)
 
 
 def cached(manifest: Path, make: Callable[[Path], object], *versions: object) -> Path:

@@ -12,7 +12,7 @@ from pathlib import Path
 from go_tests import HERE, etcd_tools
 from harness import IS_LONG, eventually
 from machines import LabError, running_lab
-from toolchains import cached, require, run
+from toolchains import cached, require, run, skip_without
 
 # Patroni requires that `ttl` covers one loop and two timeouts.
 TIMES = {"ttl": 24, "loop_wait": 2, "retry_timeout": 10}
@@ -29,9 +29,10 @@ def install_patroni():
 
 class Patroni(unittest.TestCase):
     def setUp(self):
-        require("--long", IS_LONG)
+        skip_without("--long", IS_LONG)
         self.postgres = max(Path("/usr/lib/postgresql").glob("*/bin"), default=None)
-        require("root, and Debian's postgresql", os.geteuid() == 0 and self.postgres)
+        skip_without("root", os.geteuid() == 0)
+        require("Debian's postgresql", self.postgres)
         self.files = Path(self.enterContext(tempfile.TemporaryDirectory(prefix="flotilla-test-")))
         shutil.chown(self.files, "nobody")
         shutil.copytree(install_patroni(), self.files / "libraries")

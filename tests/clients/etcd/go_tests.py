@@ -14,7 +14,7 @@ import toolchains
 from flotilla_cluster import Cluster
 from harness import IS_LONG, environment
 from processes import Failure
-from toolchains import CACHE, require, run
+from toolchains import CACHE, require, run, skip_without
 
 HERE = Path(__file__).resolve().parent
 STORAGE_PACKAGE = "k8s.io/apiserver/pkg/storage/etcd3"
@@ -140,7 +140,7 @@ class GoClient(unittest.TestCase):
 
 class Releases(unittest.TestCase):
     def test_the_directories_of_all_releases_move_in(self):
-        require("--long", IS_LONG)
+        skip_without("--long", IS_LONG)
         programs = {
             # Version 3.4 is no Go module.
             "3.4.16": toolchains.conda_programs("ETCD_3_4_BIN", "etcd", ["etcd=3.4.16"]) / "etcd",

@@ -15,7 +15,7 @@ from pathlib import Path
 import toolchains
 from go_tests import HERE, etcd_tools, require_go
 from harness import IS_LONG, environment
-from toolchains import CACHE, require, run
+from toolchains import CACHE, run, skip_without
 
 MODULE = "go.etcd.io/etcd/tests/v3"
 # These cannot pass. TestAuthority reads the debug log of Go's HTTP/2 server and uses Unix sockets. TestAlarm fills the
@@ -79,7 +79,7 @@ class Suite(unittest.TestCase):
         self.run_package("e2e", choose)
 
     def run_package(self, package, choose):
-        require("root on Linux", subprocess.run(["env", *IN_NAMESPACE, "true"], check=False).returncode == 0)
+        skip_without("root on Linux", subprocess.run(["env", *IN_NAMESPACE, "true"], check=False).returncode == 0)
         programs = Path(self.enterContext(tempfile.TemporaryDirectory(prefix="flotilla-test-")))
         (programs / "etcd").symlink_to(Path(os.environ.get("SUITE_ETCD") or os.environ["FLOTILLA_BIN"]).resolve())
         for tool in etcd_tools():

@@ -19,6 +19,18 @@ fn succeeds(dir: &Path, script: &str) -> bool {
     output.status.success()
 }
 
+/// Whether a test can use the program. With `CI` set, a missing one fails the test, so that no run
+/// passes untested.
+pub(crate) fn is_installed(program: &str) -> bool {
+    if succeeds(Path::new("/"), &format!("PATH=$PATH:/usr/sbin; command -v {program}")) {
+        return true;
+    }
+    let is_ci = std::env::var_os("CI").is_some_and(|value| !value.is_empty());
+    assert!(!is_ci, "CI is set, and the test needs {program}");
+    println!("skipped: {program} is not installed");
+    false
+}
+
 fn available<T>(is_available: bool, what: &str, made: T) -> Option<T> {
     if !is_available {
         println!("skipped: this process cannot create {what}");
@@ -36,6 +48,9 @@ pub(crate) struct WallClock(TempDir);
 
 impl WallClock {
     pub(crate) fn new() -> Option<WallClock> {
+        if !is_installed("cc") {
+            return None;
+        }
         let clock = WallClock(tempfile::tempdir().expect("a directory"));
         let source = "#include <sys/syscall.h>\n#include <time.h>\n#include <unistd.h>
             #include <errno.h>
@@ -47,7 +62,8 @@ impl WallClock {
             }";
         fs::write(clock.0.path().join("clock.c"), source).expect("a file");
         let compile = r#"cc -shared -fPIC -DAHEAD="\"$PWD/ahead\"" -o clock.so clock.c"#;
-        available(succeeds(clock.0.path(), compile), "a shared library", clock)
+        assert!(succeeds(clock.0.path(), compile));
+        Some(clock)
     }
 
     pub(crate) fn launcher(&self) -> Vec<String> {
@@ -68,7 +84,7 @@ impl Disk {
     pub(crate) fn new() -> Option<Disk> {
         let disk = Disk(tempfile::tempdir().expect("a directory"));
         let script = format!("truncate -s 2G image; mkfs.ext4 -qm0 image; mkdir mounted; {MOUNT}");
-        available(disk.run(&script), "a loop device", disk)
+        available(is_installed("mkfs.ext4") && disk.run(&script), "a loop device", disk)
     }
 
     fn run(&self, script: &str) -> bool {
@@ -176,7 +192,8 @@ impl TwoHosts {
                 \"ip address add 10.0.0.$n/24 dev eth0; ip link set eth0 up; ip link set lo up\"
             done"
         );
-        available(succeeds(Path::new("/"), &script), "network namespaces", TwoHosts(name))
+        let is_made = is_installed("ip") && succeeds(Path::new("/"), &script);
+        available(is_made, "network namespaces", TwoHosts(name))
     }
 
     pub(crate) fn launcher(&self, host: u8) -> Vec<String> {
