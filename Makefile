@@ -29,8 +29,17 @@ else
 FLOTILLA := $(CARGO_TARGET_DIR)/release/flotilla
 BUILD_FLOTILLA := $(CARGO_BUILD) --bin flotilla
 endif
+# `check` and `sim` rebuild quickly, and share only the libraries with the other targets. With QUICK=0 they share everything.
+QUICK ?= 1
+ifeq ($(QUICK),1)
+EDIT_CARGO := RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/scripts/rustc-quick CARGO_INCREMENTAL=1 \
+	CARGO_BUILD_BUILD_DIR=$(CARGO_TARGET_DIR) CARGO_TARGET_DIR=$(CACHE)/quick cargo
+SIM := $(CACHE)/quick/release/sim
+else
+EDIT_CARGO := cargo
 SIM := $(CARGO_TARGET_DIR)/release/sim
-# The stages, the simulator and `check` use the in-memory engine. Once the binary is built, they reuse its crates. Until then
+endif
+# The stages, the simulator and `check` use the in-memory engine. Once the binary is built, they reuse its libraries. Until then
 # they select only what they need, and compile no RocksDB.
 BUILT := $(wildcard $(FLOTILLA))
 DEPS_IF_BUILT := $(if $(BUILT),deps)
@@ -150,7 +159,7 @@ published-client-build:
 go-and-java: build
 	$(TEST_ENV) tests/clients/run
 some-seeds:
-	$(SIM) --seeds 60
+	$(CARGO_TARGET_DIR)/release/sim --seeds 60
 stored-data: build
 	$(TEST_ENV) tests/upgrade/run StoredData
 
@@ -191,11 +200,11 @@ check: $(DEPS_IF_BUILT) ## lints and tests of one crate, without compiling Rocks
 ifeq ($(BUILT),)
 	cargo test -p $(PACKAGE) --no-default-features
 else ifeq ($(CRATE),flotilla)
-	cargo test --release -p flotilla
+	$(EDIT_CARGO) test --release -p flotilla
 else
 	@# With the binary's package, cargo selects the features that are built. That package has no library, so none of its tests run.
-	cargo test --release -p flotilla -p $(PACKAGE) --lib $(addprefix --test ,$(CRATE_TESTS))
-	$(TEST_ENV) cargo test --release -p flotilla -p $(PACKAGE) --doc
+	$(EDIT_CARGO) test --release -p flotilla -p $(PACKAGE) --lib $(addprefix --test ,$(CRATE_TESTS))
+	$(TEST_ENV) $(EDIT_CARGO) test --release -p flotilla -p $(PACKAGE) --doc
 endif
 # `raft` and `flotilla-raft` both name the package; the binary is called `flotilla`.
 CRATE_NAME = $(patsubst flotilla-%,%,$(CRATE))
@@ -216,7 +225,7 @@ golden: deps ## rewrites the golden scripts' expected output; review the diff
 .PHONY: sim
 SEEDS ?= 50
 sim: $(DEPS_IF_BUILT) ## the simulator: SEEDS=n runs that many, SEED=n TRACE=1 shows one; SCENARIO=name
-	cargo build --release $(STAGE_PACKAGES) --bin sim
+	$(EDIT_CARGO) build --release $(STAGE_PACKAGES) --bin sim
 ifdef SEED
 	$(SIM) --seed $(SEED) $(if $(TRACE),--trace) $(if $(SCENARIO),--scenario $(SCENARIO))
 else
@@ -357,7 +366,7 @@ release-data: deps ## after a release: writes the data directories that `test` o
 .PHONY: many-seeds
 # So many seeds of the simulator that each fault must meet each operation.
 many-seeds:
-	$(MAKE) --no-print-directory sim SEEDS=1000
+	$(MAKE) --no-print-directory sim SEEDS=1000 QUICK=0
 
 .PHONY: test-upgrade
 # From the binary of the previous release to this one and back, under a checked load: CASES="-k nodes" REGIONS=3000
