@@ -100,46 +100,31 @@ playground: build ## a cluster of child processes: NODES=3, or STORES=3 SCHEDULE
 
 ##@ Before a change lands
 
-# The parts start in the given order only if none waits for a prerequisite. The first part of `test` builds the binary.
-TWO_JOBS := --no-print-directory -j2 --assume-old=deps --assume-old=build
-# `verify` sets this to --short for the checks whose costly parts it leaves to `release-check`.
-SCOPE :=
+# $(call parts,JOBS,TARGETS) runs the targets in their order, so many at a time, and prints the time of each. They do not
+# repeat `deps` and `build`, which must have run if they are needed.
+parts = @$(MAKE) --no-print-directory --keep-going -j$(1) $(addprefix timed/,$(2))
+# Without MAKEFLAGS, cargo uses all cores and not only the jobs of make.
+timed/%:
+	@TIMEFORMAT='make $* took %0R s, and %0U + %0S s of processor time'; \
+		time MAKEFLAGS= $(MAKE) --no-print-directory --assume-old=deps --assume-old=build $*
 
-.PHONY: test
+.PHONY: test verify
 test: planted-apply deps ## units, stages, real processes, simulator seeds and the data of earlier releases
-	@TIMEFORMAT='make test took %0lR'; time $(MAKE) --no-print-directory main-tests
+	$(call parts,2,workspace-tests-build system-tools)
+	$(call parts,2,workspace-tests some-seeds stored-data test-support test-bench)
 
-.PHONY: verify
-verify: ## all that must pass: `lint`, `test`, and the folders below without long parts
-	cargo fmt --all --check
-	$(MAKE) --no-print-directory test
-	$(MAKE) --no-print-directory remaining-tests
+# Downloads run beside the compiler. Most tests wait more than they compute, so they run side by side, the longest first.
+# Those of etcd's API run many clusters at once, and leave no processor for others.
+verify: planted-apply deps ## all that must pass: `lint`, `test`, and the folders below without long parts
+	$(call parts,1,lint)
+	$(call parts,2,workspace-tests-build test-tools peers-build)
+	$(call parts,3,test test-clients-api test-packaging test-backups test-clients-juicefs test-monitoring go-and-java \
+		test-clients-rust test-clients-examples test-interop-raft-rs)
+	$(call parts,1,etcd-short)
 
-.PHONY: main-tests remaining-tests tests-without-cargo checks-in-background
-# Downloads run beside the compiler.
-main-tests:
-	$(MAKE) $(TWO_JOBS) workspace-tests-build system-tools
-	$(MAKE) $(TWO_JOBS) workspace-tests test-bench
-	$(MAKE) $(TWO_JOBS) some-seeds stored-data test-support
-# The tests of etcd's API run many clusters side by side, and leave no processor for others.
-remaining-tests: build
-	$(MAKE) $(TWO_JOBS) test-tools peers-build
-	$(MAKE) $(TWO_JOBS) go-and-java test-clients-examples test-clients-rust test-interop-raft-rs
-	$(MAKE) $(TWO_JOBS) test-clients-api
-	$(MAKE) $(TWO_JOBS) forwarded-port-if-possible
-	$(MAKE) $(TWO_JOBS) tests-without-cargo checks-in-background
-	$(MAKE) $(TWO_JOBS) test-clients-etcd SCOPE=--short
-tests-without-cargo:
-	MAKEFLAGS= $(MAKE) $(TWO_JOBS) test-packaging test-monitoring test-clients-juicefs
-	MAKEFLAGS= $(MAKE) $(TWO_JOBS) test-backups
-# The lints take the processor time that those tests leave, and hold Cargo's lock meanwhile.
-checks-in-background:
-	MAKEFLAGS= nice -n 19 $(MAKE) --no-print-directory lint
-
-.PHONY: workspace-tests-build workspace-tests system-tools test-tools peers-build published-client-build go-and-java some-seeds stored-data
-# Without MAKEFLAGS, cargo uses all cores and not only the two jobs of make.
+.PHONY: workspace-tests-build workspace-tests system-tools test-tools peers-build published-client-build go-and-java some-seeds stored-data etcd-short
 workspace-tests-build: deps
-	MAKEFLAGS= $(CARGO_TEST) --no-run
+	$(CARGO_TEST) --no-run
 workspace-tests: deps
 	$(CARGO_TEST)
 	$(TEST_ENV) cargo test --release -p flotilla -p flotilla-client --doc
@@ -162,15 +147,8 @@ some-seeds:
 	$(CARGO_TARGET_DIR)/release/sim --seeds 60
 stored-data: build
 	$(TEST_ENV) tests/upgrade/run StoredData
-
-.PHONY: forwarded-port-if-possible examples-behind-port access-behind-port
-forwarded-port-if-possible:
-	@if unshare --net ip link set lo up 2>/dev/null; then $(MAKE) $(TWO_JOBS) examples-behind-port access-behind-port; \
-		else echo "SKIPPED: the tests behind a forwarded port need root on Linux, and ip"; fi
-examples-behind-port: rust-examples
-	$(RUST_EXAMPLES_ENV) $(BEHIND_PORT_ENV) tests/clients/examples/run Examples
-access-behind-port: build
-	BIN_BEHIND_PORT=$(FLOTILLA) $(CARGO_TEST) --test processes -- access::
+etcd-short: build
+	$(TEST_ENV) tests/clients/etcd/run --short
 
 .PHONY: rust-examples
 RUST_EXAMPLES_ENV := RUST_EXAMPLES="$(CARGO_TARGET_DIR)/release/examples/with_flotilla_client $(CACHE)/peers/debug/examples/with_tikv_client"
@@ -184,11 +162,14 @@ planted-apply:
 planted-compile: deps
 	tests/planted/run --compile-in $(CACHE)/planted
 
-.PHONY: lint
+.PHONY: lint lint-rust lint-others
 lint: deps ## format, clippy and rustdoc; Python, shell, Go, Java, TypeScript and C++
 	cargo fmt --all --check
 	scripts/check-manifests
+	$(call parts,2,lint-rust lint-others)
+lint-others:
 	CACHE=$(CACHE) scripts/lint
+lint-rust: deps
 	cargo clippy --release --workspace --all-targets -- -D warnings
 	@# Headers are for readers of the code, so they may link to private items.
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" cargo doc --release --workspace --no-deps --document-private-items
@@ -270,7 +251,7 @@ test-clients-juicefs: build
 	$(TEST_ENV) tests/clients/juicefs/run
 # etcd's API: etcdctl, etcd's Go client, Kubernetes' storage tests, and its API server under kills.
 test-clients-etcd: build
-	$(TEST_ENV) tests/clients/etcd/run $(SCOPE)
+	$(TEST_ENV) tests/clients/etcd/run
 
 .PHONY: test-interop test-interop-raft-rs test-interop-protobuf
 test-interop: test-interop-raft-rs test-interop-protobuf ## other implementations; one of them: test-interop-raft-rs|protobuf
@@ -350,11 +331,11 @@ RELEASE_CHECKS := test-upgrade test-interop-protobuf planted-compile planted man
 	crash power-cuts backups-long test-s3-vendors test-large etcd-long etcd-suite forwarded-port real-input juicefs-aged kubernetes-api cargo-install \
 	test-kubernetes fuzz-services fuzz
 .PHONY: release-check
-release-check: ## as root, for hours: all that `verify` leaves out, which is these targets:
+release-check: build ## as root, for hours: all that `verify` leaves out, which is these targets:
 	@failed=; \
 	for check in $(RELEASE_CHECKS); do \
 		echo "release-check: $$check"; \
-		$(MAKE) --no-print-directory $$check || failed+=" $$check"; \
+		$(MAKE) --no-print-directory timed/$$check || failed+=" $$check"; \
 	done; \
 	if [ -n "$$failed" ]; then echo "release-check: FAILED:$$failed" >&2; exit 1; fi; \
 	echo "release-check: no check has failed"
@@ -423,7 +404,9 @@ etcd-long: build
 etcd-suite: build
 	$(TEST_ENV) tests/clients/etcd/run --long Suite
 # As root: the tests of TiKV's clients and of access rules, through one forwarded port.
-forwarded-port: examples-behind-port access-behind-port
+forwarded-port: rust-examples
+	$(RUST_EXAMPLES_ENV) $(BEHIND_PORT_ENV) tests/clients/examples/run Examples
+	BIN_BEHIND_PORT=$(FLOTILLA) $(CARGO_TEST) --test processes -- access::
 	$(BEHIND_PORT_ENV) tests/clients/run
 	cd tests/clients/rust && $(BEHIND_PORT_ENV) $(PEER_CARGO) test
 # Debian's package index splits and spreads over five stores, beside published clients and a kill.
