@@ -10,7 +10,8 @@
 //!   boundaries as callers see them), [`escape`] (keys as text), [`limits`] (limits of requests and
 //!   messages), [`barriers`] (names of barriers of garbage collection), [`history`] (which
 //!   positions a break in history makes invalid), [`counter`] (values that are numbers),
-//!   [`cursor`] (a moment as text) and [`version`] (the version of a release).
+//!   [`cursor`] (a moment as text), [`gateway_rows`] (the keys that hold the data of etcd's API)
+//!   and [`version`] (the version of a release).
 //! - **Shared by servers and tools**: [`cluster_version`] (the gate for new formats), [`upgrade`]
 //!   (the stages of an upgrade), [`previous_release`] (the forms that it sends and stores),
 //!   [`coverage`] (the stores' answers about changed ranges), [`support_ids`] (forwarded support),
@@ -39,6 +40,7 @@ pub mod counter;
 pub mod coverage;
 pub mod cursor;
 pub mod escape;
+pub mod gateway_rows;
 pub mod history;
 pub mod ids;
 mod ip_address;

@@ -16,7 +16,6 @@ async fn commands_write_into_a_prefix_only_when_its_gateways_have_stopped() {
         ("incr etcd/k/a", ""),
         ("append etcd/k/a 1", ""),
         ("load --generate 10 --key-prefix etcd/k/", ""),
-        ("del-range a m --yes", ""),
         ("del-range --prefix etcd/k/ --yes", ""),
         ("txn", "put etcd/k/a 1\n"),
         ("shell", "begin\ninsert etcd/k/a 1\n"),

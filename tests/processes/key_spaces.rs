@@ -46,7 +46,7 @@ fn verbs_use_the_keys_of_a_gateway() {
     await_note(&cluster, &["txn", "lock a"], "etcd's API has the key 'a'");
     await_note(&cluster, &["get", "r", "--etcd"], "raw data has the key 'r'");
     await_note(&cluster, &["get", "t", "--etcd"], "transactional data has the key 't'");
-    await_note(&cluster, &["scan", "--txn"], "--etcd shows its keys");
+    await_note(&cluster, &["scan", "--txn", "--prefix", "etcd/"], "--etcd shows its keys");
     for operation in ["if r absent", "insert r 1", "incr r", "put r 1", "mput r 1", "del r"] {
         await_note(&cluster, &["txn", operation], "raw data has the key 'r'");
     }

@@ -18,7 +18,6 @@ use serde_json::{Value, json};
 use tonic::transport::Channel;
 use tonic::{Code, Streaming};
 
-use crate::harness::invariants::wait_until;
 use crate::harness::{Cluster, Commands, patient, wait_for_async};
 
 type Stub = KeysClient<Channel>;
@@ -219,26 +218,33 @@ async fn a_commit_cannot_destroy_the_data_of_etcds_api() {
     let cluster = Cluster::start(1).await;
     cluster.run("put k v --etcd").ends(0);
     let stub = &mut stub(&cluster.endpoints[0]).await;
-    for mutation in [delete(prefix("")), put("etcd/k", "v")] {
+    for mutation in [delete(prefix("etcd/k/")), put("etcd/k/k", "v")] {
         let status = stub.commit(blind([mutation])).await.unwrap_err();
         assert!(status.message().contains("are the data of etcd's API"), "{status}");
     }
-    stub.commit(blind([put("etcd", "v"), delete(prefix("etcd0"))])).await.unwrap();
+    stub.commit(blind([delete(prefix("")), put("etcd", "v")])).await.unwrap();
+    assert_eq!(contents(stub).await, ["etcd=v"]);
     cluster.run("get k --etcd").is(0, "v\n");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_has_committed_learns_that_etcds_api_is_used() {
+async fn a_commit_changes_stored_keys_under_the_prefix_of_etcds_api_and_adds_none() {
     let cluster = Cluster::start(1).await;
     let stub = &mut stub(&cluster.endpoints[0]).await;
-    stub.commit(blind([delete(key("etcd/absent"))])).await.unwrap();
-    cluster.run("put k v --etcd").ends(0);
-    let status = wait_until(&cluster, "the prefix is guarded", async || {
-        let outcome = stub.commit(blind([delete(key("etcd/absent"))])).await;
-        outcome.err().ok_or_else(|| "the commit was accepted".to_owned())
-    });
-    let status = status.await;
-    assert!(status.message().contains("are the data of etcd's API"), "{status}");
+    cluster.run("put etcd/version 1 --txn").ends(0);
+    for is_used in [false, true] {
+        if is_used {
+            cluster.run("put k v --etcd").ends(0);
+        }
+        let status = stub.commit(blind([put("etcd/new", "v")])).await.unwrap_err();
+        assert!(status.message().contains("is reserved"), "{status}");
+        stub.commit(blind([add("etcd/version", 1)])).await.unwrap();
+    }
+    assert_eq!(contents(stub).await, ["etcd/version=3"]);
+    // Until the relay knows the new gateway, the store refuses the whole deletion.
+    let delete_own = async || stub.commit(blind([delete(prefix("etcd/"))])).await.ok();
+    wait_for_async("a deletion beside the rows", delete_own).await;
+    assert!(contents(stub).await.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -21,6 +21,7 @@ mod disks;
 mod doctor;
 mod events;
 mod gateway_guard;
+mod gateway_rows;
 mod gc;
 mod harness;
 mod identity;

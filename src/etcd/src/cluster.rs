@@ -17,7 +17,6 @@ use crate::core::{
     Append, Error, Gateway, LOG_END, Limits, Page, Result, Row, Space, Store, Transaction,
 };
 
-pub const DEFAULT_PREFIX: &str = "etcd/";
 const PREFIX_BYTES_MAX: usize = 128;
 /// A store cuts its response at about this size. A page takes no further one once it has half.
 pub(crate) const PAGE_BYTES: usize = 4 << 20;

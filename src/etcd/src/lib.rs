@@ -22,6 +22,8 @@ mod registration;
 pub mod server;
 pub mod snapshot;
 
-pub use self::cluster::{DEFAULT_PREFIX, check_prefix};
-pub use self::guard::Guard;
+pub use proto::gateway_rows::DEFAULT_PREFIX;
+
+pub use self::cluster::check_prefix;
+pub use self::guard::{Deletion, Guard, may_read_rows};
 pub use self::registration::{MemberAddresses, check_admission, registrations};

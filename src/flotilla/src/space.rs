@@ -103,7 +103,7 @@ impl OtherSpace {
 
 async fn is_gateway_data(client: &Client, key: &[u8]) -> bool {
     let gateways = etcd::registrations(client).await.unwrap_or_default();
-    gateways.iter().any(|gateway| key.starts_with(&gateway.prefix))
+    gateways.iter().any(|gateway| proto::gateway_rows::is_row(&gateway.prefix, key))
 }
 
 impl KeySpace {

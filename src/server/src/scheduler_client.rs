@@ -16,7 +16,7 @@ use proto::cluster_version::VersionReport;
 use proto::flotillapb::{
     CheckDirectoryRequest, CheckDirectoryResponse, CheckpointReport, ExchangeCheckpointRequest,
     GcRequest, GcResponse, HistoryRequest, InitialRegionsRequest, InitialRegionsResponse,
-    SchedulerCheckpoint, gc_request,
+    Registrations, SchedulerCheckpoint, gc_request,
 };
 use proto::ids::StoreId;
 use proto::limits::LOGICAL_BITS;
@@ -272,6 +272,11 @@ impl SchedulerClient {
     /// Opens or closes a break in history.
     pub(crate) async fn report_break(&self, request: HistoryRequest) -> Result<(), SchedulerError> {
         self.members.call(request).await.map(drop)
+    }
+
+    pub(crate) async fn registrations(&self) -> Result<Registrations, SchedulerError> {
+        let records = self.members.call(HistoryRequest::default()).await?;
+        Ok(records.registrations.unwrap_or_default())
     }
 
     pub(crate) fn header(&self) -> Option<RequestHeader> {

@@ -11,6 +11,7 @@ use proto::escape::show;
 use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::history_request::GatewayReport;
 use proto::flotillapb::{GatewayRegistration, GatewayRoster, HistoryBreak, Registrations};
+use proto::gateway_rows::DEFAULT_PREFIX;
 use proto::limits::ADDRESS_BYTES_MAX;
 
 use super::Draft;
@@ -159,15 +160,19 @@ impl Draft {
     }
 
     /// The registration of a prefix, which is added if there is none. At the limit it replaces one
-    /// without a running gateway, because test suites use a new prefix for each case.
+    /// without a running gateway, because test suites use a new prefix for each case. The default
+    /// prefix stays, because the stores hide only the rows of registered prefixes.
     pub(super) fn register_prefix(
         &mut self,
         prefix: &[u8],
     ) -> Result<&mut GatewayRegistration, Error> {
         let gateways = &mut self.registrations.gateways;
+        let may_go = |known: &GatewayRegistration| {
+            known.running.is_empty() && known.prefix != DEFAULT_PREFIX
+        };
         if gateways.len() >= PREFIXES_MAX
             && gateways.iter().all(|known| known.prefix != prefix)
-            && let Some(idle) = gateways.iter().rposition(|known| known.running.is_empty())
+            && let Some(idle) = gateways.iter().rposition(may_go)
         {
             gateways.remove(idle);
         }

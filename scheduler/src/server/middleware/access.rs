@@ -79,6 +79,15 @@ fn is_within_rights(request: &HistoryRequest, rights: &Rights) -> bool {
     has_only_own_imports && backup.is_none() && gateway.iter().all(|own| may_write(&own.prefix))
 }
 
+/// Whether a request of `History` announces writes of a gateway's rows, or ends the registration by
+/// which the stores hide them.
+fn concerns_gateway_rows(message: &[u8]) -> bool {
+    HistoryRequest::decode(message).is_ok_and(|HistoryRequest { open, gateway, .. }| {
+        open.is_some_and(|open| !open.gateway_prefixes.is_empty())
+            || gateway.is_some_and(|report| report.is_deleted)
+    })
+}
+
 /// The key prefix of the client that has made a request, if that client is restricted.
 pub(crate) fn restricted_prefix(metadata: &MetadataMap) -> Option<Vec<u8>> {
     hex::decode(metadata.get(RESTRICTED_TO)?.as_bytes()).ok()
@@ -106,6 +115,10 @@ async fn check(request: Request) -> Result<Request, Status> {
     let rights = caller.rights();
     let role = only_message(&body).and_then(|message| required(message, rights));
     caller.require(role.ok_or_else(invalid)?, parts.uri.path())?;
+    let path = parts.uri.path();
+    if path.ends_with("/History") && only_message(&body).is_some_and(concerns_gateway_rows) {
+        caller.require_admin_or_gateway(path)?;
+    }
     Ok(Request::from_parts(parts, body.into()))
 }
 

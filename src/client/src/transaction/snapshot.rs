@@ -30,6 +30,7 @@ pub struct Snapshot {
     timestamp: u64,
     pub(super) checks_breaks: bool,
     ignores_locks: bool,
+    includes_gateway_rows: bool,
     /// No call lasts beyond this time, whatever its budget is.
     pub(super) last_deadline: Option<Instant>,
     pub(super) reader: Arc<Reader>,
@@ -52,6 +53,7 @@ impl Client {
             timestamp,
             checks_breaks,
             ignores_locks: false,
+            includes_gateway_rows: false,
             last_deadline: None,
             reader,
         }
@@ -88,6 +90,12 @@ impl Snapshot {
     /// Lets reads go on past breaks in history. The caller must check [`Client::breaks`].
     pub fn ignore_breaks(&mut self) {
         self.checks_breaks = false;
+    }
+
+    /// Makes scans return the data of etcd's API in their ranges too, or fail if they may not.
+    #[doc(hidden)]
+    pub fn include_gateway_rows(&mut self) {
+        self.includes_gateway_rows = true;
     }
 
     /// Sets the timeout of the following reads.
@@ -277,7 +285,10 @@ impl<'a> TransactionScanner<'a> {
     ) -> TransactionScanner<'a> {
         let ScanOptions { start, end, limit, reverse, keys_only } = options.clone();
         let cursor = Cursor::new(start, end, snapshot.timestamp());
-        let cursor = cursor.reverse(reverse).keys_only(keys_only);
+        let mut cursor = cursor.reverse(reverse).keys_only(keys_only);
+        if snapshot.includes_gateway_rows {
+            cursor.shared_prefix_bytes = None;
+        }
         let remaining = limit.unwrap_or(u64::MAX);
         let options = options.clone();
         TransactionScanner { snapshot, transaction, options, cursor, remaining, versions: vec![] }

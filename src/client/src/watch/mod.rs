@@ -124,6 +124,12 @@ impl Watch {
         self.undelivered.iter()
     }
 
+    /// Makes the watch deliver the data of etcd's API in its range too, or fail if it may not.
+    #[doc(hidden)]
+    pub fn include_gateway_rows(&mut self) {
+        self.feed.shared_prefix_bytes = None;
+    }
+
     /// Lets the watch go on past breaks in history. The caller must check [`Client::breaks`].
     pub fn ignore_breaks(&mut self) {
         self.checks_breaks = false;

@@ -105,13 +105,24 @@ pub async fn import(
         let run = cluster::random().max(1);
         // This step refuses a prefix that is in use, so a mistake causes no break.
         gateway.write(Request::Import(Import::Begin { run })).await?;
-        let request = HeldBreak::over(prefix.to_owned().into(), IMPORT_BREAK.to_owned());
-        let held = HeldBreak::open(client, request).await.map_err(core::Error::Cluster)?;
+        let held = open_break(client, prefix).await.map_err(core::Error::Cluster)?;
         let report = Box::pin(copy(gateway, source, run, progress)).await;
         held.close().await;
         report
     };
     with_gateway(client, prefix, importing).await
+}
+
+/// Opens the break of an import, and registers its prefix, so that the stores hide the rows.
+async fn open_break(client: &Client, prefix: &str) -> client::Result<HeldBreak> {
+    let request = HeldBreak::over(prefix.to_owned().into(), IMPORT_BREAK.to_owned());
+    let mut registering = request.clone();
+    registering.gateway_prefixes.push(prefix.to_owned().into());
+    match HeldBreak::open(client, registering).await {
+        // A gateway runs on the prefix, and has registered it.
+        Err(client::Error::Refused(_)) => HeldBreak::open(client, request).await,
+        opened => opened,
+    }
 }
 
 /// Takes the steps of an import after the first.

@@ -20,6 +20,8 @@
 //! | `t/LEASE/KEY` | a row that attaches a key to a lease |
 //! | `trimmed` | how far the log is deleted |
 //! | `x/KEY` | the value of one of these keys that a repair could not read |
+//!
+//! A new kind of key must be added to [`proto::gateway_rows`], or programs can read it.
 
 use bytes::{Buf, Bytes};
 pub(crate) use proto::keys::successor;
@@ -127,6 +129,17 @@ pub(crate) fn is_row(key: &[u8]) -> bool {
     (has_kind && key.len() <= FIRST_NUMBER_END + KEY_BYTES_MAX)
         || key == ACCOUNTS
         || key == DELETION
+}
+
+/// Whether this key tells that gateways have data under the prefix.
+pub(crate) fn shows_data(key: &[u8]) -> bool {
+    key == APPLIED || (key.starts_with(&LOG_START) && Position::of(key).is_ok())
+}
+
+/// Whether gateways without any data may have written this key.
+pub(crate) fn is_bookkeeping(key: &[u8]) -> bool {
+    let is_announcement = key.starts_with(b"m/") && number(key, 0).is_ok();
+    key == CHECKED || key == TRIMMED || key.starts_with(b"l/turn/") || is_announcement
 }
 
 fn foreign(key: &[u8]) -> Error {

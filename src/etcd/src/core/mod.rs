@@ -62,7 +62,7 @@ pub use self::export::{Export, ExportedKeys, LargeValues};
 pub use self::gateway::Gateway;
 pub use self::identity::Identity;
 pub use self::inspection::{EARLY_COMMIT_MAX, KeySearch, record_time};
-pub(crate) use self::keys::{LOG_END, successor};
+pub(crate) use self::keys::{LOG_END, is_bookkeeping, shows_data, successor};
 pub use self::keys::{log_around, log_of, row_of};
 pub use self::kv::range::RangeReader;
 pub(crate) use self::kv::request::check_imported;

@@ -1,9 +1,11 @@
 //! Keeps commands from writing the data of a running gateway.
 //!
-//! A command passes its transactional keys to a [`Guard`] before it writes them. If they are under
-//! a registered prefix without a running gateway, the write is an *edit*, and a break in history
+//! A command passes its transactional keys to a [`Guard`] before it writes them. If they are rows
+//! of a registered prefix without a running gateway, the write is an *edit*, and a break in history
 //! covers it. So gateways wait for its end, and repair what it has left, even if it is interrupted.
 //! Data that are restored after a deletion are older than that break, so their revision is raised.
+//!
+//! The stores let only admins write rows. Tests: `tests/processes/gateway_guard.rs`.
 
 mod prefixes;
 
@@ -17,6 +19,8 @@ use proto::escape::show;
 use proto::flotillapb::GatewayRegistration;
 use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::history_request::GatewayReport;
+use proto::gateway_rows::{is_row, names_prefix, overlaps_rows};
+use proto::keys::prefix_end;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -40,37 +44,70 @@ struct State {
     edits: BTreeMap<Bytes, HeldBreak>,
 }
 
+/// A deletion of a range that the guard has admitted.
+#[derive(Debug, Default)]
+pub struct Deletion {
+    /// The prefixes whose rows stay.
+    spared: Vec<Bytes>,
+    /// The prefix that loses all its keys.
+    emptied: Option<Bytes>,
+}
+
+impl Deletion {
+    /// Whether a key of the range must stay. Stores of the previous release list such keys.
+    pub fn spares(&self, key: &[u8]) -> bool {
+        self.spared.iter().any(|prefix| is_row(prefix, key))
+    }
+}
+
 impl Guard {
     /// Fails if a gateway runs on one of the keys.
     pub async fn admit_keys(&self, client: &Client, keys: &[Bytes]) -> Result<()> {
         let mut state = self.0.lock().await;
-        let is_written = |prefix: &Bytes| keys.iter().any(|key| key.starts_with(prefix));
+        let is_written = |prefix: &Bytes| keys.iter().any(|key| is_row(prefix, key));
         for prefix in state.await_stopped(client, is_written).await? {
             state.begin_edit(client, prefix).await?;
         }
         Ok(())
     }
 
-    /// Fails if a gateway runs on a part of a range that is to be deleted.
-    pub async fn admit_deletion(&self, client: &Client, range: &ScanOptions) -> Result<()> {
+    /// Fails if a gateway runs on rows that the deletion of a range would remove. Only an admin
+    /// deletes rows, and only with a range that lies within their prefix.
+    pub async fn admit_deletion(&self, client: &Client, range: &ScanOptions) -> Result<Deletion> {
+        let ScanOptions { start, end, .. } = range;
         let mut state = self.0.lock().await;
-        for prefix in state.await_stopped(client, |prefix| overlaps(range, prefix)).await? {
+        let mut deletion = Deletion::default();
+        let mut edited = Vec::new();
+        for prefix in prefixes_of(&state.read(client).await?) {
+            let names_rows =
+                names_prefix(&prefix, start, end) && overlaps_rows(&prefix, start, end);
+            if !names_rows || !Box::pin(may_read_rows(client, &prefix)).await? {
+                deletion.spared.push(prefix);
+                continue;
+            }
+            if *start == prefix && *end == prefix_end(&prefix) {
+                deletion.emptied = Some(prefix.clone());
+            }
+            edited.push(prefix);
+        }
+        for prefix in state.await_stopped(client, |prefix| edited.contains(prefix)).await? {
             // Gateways that have written nothing leave no revisions to stay above.
-            if !covers(range, &prefix) || Box::pin(has_log(client, &prefix)).await? {
+            if deletion.emptied.as_ref() != Some(&prefix)
+                || Box::pin(has_log(client, &prefix)).await?
+            {
                 state.begin_edit(client, prefix).await?;
             }
         }
-        Ok(())
+        Ok(deletion)
     }
 
-    /// Ends the registrations of the prefixes within a range that has been deleted.
-    pub async fn note_deleted(&self, client: &Client, range: &ScanOptions) {
-        let mut state = self.0.lock().await;
-        for prefix in state.prefixes.take().into_iter().filter(|prefix| covers(range, prefix)) {
-            let deleted = GatewayReport { prefix, is_deleted: true, ..Default::default() };
-            // A registration that stays only makes later writes count as edits.
-            let _ = report(client, deleted).await;
-        }
+    /// Ends the registration of the prefix that a completed deletion has emptied.
+    pub async fn note_deleted(&self, client: &Client, deletion: Deletion) {
+        let Some(prefix) = deletion.emptied else { return };
+        self.0.lock().await.prefixes.clear();
+        let deleted = GatewayReport { prefix, is_deleted: true, ..Default::default() };
+        // A registration that stays only makes later writes count as edits.
+        let _ = report(client, deleted).await;
     }
 
     /// Closes the breaks. Call it when the admitted writes have ended, in whatever way.
@@ -139,15 +176,13 @@ fn refusal(served: &GatewayRegistration) -> Error {
     ))
 }
 
-/// Whether a range has some key with the prefix.
-fn overlaps(range: &ScanOptions, prefix: &Bytes) -> bool {
-    let first = prefix.max(&range.start);
-    first.starts_with(prefix) && (range.end.is_empty() || *first < range.end)
-}
-
-/// Whether a range has all keys with the prefix.
-fn covers(range: &ScanOptions, prefix: &Bytes) -> bool {
-    range.start <= prefix && overlaps(range, prefix) && !range.end.starts_with(prefix)
+/// Whether the stores let this client read the rows of a prefix.
+pub async fn may_read_rows(client: &Client, prefix: &[u8]) -> Result<bool> {
+    match client.newest_versions().get(log_of(prefix).0).await {
+        Ok(_) => Ok(true),
+        Err(Error::Refused(_)) => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 async fn has_log(client: &Client, prefix: &[u8]) -> Result<bool> {
@@ -155,25 +190,4 @@ async fn has_log(client: &Client, prefix: &[u8]) -> Result<bool> {
     let first = ScanOptions { limit: Some(1), keys_only: true, ..ScanOptions::range(start, end) };
     let snapshot = client.snapshot(client.timestamp().await?);
     Ok(snapshot.scan(first).next_page().await?.is_some())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_range_has_none_some_or_all_keys_of_a_prefix() {
-        let prefix = Bytes::from("etcd/");
-        for (start, end, expected) in [
-            ("a", "etcd/", (false, false)),
-            ("etcd0", "", (false, false)),
-            ("a", "etcd/l", (true, false)),
-            ("etcd/k", "", (true, false)),
-            ("etcd/", "etcd0", (true, true)),
-            ("", "", (true, true)),
-        ] {
-            let range = ScanOptions::range(start, end);
-            assert_eq!((overlaps(&range, &prefix), covers(&range, &prefix)), expected, "{range:?}");
-        }
-    }
 }

@@ -36,9 +36,8 @@ impl PrefixCache {
         *self = PrefixCache { prefixes, read_at: Some(read_at), refresh: None };
     }
 
-    /// Empties the cache, and returns its prefixes whatever their age is.
-    pub(super) fn take(&mut self) -> Vec<Bytes> {
-        std::mem::take(self).prefixes
+    pub(super) fn clear(&mut self) {
+        *self = PrefixCache::default();
     }
 
     /// Returns the prefixes unless they have expired. Spawns `read` if a refresh is due.

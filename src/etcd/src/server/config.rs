@@ -11,8 +11,9 @@ use tokio::time::Instant;
 
 use super::auth::web_tokens::WebTokens;
 use super::startup_probe::StartupProbe;
+use crate::DEFAULT_PREFIX;
 use crate::api::Member;
-use crate::cluster::{DEFAULT_PREFIX, check_prefix};
+use crate::cluster::check_prefix;
 use crate::core::{InitialCluster, Limits};
 
 /// The highest value of the setting `max_request_bytes`.

@@ -35,6 +35,8 @@ impl Writer for Service {
         request: Request<Streaming<ToWriter>>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
         let (call, requests) = self.admit("Forward", request).await?;
+        // The writer pushes its records, and believes the logins that it is told.
+        call.caller.require_admin_or_gateway("Forward")?;
         // The channel ends with its first error.
         let requests = requests.scan((), |(), request| ready(request.ok()));
         let responses = self.stream(call, |service, call, responses| async move {
@@ -45,6 +47,7 @@ impl Writer for Service {
 
     async fn take_over(&self, request: Request<Hello>) -> Result<Response<Empty>, Status> {
         let (call, handover) = self.admit("TakeOver", request).await?;
+        call.caller.require_admin_or_gateway("TakeOver")?;
         let taking_over = async {
             self.gateway.check_handover(call.caller.rights(), &handover).await?;
             if let Some(nodes) = &self.members.nodes {

@@ -11,6 +11,7 @@ mod cluster;
 mod config;
 mod elections;
 mod encoding;
+mod first_start;
 mod heartbeat;
 mod json;
 mod kv;
@@ -257,6 +258,9 @@ async fn open(
         let opened = async {
             let schedulers = &config.schedulers;
             let client = Client::connect_with(schedulers, Settings::default(), as_client).await?;
+            if let Some(reason) = Box::pin(first_start::obstacle(&client, &config.prefix)).await? {
+                return Err(OpenError::Final(reason));
+            }
             let registration = Registration::new(&client, own.clone(), config);
             // The gateway registers first. A restore or import that begins later is then refused,
             // and the break of an earlier one is seen.

@@ -202,7 +202,7 @@ pub(crate) async fn delete_range(
     if space == Space::Raw {
         return Ok(db.raw().delete_range(keys).await?);
     }
-    Box::pin(guard.admit_deletion(db.client(), &range)).await?;
+    let deletion = Box::pin(guard.admit_deletion(db.client(), &range)).await?;
     let snapshot = db.snapshot().await?;
     let mut pages = snapshot.scan(keys).keys_only().into_pages();
     let mut waiting = Vec::new();
@@ -212,11 +212,12 @@ pub(crate) async fn delete_range(
         while waiting.len() < DELETED_KEYS_MAX
             && let Some(page) = pages.try_next().await?
         {
-            waiting.extend(page.into_iter().map(|pair| (pair.key, None)));
+            let keys = page.into_iter().map(|pair| pair.key);
+            waiting.extend(keys.filter(|key| !deletion.spares(key)).map(|key| (key, None)));
         }
         let count = waiting.len().min(DELETED_KEYS_MAX);
         if count == 0 {
-            guard.note_deleted(db.client(), &range).await;
+            guard.note_deleted(db.client(), deletion).await;
             return Ok(());
         }
         let deletions: Vec<_> = waiting.drain(..count).collect();

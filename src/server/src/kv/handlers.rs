@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use proto::boundary::View;
 use proto::errorpb;
-use proto::flotillapb::HistoryRequest;
+use proto::flotillapb::{HistoryRequest, Registrations};
 use proto::kvrpcpb::{Context, DiskFullOpt, GetHealthFeedbackResponse, HealthFeedback};
 use raftstore::cluster_clock::TimeBounds;
 use raftstore::command::{ClientId, Mutation, Request, WriteResult};
@@ -25,6 +25,7 @@ use tonic::Status;
 use transport::Identity;
 
 use super::context::KvRequest;
+use super::gateway_rows::GatewayPrefixes;
 use super::long_reads::{Limits, LongReads};
 use super::origin::{ClientKind, Origin};
 use super::prefetch::WantedKey;
@@ -117,6 +118,9 @@ pub(crate) trait ClusterOperations: Send + Sync + 'static {
     /// Opens or closes a break in history at the scheduler.
     fn report_break(&self, request: HistoryRequest) -> ClusterFuture;
 
+    /// The scheduler's record of gateways and backups; `None` if it does not answer.
+    fn registrations(&self) -> BoxFuture<'static, Option<Registrations>>;
+
     /// A client for raw requests. It knows regions in the exact view.
     fn raw_client(&self) -> BoxFuture<'static, client::Result<client::Client>>;
 }
@@ -139,6 +143,7 @@ pub(crate) struct KvHandlers {
     /// `None` in standalone mode.
     identity: Option<Identity>,
     pub(super) disk_space: Arc<DiskSpace>,
+    pub(super) gateways: Arc<GatewayPrefixes>,
     pub(super) shutdown: Shutdown,
     /// Is held during a check of locks, and during its pause.
     pub(super) lock_check_turn: Arc<tokio::sync::Mutex<()>>,
@@ -227,6 +232,7 @@ impl KvHandlers {
             cluster: None,
             identity: None,
             disk_space: Arc::default(),
+            gateways: Arc::default(),
             shutdown: Shutdown::default(),
             lock_check_turn: Arc::default(),
             raw_holds: Arc::default(),
@@ -266,6 +272,11 @@ impl KvHandlers {
     /// Refuses writes that add data while `disk_space` is low.
     pub(crate) fn with_disk_space(self, disk_space: Arc<DiskSpace>) -> KvHandlers {
         KvHandlers { disk_space, ..self }
+    }
+
+    /// Hides the rows of these gateways from programs.
+    pub(crate) fn with_gateways(self, gateways: Arc<GatewayPrefixes>) -> KvHandlers {
+        KvHandlers { gateways, ..self }
     }
 
     /// Lets the network server end the streams when it stops.

@@ -4,6 +4,7 @@
 //! - [`raw`]: one handler for each raw request. [`txn_requests`], [`txn_reads`],
 //!   [`region_rollback`], [`delete_range`]: transactional requests. [`split_region`]: splits.
 //! - [`access`], [`restricted_resolve`]: clients that are read-only or bound to a prefix.
+//! - [`gateway_rows`]: keeps programs away from the data of etcd's API.
 //! - [`context`]: the region that a request names, and the encoding of its keys.
 //! - [`handlers`]: what all requests have in common: limits, replies, errors, counters.
 //! - [`reads`]: leases and read permits. [`long_reads`]: the reads that take too long for a network
@@ -27,6 +28,7 @@ mod access;
 mod changed_ranges;
 mod context;
 pub(crate) mod delete_range;
+mod gateway_rows;
 pub(crate) mod handlers;
 mod inspection;
 mod long_reads;
@@ -53,6 +55,7 @@ mod txn_requests;
 mod wait_for_write;
 mod watched_ranges;
 
+pub(crate) use self::gateway_rows::GatewayPrefixes;
 pub(crate) use self::handlers::KvHandlers;
 pub(crate) use self::raw_holds::RawHolds;
 pub(crate) use self::shutdown::Shutdown;

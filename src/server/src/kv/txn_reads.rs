@@ -18,7 +18,7 @@ use proto::kvrpcpb::KvPair;
 use raftstore::summary::ChangeIndex;
 use txn::command::Reply;
 use txn::concurrency::{Concurrency, ConcurrencyManager};
-use txn::read::{ROWS_BYTES_MAX, Read, is_full_page, row_bytes};
+use txn::read::{ROWS_BYTES_MAX, Read, VisibleKeys, is_full_page, row_bytes};
 use txn::recent_commits::RecentCommits;
 use txn::reply::Pair;
 use txn::wire::Rpc;
@@ -34,6 +34,8 @@ use crate::limits::InvalidRequest;
 /// A transactional read of any kind.
 pub(super) struct TxnRead {
     read: Read,
+    /// `None` if the read skips no keys.
+    visible: Option<VisibleKeys>,
     not_fill_cache: bool,
     counters: Arc<Counters>,
     /// These two are set for a read of changes.
@@ -57,6 +59,7 @@ impl TxnRead {
         TxnRead {
             change_index: matches!(read, Read::Changes(_)).then(|| backend.change_index().clone()),
             read,
+            visible: None,
             not_fill_cache: false,
             counters,
             recent_commits: None,
@@ -65,6 +68,10 @@ impl TxnRead {
 
     pub(super) fn not_filling_cache(self, not_fill_cache: bool) -> TxnRead {
         TxnRead { not_fill_cache, ..self }
+    }
+
+    pub(super) fn seeing_only(self, visible: Option<VisibleKeys>) -> TxnRead {
+        TxnRead { visible, ..self }
     }
 
     pub(super) fn for_request<R>(self) -> ReadFor<R> {
@@ -91,7 +98,7 @@ impl TxnRead {
             let writes = writes_of(index, reader.leadership());
             view = view.with_newest_commit(writes.map(|writes| writes.newest_commit.into()));
         }
-        let mut reply = match read_pages(&self.read, &view, reader) {
+        let mut reply = match read_pages(&self.read, self.visible.as_ref(), &view, reader) {
             Ok(reply) => reply,
             Err(PagesError::NotReserved(error)) => return Err(error),
             Err(PagesError::Txn(error @ txn::Error::Corrupt { .. })) => {
@@ -139,7 +146,11 @@ where
         if let Read::Changes(_) = self.0.read {
             self.0.recent_commits = Some(concurrency.recent_commits().clone());
         }
-        self.0.read.prepare(concurrency).err().map(R::respond)
+        let prepared = match &self.0.visible {
+            Some(visible) => visible.prepare(&mut self.0.read, concurrency),
+            None => self.0.read.prepare(concurrency),
+        };
+        prepared.err().map(R::respond)
     }
 
     fn run(&self, reader: &RegionReader<'_>) -> Result<R::Response, ReadError> {
@@ -171,12 +182,17 @@ enum PagesError {
 /// for each further page is reserved before it is read.
 fn read_pages(
     read: &Read,
+    visible: Option<&VisibleKeys>,
     snapshot: &RegionSnapshot,
     reader: &RegionReader<'_>,
 ) -> Result<Reply, PagesError> {
     let bytes_max = reader.reply_bytes_max();
     let mut read = Cow::Borrowed(read);
-    let mut reply = read.read(snapshot).map_err(PagesError::Txn)?;
+    let read_page = |read: &Read| match visible {
+        Some(visible) => visible.read(read, snapshot),
+        None => read.read(snapshot),
+    };
+    let mut reply = read_page(&read).map_err(PagesError::Txn)?;
     let (Reply::Scan(Ok(rows)) | Reply::BatchGet(Ok(rows))) = &mut reply else {
         return Ok(reply);
     };
@@ -197,7 +213,7 @@ fn read_pages(
             break;
         }
         page_start = rows.len();
-        match read.read(snapshot).map_err(PagesError::Txn)? {
+        match read_page(&read).map_err(PagesError::Txn)? {
             Reply::Scan(Ok(page)) | Reply::BatchGet(Ok(page)) => rows.extend(page),
             other => return Ok(other),
         }

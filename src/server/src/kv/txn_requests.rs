@@ -10,6 +10,7 @@ use proto::kvrpcpb::{Context, DiskFullOpt};
 use raftstore::{RegionError, RequestHeader};
 use txn::command::{Command, Reply};
 use txn::executor::{CommandResult, Unavailable};
+use txn::read::VisibleKeys;
 use txn::wire::{
     InvalidRequest, ParsedRequest, Rpc, SchedulerTime, TimestampCheck, check_timestamp,
 };
@@ -57,10 +58,23 @@ impl KvHandlers {
         R: TxnRequest,
         R::Response: KvResponse,
     {
+        self.txn_read_visible(request, None, sink);
+    }
+
+    /// Like [`KvHandlers::txn_read`]. A read of a range skips the keys that are not `visible`.
+    pub(super) fn txn_read_visible<R>(
+        &self,
+        request: R,
+        visible: Option<VisibleKeys>,
+        sink: ResponseSink<R::Response>,
+    ) where
+        R: TxnRequest,
+        R::Response: KvResponse,
+    {
         self.handle_txn(request, sink, |handlers, info, work, sink| {
             let ParsedRequest::Read(read) = work else { unreachable!("this request is a command") };
             let read = TxnRead::new(read, handlers.counters.clone(), &*handlers.backend);
-            let read = read.not_filling_cache(info.not_fill_cache);
+            let read = read.not_filling_cache(info.not_fill_cache).seeing_only(visible);
             handlers.read_granted(info.header, read.for_request::<R>(), sink);
         });
     }

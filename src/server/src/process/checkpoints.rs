@@ -7,7 +7,8 @@
 //!
 //! The exchange also reports the store's version, and brings that of the cluster. So a store has
 //! closed its directory to older binaries before it gets its first region. It learns the revoked
-//! names in the same way, and knows them after a restart without a scheduler.
+//! names and the gateways' prefixes in the same way, and knows them after a restart without a
+//! scheduler.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -27,6 +28,7 @@ use tonic::{Request, Response, Status};
 use super::RunError;
 use crate::config::Config;
 use crate::disk_space::DiskSpace;
+use crate::kv::GatewayPrefixes;
 use crate::scheduler_client::{SchedulerClient, SchedulerError};
 
 /// The scheduler's margins and waits assume this interval.
@@ -44,6 +46,7 @@ pub(super) struct Checkpoints {
     /// This lock is held during an exchange, so that checkpoints are saved in order.
     exchanging: tokio::sync::Mutex<()>,
     revoked_names: RevokedNames,
+    pub(super) gateways: Arc<GatewayPrefixes>,
     log: slog::Logger,
 }
 
@@ -58,7 +61,11 @@ impl Checkpoints {
         let inventory = read_inventory(&**engine).map_err(|e| RunError::Refused(e.to_string()))?;
         let report = inventory.report.unwrap_or_default();
         let report = CheckpointReport { address: address.to_owned(), ..report };
+        let gateways = Arc::new(GatewayPrefixes::default());
+        let saved = report.checkpoint.iter().flat_map(|checkpoint| &checkpoint.registrations);
+        saved.for_each(|record| gateways.update(record));
         let checkpoints = Arc::new(Checkpoints {
+            gateways,
             engine: Arc::downgrade(engine),
             disk_space: disk_space.clone(),
             report: Mutex::new((report, Instant::now())),
@@ -95,6 +102,7 @@ impl Checkpoints {
                 return Ok(());
             }
         };
+        current.registrations.iter().for_each(|record| self.gateways.update(record));
         let settings = current.cluster_settings();
         self.revoked_names.extend(&settings.revoked_names);
         self.record_required_version(&settings, version).await;

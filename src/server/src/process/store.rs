@@ -302,6 +302,7 @@ impl Node {
         let receiver = raft_receiver(identity, &connections, worker.router(), snapshots, &log);
         let (handlers, deadlocks) = handlers(backend, &scheduler, identity, kv.clone(), &port)?;
         let handlers = handlers.with_memory(config.memory()).with_disk_space(disk_space.clone());
+        let handlers = handlers.with_gateways(checkpoints.gateways.clone());
         let gc = gc::GcWorker::new(config, identity, &scheduler, &diagnostics, &handlers, &log);
         let routes = routes(handlers.clone().with_cluster(gc.client()), &diagnostics, &health)
             .add_service(receiver.into_service())

@@ -3,8 +3,8 @@
 //! A prefix selects stored keys. Gateways store the keys of their clients under a prefix of their
 //! own, with one log for all of them, so these can be saved and restored only as a whole.
 //!
-//! A restricted client looks for such keys through etcd's API at its endpoints. That starts the
-//! gateway of a node, and does not reach separate gateways.
+//! Only an admin may read those data. The save of a program looks for such keys through etcd's API
+//! at its endpoints instead, which starts the gateway of a node.
 
 use admin::text;
 use bytes::Bytes;
@@ -38,13 +38,21 @@ pub(crate) async fn check_cluster(
         let mut search = Search::new(gateway.prefix, prefix);
         while let Some(range) = search.keys.next_scan() {
             let mut pages = snapshot.scan(range);
-            while let Some(page) = pages.next().await? {
+            while let Some(page) = pages.next().await.map_err(unreadable)? {
                 search.add(&page)?;
             }
         }
         search.finish()?;
     }
     Ok(())
+}
+
+fn unreadable(error: client::Error) -> Error {
+    let client::Error::Refused(reason) = error else { return error.into() };
+    Error::Usage(format!(
+        "--prefix would leave out the keys that etcd's API has under it, if it has any ({reason}). \
+         Use an admin's certificate, or {CONSENT}"
+    ))
 }
 
 /// Fails if the gateways with one of these prefixes have a key with `prefix` in a backup.

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use engine::{Cf, Iter, KeyRange};
 use proto::{boundary, codec};
 
-use super::check_safe_point;
+use super::{VisibleKeys, check_safe_point};
 use crate::concurrency::Concurrency;
 use crate::error::Error;
 use crate::key::Key;
@@ -47,6 +47,8 @@ pub struct Changes {
     /// What `prepare` has found before the snapshot was taken.
     memory_locks: OldestLocks,
     generation: Generation,
+    /// The other keys are left out of a page, with their locks. `None` stands for all keys.
+    pub(super) visible: Option<VisibleKeys>,
 }
 
 /// One lock of each of the transactions that may commit first, in that order.
@@ -60,7 +62,11 @@ impl Changes {
         bypass_locks: BTreeSet<TimeStamp>,
     ) -> Changes {
         let (memory_locks, generation) = Default::default();
-        Changes { range, after, up_to, bypass_locks, memory_locks, generation }
+        Changes { range, after, up_to, bypass_locks, memory_locks, generation, visible: None }
+    }
+
+    fn is_visible(&self, encoded_key: &[u8]) -> bool {
+        self.visible.as_ref().is_none_or(|visible| visible.contains(encoded_key))
     }
 
     pub(super) fn prepare(&mut self, concurrency: &dyn Concurrency) {
@@ -79,6 +85,7 @@ impl Changes {
         let at = locks.partition_point(|(other, ..)| *other <= bound);
         let is_same = |other: &Lock| other.start_ts == lock.start_ts;
         if at < LOCKS_MAX
+            && self.is_visible(key.encoded())
             && !self.bypass_locks.contains(&lock.start_ts)
             && !locks[..at].iter().any(|(.., other)| is_same(other))
         {
@@ -131,6 +138,9 @@ impl Changes {
             let mut bytes = 0;
             let mut without_value = Vec::new();
             for commit in region.commits(range, self.after, page.resolved) {
+                if self.visible.is_some() && !self.is_visible(&codec::encode(&commit.change.key)) {
+                    continue;
+                }
                 if bytes > PAGE_BYTES {
                     // If a single timestamp fills the page, only a scan can divide it.
                     let last = commit.change.commit_ts.prev();
@@ -160,6 +170,7 @@ impl Changes {
     fn scan(&self, snapshot: &RegionSnapshot, range: &KeyRange) -> Result<ChangePage, Error> {
         let mut scan = VersionScan {
             after: self.after,
+            visible: self.visible.as_ref(),
             reader: MvccReader::new(snapshot),
             writes: snapshot.iter_within(Cf::Write, range),
             page: self.page_below(self.memory_locks.clone()),
@@ -174,7 +185,10 @@ impl Changes {
             None => scan.run()?,
         };
         let VersionScan { mut page, newest, .. } = scan;
-        page.next_key = next.as_ref().map(Key::to_user);
+        page.next_key = match (&next, &self.visible) {
+            (Some(next), Some(visible)) => visible.first_from(next)?.map(|key| key.to_user()),
+            _ => next.as_ref().map(Key::to_user),
+        };
         // The locks behind the page are left out, because their tombstones may be many.
         let upper = next.map(|key| key.encoded().clone()).or(range.upper.clone());
         let scanned = KeyRange { lower: range.lower.clone(), upper };
@@ -214,6 +228,7 @@ fn end_at(page: &mut ChangePage, resolved: TimeStamp) {
 /// Fills a page from the column family Write, where the records of a key are newest first.
 struct VersionScan<'a> {
     after: TimeStamp,
+    visible: Option<&'a VisibleKeys>,
     reader: MvccReader<'a>,
     writes: Box<dyn Iter + 'a>,
     page: ChangePage,
@@ -237,7 +252,9 @@ impl VersionScan<'_> {
             encoded.clone_into(&mut key);
             keys += 1;
             self.newest = self.newest.max(newest);
-            if self.skip_above(&key, self.page.resolved)?.is_some_and(|ts| ts > self.after) {
+            if self.skip_above(&key, self.page.resolved)?.is_some_and(|ts| ts > self.after)
+                && self.visible.is_none_or(|visible| visible.contains(&key))
+            {
                 self.add_versions(&Key::from_encoded(Bytes::copy_from_slice(&key))?)?;
             }
             while self.skip_above(&key, TimeStamp::ZERO)?.is_some() {

@@ -13,11 +13,13 @@ mod attesting;
 mod changes;
 mod points;
 mod ranges;
+mod visible;
 
 pub use attesting::memory_locks_for_attesting;
 pub use changes::Changes;
 pub use points::{BatchGet, Get, MvccGet};
 pub use ranges::{Scan, ScanLock};
+pub use visible::VisibleKeys;
 
 use crate::concurrency::Concurrency;
 use crate::error::Error;

@@ -6,6 +6,7 @@
 //! region has no more keys.
 
 use bytes::Bytes;
+use proto::gateway_rows::shared_prefix_bytes;
 use proto::keys::successor;
 use proto::kvrpcpb::{Context, ScanRequest};
 
@@ -22,6 +23,8 @@ pub struct Cursor {
     keys_only: bool,
     /// Whether each pair is to come with its commit timestamp.
     pub(crate) needs_versions: bool,
+    /// See [`ScanRequest::shared_prefix_bytes`].
+    pub(crate) shared_prefix_bytes: Option<u32>,
     version: u64,
     page_pairs: u32,
     pub(crate) scanned: ScannedBytes,
@@ -38,6 +41,7 @@ impl Cursor {
         let scanned = ScannedBytes::default();
         let needs_versions = false;
         Cursor {
+            shared_prefix_bytes: Some(shared_prefix_bytes(&lower, &upper)),
             lower,
             upper,
             reverse,
@@ -88,6 +92,7 @@ impl Cursor {
             key_only: self.keys_only,
             reverse: self.reverse,
             need_commit_ts: self.needs_versions,
+            shared_prefix_bytes: self.shared_prefix_bytes,
             ..ScanRequest::default()
         }))
     }

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use proto::flotillapb::{ChangesRequest, ChangesResponse};
+use proto::gateway_rows::shared_prefix_bytes;
 use proto::key_set::KeySet;
 use proto::kvrpcpb::ReadRange;
 
@@ -62,6 +63,7 @@ impl Validation {
                 after: *after,
                 up_to: self.commit_ts,
                 is_validation: true,
+                shared_prefix_bytes: Some(shared_prefix_bytes(start, end)),
             })
         };
         let pages = self.unchecked.iter().map(page);

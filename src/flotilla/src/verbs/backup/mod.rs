@@ -96,15 +96,10 @@ async fn save(context: &mut Context, host: &Host, args: SaveArgs) -> Result<(), 
     let cluster = &connect(context).await?;
     let save = Save { cluster, host };
     let prefix = context.key(&args.prefix.unwrap_or_default())?;
-    if !prefix.is_empty() && !args.without_etcd {
-        restricted::check_etcd_keys(context, &prefix).await?;
-    }
-    let scope = Scope {
-        prefix,
-        at: args.at,
-        without_etcd: args.without_etcd,
-        current_raw_data: args.current_raw_data,
-    };
+    let without_etcd = args.without_etcd
+        || (!prefix.is_empty() && restricted::check_etcd_keys(context, &prefix).await?);
+    let scope =
+        Scope { prefix, at: args.at, without_etcd, current_raw_data: args.current_raw_data };
     if !is_pipe(&args.path) {
         let options = save::Options { resume: args.resume, overwrite: args.overwrite };
         let saved = save.to_path(&args.path, scope, options).await?;

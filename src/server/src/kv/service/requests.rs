@@ -266,25 +266,25 @@ requests! {
 
         KvGet {
             unary: kv_get(GetRequest) -> GetResponse,
-            handler: KvHandlers::txn_read, class: Read, errors: key_error,
+            handler: KvHandlers::read_keys, class: Read, errors: key_error,
             inspect: |response, found| found.errors(&mut response.error),
             stream: Get,
         }
         KvBatchGet {
             unary: kv_batch_get(BatchGetRequest) -> BatchGetResponse,
-            handler: KvHandlers::txn_read, class: Read, errors: pair,
+            handler: KvHandlers::read_keys, class: Read, errors: pair,
             inspect: |response, found| found.pairs(&mut response.error, &mut response.pairs),
             stream: BatchGet,
         }
         KvScan {
             unary: kv_scan(ScanRequest) -> ScanResponse,
-            handler: KvHandlers::txn_read, class: Read, errors: pair,
+            handler: KvHandlers::read_range, class: Read, errors: pair,
             inspect: |response, found| found.pairs(&mut response.error, &mut response.pairs),
             stream: Scan,
         }
         KvPrewrite {
             unary: kv_prewrite(PrewriteRequest) -> PrewriteResponse,
-            handler: KvHandlers::command, class: Write, errors: key_errors,
+            handler: KvHandlers::prewrite, class: Write, errors: key_errors,
             inspect: |response, found| found.errors(&mut response.errors),
             stream: Prewrite, bytes: Message::encoded_len, starts_early: true,
         }
@@ -294,11 +294,12 @@ requests! {
         }
         KvDeleteRange {
             unary: kv_delete_range(DeleteRangeRequest) -> DeleteRangeResponse,
-            handler: KvHandlers::delete_range, class: Write, errors: text, stream: DeleteRange,
+            handler: KvHandlers::delete_range_beside_rows, class: Write, errors: text,
+            stream: DeleteRange,
         }
         KvPessimisticLock {
             unary: kv_pessimistic_lock(PessimisticLockRequest) -> PessimisticLockResponse,
-            handler: KvHandlers::command, class: Other, errors: key_errors,
+            handler: KvHandlers::pessimistic_lock, class: Other, errors: key_errors,
             inspect: |response, found| found.errors(&mut response.errors),
             stream: PessimisticLock,
         }
@@ -336,7 +337,7 @@ requests! {
         }
         KvScanLock {
             unary: kv_scan_lock(ScanLockRequest) -> ScanLockResponse,
-            handler: KvHandlers::txn_read, class: Other, errors: key_error, stream: ScanLock,
+            handler: KvHandlers::read_range, class: Other, errors: key_error, stream: ScanLock,
         }
         KvResolveLock {
             unary: kv_resolve_lock(ResolveLockRequest) -> ResolveLockResponse,
@@ -344,7 +345,7 @@ requests! {
         }
         MvccGetByKey {
             unary: mvcc_get_by_key(MvccGetByKeyRequest) -> MvccGetByKeyResponse,
-            handler: KvHandlers::txn_read, class: Other, errors: text,
+            handler: KvHandlers::read_keys, class: Other, errors: text,
             inspect: |response, found| found.history(response.info.as_mut()),
             stream: MvccGetByKey,
         }
@@ -435,7 +436,7 @@ requests! {
         }
         Changes {
             unary: changes(ChangesRequest) -> ChangesResponse,
-            handler: KvHandlers::txn_read, class: Other, errors: key_error,
+            handler: KvHandlers::read_range, class: Other, errors: key_error,
             inspect: |response, found| found.changes(response),
             stream: Changes,
         }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use client::{Client, KeyRange, ResolveLocksOptions, ResolveLocksReport, Settings, StuckLock};
 use futures::future::BoxFuture;
 use proto::flotillapb::gc_request::Change;
-use proto::flotillapb::{GcProgress, HistoryRequest};
+use proto::flotillapb::{GcProgress, HistoryRequest, Registrations};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, OnceCell};
 use txn::TimeStamp;
@@ -184,6 +184,11 @@ impl ClusterOperations for Arc<ClusterClient> {
         Box::pin(
             async move { scheduler.report_break(request).await.map_err(|error| error.to_string()) },
         )
+    }
+
+    fn registrations(&self) -> BoxFuture<'static, Option<Registrations>> {
+        let scheduler = self.scheduler.clone();
+        Box::pin(async move { scheduler.registrations().await.ok() })
     }
 
     fn raw_client(&self) -> BoxFuture<'static, client::Result<Client>> {

@@ -182,6 +182,28 @@ impl Caller {
         Err(Status::permission_denied(self.refuse(what, reason)))
     }
 
+    /// Whether the caller may use the data of etcd's API without that API, and so without its
+    /// passwords. A separate gateway has the rights of a client, and is known by its certificate,
+    /// which is also that of a server.
+    pub fn is_admin_or_gateway(&self) -> bool {
+        let is_gateway = match self.relayed() {
+            Some(Principal::OwnClient) => true,
+            Some(Principal::Certified { for_server, .. }) => *for_server,
+            Some(Principal::Anonymous) => false,
+            None => self.0.certificate.as_ref().is_some_and(|own| own.for_server),
+        };
+        self.rights().role >= Role::Admin || (is_gateway && !self.rights().read_only)
+    }
+
+    /// Refuses the call `what` unless [`Caller::is_admin_or_gateway`].
+    pub fn require_admin_or_gateway(&self, what: &str) -> Result<(), Status> {
+        if self.is_admin_or_gateway() {
+            return Ok(());
+        }
+        let reason = "it reaches the data of etcd's API, and needs the certificate of an admin";
+        Err(Status::permission_denied(self.refuse(what, reason)))
+    }
+
     /// Logs and counts a refusal. Returns the text for the caller.
     pub fn refuse(&self, what: &str, reason: &str) -> String {
         self.0.refusals.add(self, what, reason);

@@ -1,5 +1,6 @@
 //! `Read` and `Commit`, and the ranges and snapshots that all requests name.
 
+use std::iter::repeat;
 use std::sync::Arc;
 
 use admission::{Caller, Deadline, ResultMemory};
@@ -8,6 +9,7 @@ use client::core::txn::guarded::{KEYS_MAX, Request, Write};
 use client::{Client, KeyRange, Keys, PageOptions, RawCf};
 use prost::Message;
 use proto::cursor::Cursor;
+use proto::gateway_rows::{is_row, overlaps_rows, without_rows};
 use proto::keys::prefix_end;
 use proto::keyspb::mutation::Kind;
 use proto::keyspb::{
@@ -124,7 +126,7 @@ impl Call {
         });
         let CommitRequest { at, reads, conditions, mutations, id: _ } = request;
         let client = self.client().await?;
-        let request = Request {
+        let mut request = Request {
             at: timestamp_of(&client, &at)?,
             reads: reads.into_iter().map(key_range).collect::<Result<_, _>>()?,
             conditions: conditions.into_iter().map(|one| (one.key, one.version)).collect(),
@@ -132,9 +134,7 @@ impl Call {
             identity,
         };
         let prefixes = self.cluster.gateway_prefixes().await;
-        for prefix in prefixes.map_err(|error| self.failure(&error))? {
-            refuse_gateway_data(&request.writes, &prefix)?;
-        }
+        spare_gateway_rows(&mut request.writes, &prefixes.map_err(|error| self.failure(&error))?)?;
         let commit = async |client: Client| client.commit(request).await;
         let version = patience::before(self.deadline, &client, commit).await;
         let version = version.map_err(|error| self.failure(&error))?;
@@ -142,19 +142,38 @@ impl Call {
     }
 }
 
-/// A program that deletes "all keys" must not destroy the data of etcd's API.
-fn refuse_gateway_data(writes: &[Write], prefix: &Bytes) -> Result<(), Status> {
-    let is_under_prefix = |write: &Write| match write {
-        Write::Put(key, _) | Write::Delete(key) | Write::Add(key, _) => key.starts_with(prefix),
-        Write::DeleteRange(range) => range.overlaps(&KeyRange::prefix(prefix)),
-    };
-    if !writes.iter().any(is_under_prefix) {
-        return Ok(());
+/// Refuses writes of the gateways' rows, and takes those out of deleted ranges. Stores of the
+/// previous release would let a program that deletes "all keys" destroy them.
+fn spare_gateway_rows(writes: &mut Vec<Write>, prefixes: &[Bytes]) -> Result<(), Status> {
+    let mut has_rows_in_range = false;
+    for (write, prefix) in writes.iter().flat_map(|write| repeat(write).zip(prefixes)) {
+        let key = match write {
+            Write::Put(key, _) | Write::Delete(key) | Write::Add(key, _) => key,
+            Write::DeleteRange(KeyRange { start, end }) => {
+                has_rows_in_range |= overlaps_rows(prefix, start, end);
+                start
+            }
+        };
+        if is_row(prefix, key) {
+            return Err(Status::invalid_argument(format!(
+                "such keys under \"{}\" are the data of etcd's API: use them only through that API",
+                prefix.escape_ascii()
+            )));
+        }
     }
-    Err(Status::invalid_argument(format!(
-        "the keys under \"{}\" are the data of etcd's API: change them only through that API",
-        prefix.escape_ascii()
-    )))
+    if has_rows_in_range {
+        let deletion = |(start, end)| Write::DeleteRange(KeyRange { start, end });
+        for write in std::mem::take(writes) {
+            match write {
+                Write::DeleteRange(range) if !range.is_empty() => {
+                    let parts = without_rows((range.start, range.end), prefixes);
+                    writes.extend(parts.into_iter().map(deletion));
+                }
+                other => writes.push(other),
+            }
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn cursor(client: &Client, timestamp: u64) -> String {

@@ -81,6 +81,7 @@ impl Cluster for Connection {
     fn snapshot(&self, timestamp: u64) -> Box<dyn Snapshot> {
         let mut snapshot = self.client.snapshot(timestamp);
         snapshot.ignore_breaks();
+        snapshot.include_gateway_rows();
         Box::new(ClientSnapshot { snapshot, barrier: None })
     }
 
@@ -112,6 +113,7 @@ impl Cluster for Connection {
         let client = self.client.with_settings(Settings::default());
         let mut watch = client.watch(KeyRange::prefix(prefix), after);
         watch.ignore_breaks();
+        watch.include_gateway_rows();
         watch.set_memory_limit(WATCH_BYTES);
         Box::new(watch)
     }

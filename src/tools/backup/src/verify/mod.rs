@@ -267,7 +267,7 @@ impl Check {
                     continue;
                 }
                 for prefix in &self.gateway_prefixes {
-                    if entry.key.starts_with(prefix) {
+                    if proto::gateway_rows::is_row(prefix, &entry.key) {
                         gateway_prefixes.insert(prefix.clone());
                     }
                 }

@@ -20,6 +20,7 @@ mod round;
 use std::time::Duration;
 
 use bytes::Bytes;
+use proto::gateway_rows::shared_prefix_bytes;
 
 pub use self::round::Round;
 use super::physical_ms;
@@ -72,6 +73,8 @@ pub struct Feed {
     /// Whether a round whose changes exceed the memory gives up at once, and leaves the cursor
     /// where it is. Otherwise it reads on, and returns the oldest changes.
     pub stops_when_full: bool,
+    /// See [`proto::kvrpcpb::ScanRequest::shared_prefix_bytes`].
+    pub(crate) shared_prefix_bytes: Option<u32>,
     /// If the watch is behind: how far the next round reads beyond the cursor.
     window: Option<u64>,
     /// The most pages in flight. On a slow link, many would all time out.
@@ -110,6 +113,7 @@ impl Feed {
     /// Watches `[start, end)` for commits above `after`; an empty `end` is +inf.
     pub fn new((start, end): (Bytes, Bytes), after: u64, now: Instant) -> Feed {
         Feed {
+            shared_prefix_bytes: Some(shared_prefix_bytes(&start, &end)),
             start,
             end,
             cursor: after,

@@ -147,6 +147,7 @@ impl Round {
             after,
             up_to: pages.resolved,
             is_validation: false,
+            shared_prefix_bytes: self.feed.shared_prefix_bytes,
         };
         pages.running.insert(id, (page.clone(), now));
         let mut command = Command::Changes(page);

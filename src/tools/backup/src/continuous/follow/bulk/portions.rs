@@ -171,6 +171,7 @@ impl Copier<'_> {
                 after,
                 up_to: self.period.up_to,
                 is_validation: false,
+                shared_prefix_bytes: None,
             };
             let page = self.cluster.changes_page(request).await?;
             let known = passed.len();
