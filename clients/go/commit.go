@@ -28,26 +28,32 @@ type Condition struct {
 }
 
 // A Mutation is one write of [DB.Commit].
-type Mutation struct{ message *keyspb.Mutation }
+type Mutation struct {
+	message *keyspb.Mutation
+	// The error with which the commit is refused.
+	err error
+}
 
 // Put sets the value of a key. The value is not copied.
 func Put(key string, value []byte) Mutation {
-	return Mutation{&keyspb.Mutation{Kind: &keyspb.Mutation_Put{Put: &keyspb.Put{Key: []byte(key), Value: value}}}}
+	put := &keyspb.Put{Key: []byte(key), Value: value}
+	return Mutation{message: &keyspb.Mutation{Kind: &keyspb.Mutation_Put{Put: put}}}
 }
 
 // Delete removes a key, if it exists.
 func Delete(key string) Mutation {
-	return Mutation{&keyspb.Mutation{Kind: &keyspb.Mutation_Delete{Delete: keyMessage(key)}}}
+	return Mutation{message: &keyspb.Mutation{Kind: &keyspb.Mutation_Delete{Delete: keyMessage(key)}}}
 }
 
 // DeleteRange removes the keys of a range. A commit may have 10,000 keys in all.
 func DeleteRange(keys Range) Mutation {
-	return Mutation{&keyspb.Mutation{Kind: &keyspb.Mutation_Delete{Delete: keys.message()}}}
+	return Mutation{&keyspb.Mutation{Kind: &keyspb.Mutation_Delete{Delete: keys.message()}}, keys.check()}
 }
 
 // Add adds to a value that is an integer in decimal text. An absent key counts as 0. Adds never conflict.
 func Add(key string, amount int64) Mutation {
-	return Mutation{&keyspb.Mutation{Kind: &keyspb.Mutation_Add{Add: &keyspb.Add{Key: []byte(key), Amount: amount}}}}
+	add := &keyspb.Add{Key: []byte(key), Amount: amount}
+	return Mutation{message: &keyspb.Mutation{Kind: &keyspb.Mutation_Add{Add: add}}}
 }
 
 // Put sets the value of a key.
@@ -90,6 +96,9 @@ func (db *DB) Commit(ctx context.Context, conditions []Condition, mutations ...M
 		request.Conditions[index] = &keyspb.Condition{Key: []byte(condition.Key), Version: condition.Version}
 	}
 	for index, mutation := range mutations {
+		if mutation.err != nil {
+			return Commit{}, mutation.err
+		}
 		request.Mutations[index] = mutation.message
 	}
 	return db.commitWithoutReads(ctx, request)

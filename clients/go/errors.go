@@ -32,6 +32,10 @@ type Error struct {
 	cause error
 }
 
+func refused(message string) error {
+	return &Error{Kind: ErrRefused, Message: message}
+}
+
 func (e *Error) Error() string {
 	return e.Kind.Error() + ": " + e.Message
 }

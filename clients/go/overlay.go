@@ -45,7 +45,7 @@ func (w write) apply(row Row, found bool) (Row, bool, error) {
 }
 
 func cannotAdd(key, reason string) error {
-	return &Error{Kind: ErrRefused, Message: fmt.Sprintf("cannot add to the key %q: %s", key, reason)}
+	return refused(fmt.Sprintf("cannot add to the key %q: %s", key, reason))
 }
 
 // An overlay has the writes of a transaction. The zero overlay has none.

@@ -103,7 +103,7 @@ func (s Snapshot) GetMany(ctx context.Context, keys ...string) ([]Row, error) {
 // Scan is like [DB.Scan].
 func (s Snapshot) Scan(ctx context.Context, keys Range, options ...ScanOption) iter.Seq2[Row, error] {
 	chosen := scanSettingsOf(options)
-	return limited(scan(ctx, s, keys, chosen), chosen.limit)
+	return limited(keys, chosen.limit, scan(ctx, s, keys, chosen))
 }
 
 // A reader fetches a page. If the request has no snapshot, the reader chooses it.
@@ -207,10 +207,14 @@ func scan(ctx context.Context, from reader, keys Range, chosen scanSettings) ite
 	}
 }
 
-func limited(rows iter.Seq2[Row, error], limit int) iter.Seq2[Row, error] {
+// limited ends a scan of the range after the limit. If either is invalid, it yields only an error.
+func limited(keys Range, limit int, rows iter.Seq2[Row, error]) iter.Seq2[Row, error] {
 	return func(yield func(Row, error) bool) {
-		left := limit
-		if left > 0 {
+		if err := keys.check(); err != nil {
+			yield(Row{}, err)
+		} else if limit < 0 {
+			yield(Row{}, refused("the limit must not be negative"))
+		} else if left := limit; left > 0 {
 			rows(func(row Row, err error) bool {
 				left--
 				return yield(row, err) && left > 0

@@ -3,6 +3,7 @@
 package flotilla
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -27,6 +28,8 @@ type Tx struct {
 	scanned   []*Range
 	mutations []*keyspb.Mutation
 	writes    overlay
+	// The first reason to refuse the commit.
+	refusal error
 }
 
 // Transact runs the function as a serializable transaction. If that returns an error, nothing is written, and Transact
@@ -58,6 +61,9 @@ func (tx *Tx) run(function func(tx *Tx) error) error {
 }
 
 func (tx *Tx) commit(ctx context.Context) (Commit, error) {
+	if tx.refusal != nil {
+		return Commit{}, tx.refusal
+	}
 	tx.atMutex.Lock()
 	defer tx.atMutex.Unlock()
 	if len(tx.mutations) == 0 {
@@ -118,7 +124,7 @@ func (tx *Tx) Delete(key string) {
 	tx.buffer(Delete(key), func() { tx.writes.set(key, write{replaces: true}) })
 }
 
-// DeleteRange buffers a [DeleteRange].
+// DeleteRange buffers a [DeleteRange]. If the range is invalid, [DB.Transact] writes nothing and returns the error.
 func (tx *Tx) DeleteRange(keys Range) {
 	tx.buffer(DeleteRange(keys), func() { tx.writes.deleteRange(keys) })
 }
@@ -131,6 +137,7 @@ func (tx *Tx) Add(key string, amount int64) {
 func (tx *Tx) buffer(mutation Mutation, addToOverlay func()) {
 	tx.update(func() {
 		tx.mutations = append(tx.mutations, mutation.message)
+		tx.refusal = cmp.Or(tx.refusal, mutation.err)
 		addToOverlay()
 	})
 }
@@ -183,7 +190,7 @@ func (tx *Tx) GetMany(ctx context.Context, keys ...string) ([]Row, error) {
 // If the loop ends early, only changes up to its last row cause a conflict.
 func (tx *Tx) Scan(ctx context.Context, keys Range, options ...ScanOption) iter.Seq2[Row, error] {
 	chosen := scanSettingsOf(options)
-	return limited(func(yield func(Row, error) bool) {
+	return limited(keys, chosen.limit, func(yield func(Row, error) bool) {
 		var writes overlay
 		tx.update(func() { writes = tx.writes.within(keys) })
 		var consumed *Range
@@ -202,14 +209,14 @@ func (tx *Tx) Scan(ctx context.Context, keys Range, options ...ScanOption) iter.
 				return
 			}
 			if chosen.reverse {
-				consume(Between(row.Key, keys.end))
+				consume(span(row.Key, keys.end))
 			} else {
-				consume(Between(keys.start, successor(row.Key)))
+				consume(span(keys.start, successor(row.Key)))
 			}
 			if !yield(row, nil) {
 				return
 			}
 		}
 		consume(keys)
-	}, chosen.limit)
+	})
 }

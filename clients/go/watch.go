@@ -34,6 +34,10 @@ type Batch struct {
 // [ErrUnavailable] if no endpoint has answered for the timeout.
 func (db *DB) Watch(ctx context.Context, keys Range, after string) iter.Seq2[Batch, error] {
 	return func(yield func(Batch, error) bool) {
+		if err := keys.check(); err != nil {
+			yield(Batch{}, err)
+			return
+		}
 		request := &keyspb.WatchRequest{Range: keys.message(), After: sendable(after)}
 		var pauses backoff
 		for {

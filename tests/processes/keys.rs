@@ -336,6 +336,47 @@ async fn json_has_text_and_base64_and_refuses_what_it_does_not_know() {
     }
     let (status, mut body) = post(address, "/v1/commit", "text/plain", &stale.to_string());
     assert!(status == 400 && next_line(&mut body).to_string().contains("curl --json"));
+    assert_null_and_arrays_are_refused(address);
+
+    let mut socket = TcpStream::connect(address).expect("connected");
+    let head = "Content-Type: application/json\r\nContent-Length: 2\r\ngrpc-timeout: 5s";
+    write!(socket, "POST /v1/read HTTP/1.0\r\n{head}\r\n\r\n{{}}").expect("sent");
+    let response = std::io::read_to_string(socket).expect("a response");
+    assert!(response.contains(" 400 ") && response.contains("such as 5S"), "{response}");
+}
+
+fn assert_null_and_arrays_are_refused(address: &str) {
+    let assert_refused = |path: &str, request: Value, reason: &str| {
+        let (status, error) = call(address, path, &request);
+        assert!(status == 400 && error.to_string().contains(reason), "{request}: {error}");
+    };
+    let mutations = json!([{"put": {"key": "k", "value": ""}}]);
+    for (range, reason) in [
+        (json!({"start": "a", "end": null}), "end must not be null"),
+        (json!({"start": null, "end": "z"}), "start must not be null"),
+        (json!({"start": "a", "end_b64": null}), "end_b64 must not be null"),
+        (json!({"key": null, "prefix": ""}), "key must not be null"),
+        (json!({"prefix": null, "start": "a"}), "prefix must not be null"),
+        (json!({"start": "a", "stop": "b"}), "unknown field `stop`"),
+        (json!([null, null, "", null, null, null, null, null]), "expected a range"),
+    ] {
+        assert_refused("/v1/commit", json!({"mutations": [{"delete": range}]}), reason);
+        assert_refused("/v1/commit", json!({"reads": [range], "mutations": mutations}), reason);
+        assert_refused("/v1/read", json!({"ranges": [range]}), reason);
+        assert_refused("/v1/watch", json!({"range": range}), reason);
+    }
+    for (request, reason) in [
+        (json!(["", [], [], mutations]), "expected an object"),
+        (json!({"conditions": null, "mutations": mutations}), "expected a list"),
+        (json!({"conditions": [["k", null, 0]], "mutations": mutations}), "expected a condition"),
+        (json!({"conditions": [{"key": null, "version": 0}]}), "key must not be null"),
+        (json!({"mutations": [{"put": ["k", null, "v", null]}]}), "expected a put"),
+        (json!({"mutations": [{"put": {"key": "k", "value": null}}]}), "value must not be null"),
+        (json!({"mutations": [{"add": ["n", null, 1]}]}), "expected an add"),
+    ] {
+        assert_refused("/v1/commit", request, reason);
+    }
+    assert_refused("/v1/read", json!([]), "expected an object");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,10 +1,11 @@
 // The calls that a program makes on a cluster.
 
+import { checkFields, checkNoOptions } from "./arguments.ts";
 import { backOff, Cluster, type ConnectOptions } from "./cluster.ts";
 import { Conflict, Refused } from "./errors.ts";
 import type { Bytes, Commit, Condition, Mutation, Range, Row } from "./messages.ts";
-import { encodeCondition, encodeMutation, isBytes } from "./messages.ts";
-import { Reader, type ScanOptions, Snapshot } from "./snapshot.ts";
+import { encodeCondition, encodeMutation, isBytes, rangeIn } from "./messages.ts";
+import { Reader, type ScanOptions, Snapshot, scanOf } from "./snapshot.ts";
 import { Transaction } from "./transaction.ts";
 import { type Batch, type WatchOptions, watch } from "./watch.ts";
 
@@ -41,48 +42,53 @@ export class Database implements AsyncDisposable {
   }
 
   /** The row of a key, if it exists. */
-  get(key: Bytes, { signal }: Signal = {}): Promise<Row | undefined> {
-    return new Reader(this.#cluster, signal).get(key);
+  async get(key: Bytes, options: Signal = {}): Promise<Row | undefined> {
+    return await new Reader(this.#cluster, signalIn("get", options)).get(key);
   }
 
   /** One element for each key, which is undefined if the key is absent. All are read at one snapshot. */
-  getMany(keys: readonly Bytes[], { signal }: Signal = {}): Promise<(Row | undefined)[]> {
-    return new Reader(this.#cluster, signal).getMany(keys);
+  async getMany(keys: readonly Bytes[], options: Signal = {}): Promise<(Row | undefined)[]> {
+    return await new Reader(this.#cluster, signalIn("getMany", options)).getMany(keys);
   }
 
   /** The rows of a range, in the order of their keys. All pages are read at one snapshot. */
-  scan(options?: ScanOptions & Signal & { keysOnly?: false | undefined }): AsyncGenerator<Row, void>;
+  scan(options: ScanOptions & Signal & { keysOnly?: false | undefined }): AsyncGenerator<Row, void>;
   scan(options: ScanOptions & Signal): AsyncGenerator<Omit<Row, "value"> & Partial<Row>, void>;
-  scan(options: ScanOptions & Signal = {}): AsyncGenerator<Omit<Row, "value">, void> {
-    return new Reader(this.#cluster, options.signal).scan(options);
+  scan(options: ScanOptions & Signal, ...extra: []): AsyncGenerator<Omit<Row, "value">, void> {
+    const scan = scanOf(options, extra, "signal");
+    return new Reader(this.#cluster, options.signal).rows(scan);
   }
 
   /** The database at `at`, or now. The signal also applies to the reads of the snapshot. */
-  async snapshot({ at, signal }: Signal & { at?: string | undefined } = {}): Promise<Snapshot> {
-    return new Snapshot(this.#cluster, signal, at || (await this.#cluster.read({}, signal)).at);
+  async snapshot(options: Signal & { at?: string | undefined } = {}): Promise<Snapshot> {
+    const signal = signalIn("snapshot", options, "at");
+    return new Snapshot(this.#cluster, signal, options.at || (await this.#cluster.read({}, signal)).at);
   }
 
   async put(key: Bytes, value: Bytes, options: WriteOptions = {}): Promise<Commit> {
-    return await this.commit([{ put: { key, value } }], withCondition(key, options));
+    return await this.commit([{ put: { key, value } }], withCondition("put", key, options));
   }
 
   /** Deletes a key or a range. A range may hold at most 10,000 keys. */
   delete(key: Bytes, options?: WriteOptions): Promise<Commit>;
   delete(range: Range, options?: Signal): Promise<Commit>;
   async delete(keys: Bytes | Range, options: WriteOptions = {}): Promise<Commit> {
-    return await this.commit([{ delete: keys }], withCondition(keys, options));
+    return await this.commit([{ delete: keys }], withCondition("delete", keys, options));
   }
 
   /** Adds to a decimal integer of 64 bits; an absent key counts as 0. Adds do not conflict with each other. */
-  add(key: Bytes, amount: bigint | number, { signal }: Signal = {}): Promise<Commit> {
-    return this.commit([{ add: { key, amount } }], { signal });
+  async add(key: Bytes, amount: bigint | number, options: Signal = {}): Promise<Commit> {
+    return await this.commit([{ add: { key, amount } }], { signal: signalIn("add", options) });
   }
 
   /** Applies all mutations in order if all conditions hold, and otherwise none. */
   async commit(
     mutations: readonly Mutation[],
-    { conditions = [], signal }: Signal & { conditions?: readonly Condition[] } = {},
+    options: Signal & { conditions?: readonly Condition[] } = {},
   ): Promise<Commit> {
+    const signal = signalIn("commit", options, "conditions");
+    const conditions = "conditions" in options ? options.conditions : [];
+    if (!Array.isArray(conditions)) throw new Refused("the conditions are no array: use [] for none");
     const request = { conditions: conditions.map(encodeCondition), mutations: mutations.map(encodeMutation) };
     return await this.#cluster.write(request, signal);
   }
@@ -91,7 +97,8 @@ export class Database implements AsyncDisposable {
    * Runs a function as a serializable transaction. After a conflict it runs again, until the timeout, so it should have
    * no other effects. If it throws, nothing is written.
    */
-  async transact<T>(run: (tx: Transaction) => T | Promise<T>, { signal }: Signal = {}): Promise<Outcome<T>> {
+  async transact<T>(run: (tx: Transaction) => T | Promise<T>, options: Signal = {}): Promise<Outcome<T>> {
+    const signal = signalIn("transact", options);
     const deadline = this.#cluster.deadline();
     for (let failures = 0; ; failures++) {
       signal?.throwIfAborted();
@@ -114,9 +121,11 @@ export class Database implements AsyncDisposable {
     }
   }
 
-  /** Every change of a range, once and in commit order. The first batch comes at once, and has no changes. */
-  watch(options: WatchOptions = {}): AsyncGenerator<Batch, void> {
-    return watch(this.#cluster, options);
+  /** Every change of a key or a range, once and in commit order. The first batch comes at once, and has no changes. */
+  watch(options: WatchOptions, ...extra: []): AsyncGenerator<Batch, void> {
+    const keys = rangeIn("a watch", options, ["after", "signal"]);
+    checkNoOptions("a watch", extra);
+    return watch(this.#cluster, keys, options);
   }
 
   /** Closes the connections. Calls and watches that are under way end with an error. */
@@ -129,8 +138,15 @@ export class Database implements AsyncDisposable {
   }
 }
 
-function withCondition(key: Bytes | Range, options: WriteOptions): Signal & { conditions: Condition[] } {
-  const { ifVersion: version, signal } = options;
+/** The signal of options that may also have the fields `others`. */
+function signalIn(call: string, options: Signal, ...others: string[]): AbortSignal | undefined {
+  checkFields(`the last argument of ${call}`, options, [...others, "signal"]);
+  return options.signal;
+}
+
+function withCondition(call: string, key: Bytes | Range, options: WriteOptions): Signal & { conditions: Condition[] } {
+  const signal = signalIn(call, options, "ifVersion");
+  const version = options.ifVersion;
   if (!("ifVersion" in options)) return { conditions: [], signal };
   // `ifVersion: row?.version` must not write unconditionally when the row is absent.
   if (version === undefined) throw new Refused("ifVersion is undefined: use 0n for a key that must be absent");

@@ -1,6 +1,5 @@
 // Keys and ranges in a form that JavaScript can compare and use in a `Map`.
 
-import { Refused } from "./errors.ts";
 import { type Bytes, PLAIN_TEXT, type Range, toBuffer } from "./messages.ts";
 
 /** A string with one character for each byte of a key. Such strings have the order of their keys. */
@@ -35,14 +34,18 @@ export function successor(key: Key): Key | undefined {
   return key.length < KEY_BYTES_MAX ? (`${key}\0` as Key) : prefixEnd(key);
 }
 
-export function spanOf({ prefix, start, end }: Range): Span {
-  if (prefix === undefined) return { start: keyOf(start ?? ""), end: end === undefined ? undefined : keyOf(end) };
-  if (start !== undefined || end !== undefined) throw new Refused("a range has either a prefix or a start and an end");
-  return { start: keyOf(prefix), end: prefixEnd(keyOf(prefix)) };
+/** Converts a range that `rangeIn` has returned. */
+export function spanOf(range: Range): Span {
+  if ("key" in range) return { start: keyOf(range.key), end: successor(keyOf(range.key)) };
+  if ("prefix" in range) return { start: keyOf(range.prefix), end: prefixEnd(keyOf(range.prefix)) };
+  return {
+    start: keyOf("start" in range ? range.start : ""),
+    end: range.end === undefined ? undefined : keyOf(range.end),
+  };
 }
 
 export function rangeOf({ start, end }: Span): Range {
-  return { start: bytesOf(start), end: end === undefined ? undefined : bytesOf(end) };
+  return end === undefined ? { start: bytesOf(start) } : { start: bytesOf(start), end: bytesOf(end) };
 }
 
 export function contains({ start, end }: Span, key: Key): boolean {

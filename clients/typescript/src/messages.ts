@@ -1,16 +1,13 @@
 // The values that a program passes and receives, and their form in JSON.
 
+import { checkFields, typeName } from "./arguments.ts";
 import { Refused } from "./errors.ts";
 
 /** A key or a value. Text stands for its UTF-8. */
 export type Bytes = string | Uint8Array;
 
-/** The keys with a prefix, or those from `start` up to but without `end`. */
-export interface Range {
-  prefix?: Bytes | undefined;
-  start?: Bytes | undefined;
-  end?: Bytes | undefined;
-}
+/** One key, the keys with a prefix, or those from `start` up to but without `end`. `{ prefix: "" }` has all keys. */
+export type Range = { key: Bytes } | { prefix: Bytes } | { start: Bytes; end?: Bytes } | { end: Bytes };
 
 export interface Row {
   key: Buffer;
@@ -51,12 +48,14 @@ export type JsonMutation = { put: Fields } | { delete: Fields } | { add: Fields 
 /** Text that is its own UTF-8 and needs no escapes. Escapes could push a valid commit over the limit for JSON. */
 export const PLAIN_TEXT = /^[ !#-[\]-~]*$/;
 
+const RANGE_FIELDS = ["key", "prefix", "start", "end"] as const;
+
 export function isBytes(value: unknown): value is Bytes {
   return typeof value === "string" || value instanceof Uint8Array;
 }
 
 export function toBuffer(bytes: Bytes): Buffer {
-  if (!isBytes(bytes)) throw new Refused(`a key or a value is a string or a Uint8Array, not ${typeof bytes}`);
+  if (!isBytes(bytes)) throw new Refused(`a key or a value is a string or a Uint8Array, not ${typeName(bytes)}`);
   if (typeof bytes !== "string") return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
   // Node.js would replace the surrogate, and different keys would become one.
   if (!bytes.isWellFormed()) throw new Refused("the text has a lone surrogate, so it has no form in UTF-8");
@@ -73,24 +72,47 @@ export function encodeKey(key: Bytes): Fields {
   return withField({}, "key", key);
 }
 
-/** A range without any field gets `unbounded`. The server refuses the default, so a typing error deletes nothing. */
-export function encodeRange(range: Range, unbounded: Fields = {}): Fields {
-  const fields: Fields = {};
-  for (const name of ["prefix", "start", "end"] as const) {
-    if (range[name] !== undefined) withField(fields, name, range[name]);
+/** The range in an object that may also have the fields `others`. A field that is undefined is refused. */
+export function rangeIn(what: string, object: Range, others: readonly string[] = []): Range {
+  checkFields(what, object, [...RANGE_FIELDS, ...others]);
+  const fields: Partial<Record<Field, Bytes>> = object;
+  const names = RANGE_FIELDS.filter((name) => name in fields);
+  if (names.length !== 1 && names.join() !== "start,end") {
+    throw new Refused(`${what} takes either a key, or a prefix, or a start and an end; { prefix: "" } has all keys`);
   }
-  return Object.keys(fields).length > 0 ? fields : unbounded;
+  for (const name of names) {
+    if (!isBytes(fields[name])) {
+      throw new Refused(`the ${name} of ${what} is a string or a Uint8Array, not ${typeName(fields[name])}`);
+    }
+  }
+  if (fields.key?.length === 0) throw new Refused(`the key of ${what} must not be empty`);
+  return Object.fromEntries(names.map((name) => [name, fields[name]])) as Range;
 }
 
-export function encodeCondition({ key, version }: Condition): Fields {
-  return { ...encodeKey(key), version: String(version) };
+/** Encodes a range that `rangeIn` has returned, or that the client has made. */
+export function encodeRange(range: Range): Fields {
+  const fields: Fields = {};
+  for (const [name, bytes] of Object.entries(range)) withField(fields, name as Field, bytes);
+  return fields;
+}
+
+export function encodeCondition(condition: Condition): Fields {
+  checkFields("a condition", condition, ["key", "version"]);
+  return { ...encodeKey(condition.key), version: String(condition.version) };
 }
 
 export function encodeMutation(mutation: Mutation): JsonMutation {
-  if ("put" in mutation) return { put: withField(encodeKey(mutation.put.key), "value", mutation.put.value) };
-  if ("delete" in mutation) {
-    return { delete: isBytes(mutation.delete) ? encodeKey(mutation.delete) : encodeRange(mutation.delete) };
+  checkFields("a mutation", mutation, ["put", "delete", "add"]);
+  if (Object.keys(mutation).length !== 1) throw new Refused("a mutation is either a put, or a delete, or an add");
+  if ("put" in mutation) {
+    checkFields("a put", mutation.put, ["key", "value"]);
+    return { put: withField(encodeKey(mutation.put.key), "value", mutation.put.value) };
   }
+  if ("delete" in mutation) {
+    const keys = mutation.delete;
+    return { delete: isBytes(keys) ? encodeKey(keys) : encodeRange(rangeIn("a deletion", keys)) };
+  }
+  checkFields("an add", mutation.add, ["key", "amount"]);
   const { key, amount } = mutation.add;
   if (typeof amount !== "bigint" && !Number.isSafeInteger(amount)) {
     throw new Refused(`the amount ${amount} is neither a bigint nor a safe integer`);

@@ -1,24 +1,37 @@
 // Reads of keys and ranges at one snapshot, page by page.
 
+import { checkNoOptions } from "./arguments.ts";
 import type { Cluster, Page, ReadRequest } from "./cluster.ts";
 import { Refused } from "./errors.ts";
 import { keyOf } from "./keys.ts";
-import { type Bytes, decodeRow, encodeKey, encodeRange, type Fields, type Range, type Row } from "./messages.ts";
+import type { Bytes, Fields, Range, Row } from "./messages.ts";
+import { decodeRow, encodeKey, encodeRange, rangeIn } from "./messages.ts";
 
-/** Without a prefix, a start and an end, a scan has all keys. */
-export interface ScanOptions extends Range {
+export type ScanOptions = Range & {
   reverse?: boolean | undefined;
   /** The most rows that the scan yields. */
   limit?: number | undefined;
   keysOnly?: boolean | undefined;
+};
+
+/** The options of a scan, after their check. */
+export interface Scan {
+  range: Range;
+  reverse: boolean | undefined;
+  limit: number;
+  keysOnly: boolean | undefined;
 }
 
 const PAGE_ROWS = 1000;
 /** The server's limit for the ranges of a read, and for the rows of a page. */
 const KEYS_MAX = 10_000;
 
-export function limitOf({ limit = Infinity }: ScanOptions): number {
-  if (limit === Infinity || (Number.isInteger(limit) && limit >= 0)) return limit;
+/** Checks the arguments of a scan. The caller handles the fields `others` itself. */
+export function scanOf(options: ScanOptions, extra: readonly unknown[], ...others: string[]): Scan {
+  const range = rangeIn("a scan", options, ["reverse", "limit", "keysOnly", ...others]);
+  checkNoOptions("a scan", extra);
+  const { reverse, limit = Infinity, keysOnly } = options;
+  if (limit === Infinity || (Number.isInteger(limit) && limit >= 0)) return { range, reverse, limit, keysOnly };
   throw new Refused(`the limit ${limit} is not a number of rows`);
 }
 
@@ -55,12 +68,17 @@ export class Reader {
   }
 
   /** The rows of a range, in the order of their keys. It reads each page when the loop needs it. */
-  scan(options?: ScanOptions & { keysOnly?: false | undefined }): AsyncGenerator<Row, void>;
+  scan(options: ScanOptions & { keysOnly?: false | undefined }): AsyncGenerator<Row, void>;
   scan(options: ScanOptions): AsyncGenerator<Omit<Row, "value"> & Partial<Row>, void>;
-  async *scan(options: ScanOptions = {}): AsyncGenerator<Row, void> {
-    let left = limitOf(options);
+  scan(options: ScanOptions, ...extra: []): AsyncGenerator<Row, void> {
+    return this.rows(scanOf(options, extra));
+  }
+
+  /** @internal */
+  async *rows(scan: Scan): AsyncGenerator<Row, void> {
+    let left = scan.limit;
     if (left === 0) return;
-    for await (const rows of this.pages(options)) {
+    for await (const rows of this.pages(scan)) {
       for (const row of rows) {
         yield row;
         if (--left === 0) return;
@@ -69,9 +87,8 @@ export class Reader {
   }
 
   /** @internal The pages of a whole range. The limit only sets the size of the first one. */
-  pages(options: ScanOptions): AsyncGenerator<Row[], void> {
-    const request = { reverse: options.reverse, keys_only: options.keysOnly };
-    return this.#pages([encodeRange(options, { prefix: "" })], Math.min(limitOf(options), PAGE_ROWS), request);
+  pages({ range, reverse, limit, keysOnly }: Scan): AsyncGenerator<Row[], void> {
+    return this.#pages([encodeRange(range)], Math.min(limit, PAGE_ROWS), { reverse, keys_only: keysOnly });
   }
 
   /** @internal The name of the snapshot. */

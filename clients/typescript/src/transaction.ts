@@ -1,11 +1,12 @@
 // One run of a transaction. It buffers mutations, overlays them on what it reads, and notes what it has read.
 
+import { checkNoOptions } from "./arguments.ts";
 import type { Cluster } from "./cluster.ts";
 import { Refused } from "./errors.ts";
 import { bytesOf, contains, type Key, keyOf, rangeOf, type Span, spanOf, successor } from "./keys.ts";
 import type { Bytes, Fields, JsonMutation, Range, Row } from "./messages.ts";
-import { decodeBytes, encodeKey, encodeMutation, encodeRange, isBytes } from "./messages.ts";
-import { limitOf, Reader, type ScanOptions } from "./snapshot.ts";
+import { decodeBytes, encodeKey, encodeMutation, encodeRange, isBytes, rangeIn } from "./messages.ts";
+import { Reader, type Scan, type ScanOptions, scanOf } from "./snapshot.ts";
 
 /** A row within a transaction. It has no version, because the transaction's own writes have none yet. */
 export type Entry = Omit<Row, "version">;
@@ -45,15 +46,17 @@ export class Transaction {
     this.reader = new Reader(cluster, signal);
   }
 
-  put(key: Bytes, value: Bytes): void {
+  put(key: Bytes, value: Bytes, ...extra: []): void {
+    checkNoOptions("a put in a transaction", extra);
     const mutation = encodeMutation({ put: { key, value } }) as { put: Fields };
     this.#buffer(mutation);
     this.#writes.set(keyOf(key), { base: mutation.put });
   }
 
   /** Deletes a key or a range. */
-  delete(keys: Bytes | Range): void {
-    const span = isBytes(keys) ? undefined : spanOf(keys);
+  delete(keys: Bytes | Range, ...extra: []): void {
+    checkNoOptions("a deletion in a transaction", extra);
+    const span = isBytes(keys) ? undefined : spanOf(rangeIn("a deletion", keys));
     this.#buffer(encodeMutation({ delete: keys }));
     if (span) {
       for (const key of this.#writes.keys()) if (contains(span, key)) this.#writes.delete(key);
@@ -64,7 +67,8 @@ export class Transaction {
   }
 
   /** Adds to a decimal integer; an absent key counts as 0. This causes no conflict unless the key is also read. */
-  add(key: Bytes, amount: bigint | number): void {
+  add(key: Bytes, amount: bigint | number, ...extra: []): void {
+    checkNoOptions("an add in a transaction", extra);
     this.#buffer(encodeMutation({ add: { key, amount } }));
     const { base, amount: earlier = 0n } = this.#writeOf(keyOf(key));
     this.#writes.set(keyOf(key), { base, amount: earlier + BigInt(amount) });
@@ -93,25 +97,10 @@ export class Transaction {
    * The rows of a range, with the writes that were made before the loop began. Only the part of the range that the
    * loop has consumed can cause a conflict.
    */
-  scan(options?: ScanOptions & { keysOnly?: false | undefined }): AsyncGenerator<Entry, void>;
+  scan(options: ScanOptions & { keysOnly?: false | undefined }): AsyncGenerator<Entry, void>;
   scan(options: ScanOptions): AsyncGenerator<Omit<Entry, "value"> & Partial<Entry>, void>;
-  async *scan(options: ScanOptions = {}): AsyncGenerator<{ key: Buffer; value?: Buffer | undefined }, void> {
-    this.#checkOpen();
-    const span = spanOf(options);
-    let left = limitOf(options);
-    if (left === 0) return;
-    const consumed = { ...span };
-    for await (const page of this.#overlaidPages(span, options)) {
-      for (const { key, bytes, write, stored } of page) {
-        this.#checkOpen();
-        if (options.reverse) consumed.start = key;
-        else consumed.end = successor(key);
-        this.#readSpans.add(consumed);
-        yield { key: bytes, value: options.keysOnly ? undefined : write ? valueAfter(write, stored) : stored };
-        if (--left === 0) return;
-      }
-    }
-    this.#readSpans.add(Object.assign(consumed, span));
+  scan(options: ScanOptions, ...extra: []): AsyncGenerator<ScannedEntry, void> {
+    return this.#rows(scanOf(options, extra));
   }
 
   /** @internal Ends the run. Later calls are refused, because no commit would have them. */
@@ -122,16 +111,35 @@ export class Transaction {
     return { reads: [...keys, ...ranges], mutations: this.#mutations };
   }
 
+  async *#rows(scan: Scan): AsyncGenerator<ScannedEntry, void> {
+    this.#checkOpen();
+    const span = spanOf(scan.range);
+    let left = scan.limit;
+    if (left === 0) return;
+    const consumed = { ...span };
+    for await (const page of this.#overlaidPages(span, scan)) {
+      for (const { key, bytes, write, stored } of page) {
+        this.#checkOpen();
+        if (scan.reverse) consumed.start = key;
+        else consumed.end = successor(key);
+        this.#readSpans.add(consumed);
+        yield { key: bytes, value: scan.keysOnly ? undefined : write ? valueAfter(write, stored) : stored };
+        if (--left === 0) return;
+      }
+    }
+    this.#readSpans.add(Object.assign(consumed, span));
+  }
+
   /** The keys that exist after the buffered writes, in the order of the scan. */
-  async *#overlaidPages(span: Span, options: ScanOptions): AsyncGenerator<Overlaid[], void> {
-    const precedes = options.reverse ? (a: Key, b: Key) => a > b : (a: Key, b: Key) => a < b;
+  async *#overlaidPages(span: Span, scan: Scan): AsyncGenerator<Overlaid[], void> {
+    const precedes = scan.reverse ? (a: Key, b: Key) => a > b : (a: Key, b: Key) => a < b;
     const deletedSpans = [...this.#deletedSpans];
     const writes = new Map(this.#writes.entries().filter(([key]) => contains(span, key)));
     // The next one is the last, from where it is popped.
     const written: Overlaid[] = Array.from(writes, ([key, write]) => ({ key, bytes: bytesOf(key), write }))
       .filter(({ write }) => write.base !== "deleted" || write.amount !== undefined)
       .sort((a, b) => (precedes(a.key, b.key) ? 1 : -1));
-    for await (const rows of this.reader.pages(options)) {
+    for await (const rows of this.reader.pages(scan)) {
       const page: Overlaid[] = [];
       for (const row of rows) {
         const key = row.key.toString("latin1") as Key;
@@ -160,6 +168,11 @@ export class Transaction {
   #checkOpen(): void {
     if (this.#ended) throw new Refused("the transaction has ended: await all its calls within its function");
   }
+}
+
+interface ScannedEntry {
+  key: Buffer;
+  value?: Buffer | undefined;
 }
 
 /** A key of a scan, with the transaction's write to it and its value in the snapshot. */

@@ -4,12 +4,11 @@ import { backOff, type Cluster } from "./cluster.ts";
 import { Interruption } from "./endpoint.ts";
 import { type Change, decodeRow, encodeRange, type JsonRow, type Range } from "./messages.ts";
 
-/** Without a prefix, a start and an end, a watch has all keys. */
-export interface WatchOptions extends Range {
+export type WatchOptions = Range & {
   /** The `at` of a snapshot, a commit or a batch. The default is the moment at which the loop begins. */
   after?: string | undefined;
   signal?: AbortSignal | undefined;
-}
+};
 
 export interface Batch {
   /** The changes of whole commits, in commit order. There may be none. */
@@ -26,8 +25,8 @@ interface Message {
 /** A server sends a message at least every ten seconds. */
 const SILENCE_MS_MAX = 25_000;
 
-export async function* watch(cluster: Cluster, options: WatchOptions): AsyncGenerator<Batch, never> {
-  const range = encodeRange(options, { prefix: "" });
+export async function* watch(cluster: Cluster, keys: Range, options: WatchOptions): AsyncGenerator<Batch, never> {
+  const range = encodeRange(keys);
   const { signal } = options;
   let { after } = options;
   for (let failures = 0; ; failures++) {

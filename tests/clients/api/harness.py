@@ -21,8 +21,6 @@ FIRST_ATTEMPT_SECONDS = 2
 # The fields that a request has even if they are not used.
 DEFAULTS = {
     "scan": {"reverse": False, "limit": None, "keys_only": False, "at": None},
-    "put": {"if_version": None},
-    "delete": {"if_version": None},
     "watch": {"after": None},
 }
 
@@ -48,7 +46,7 @@ def timestamp(at):
 
 
 def step(op, **fields):
-    defaults = {name: value for name, value in DEFAULTS.get(op, {}).items() if name not in ("at", "if_version")}
+    defaults = {name: value for name, value in DEFAULTS.get(op, {}).items() if name != "at"}
     return {"op": op, **defaults, **fields}
 
 

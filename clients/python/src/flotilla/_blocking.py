@@ -5,15 +5,25 @@ import queue
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from typing import Any, Self
+from typing import Any, Self, Unpack
 
 import grpc
 
 from . import _grpc
 from ._core.attempts import Backoff, Call, Failure, Steps
 from ._core.cursor import Cursor
-from ._core.keys import Data, KeyRange
-from ._core.mutations import Add, Conditions, Delete, DeleteRange, Mutation, Put, version_condition
+from ._core.keys import Data, KeyRange, Keys
+from ._core.mutations import (
+    ANY_VERSION,
+    NO_CONDITIONS,
+    Add,
+    Conditions,
+    Delete,
+    DeleteRange,
+    Mutation,
+    Put,
+    version_condition,
+)
 from ._core.reader import Reader, Scan
 from ._core.results import Batch, Commit, Outcome, Row
 from ._core.session import Session
@@ -45,17 +55,10 @@ class _Reads:
         return self._db._run(Reader(self._db._session, self._at).get_many(keys))
 
     def scan(
-        self,
-        *,
-        prefix: Data | None = None,
-        start: Data | None = None,
-        end: Data | None = None,
-        reverse: bool = False,
-        limit: int | None = None,
-        keys_only: bool = False,
+        self, *, reverse: bool = False, limit: int | None = None, keys_only: bool = False, **keys: Unpack[Keys]
     ) -> Iterator[Row]:
         """Yields the rows with `prefix`, or from `start` up to but without `end`. All pages have one snapshot."""
-        scan = Scan(Reader(self._db._session, self._at), KeyRange.of(prefix, start, end), reverse, limit, keys_only)
+        scan = Scan(Reader(self._db._session, self._at), KeyRange.of(keys), reverse, limit, keys_only)
         while not scan.is_done():
             yield from self._db._run(scan.page())
 
@@ -92,21 +95,22 @@ class Database(_Reads):
         """Returns the snapshot that `at` names, or the current one."""
         return Snapshot(self, at or self._run(self._session.now()))
 
-    def put(self, key: Data, value: Data, *, if_version: int | None = None) -> Commit:
+    def put(self, key: Data, value: Data, *, if_version: int | ANY_VERSION = ANY_VERSION) -> Commit:
         """Raises `ConditionFailed` unless the key has `if_version`, or with 0 is absent."""
         return self.commit([Put(key, value)], version_condition(key, if_version))
 
-    def delete(self, key: Data, *, if_version: int | None = None) -> Commit:
+    def delete(self, key: Data, *, if_version: int | ANY_VERSION = ANY_VERSION) -> Commit:
         return self.commit([Delete(key)], version_condition(key, if_version))
 
-    def delete_range(self, *, prefix: Data | None = None, start: Data | None = None, end: Data | None = None) -> Commit:
-        return self.commit([DeleteRange(prefix=prefix, start=start, end=end)])
+    def delete_range(self, **keys: Unpack[Keys]) -> Commit:
+        """Deletes the keys with `prefix`, or those from `start` up to but without `end`."""
+        return self.commit([DeleteRange(**keys)])
 
     def add(self, key: Data, amount: int) -> Commit:
         """Adds to a decimal integer, without conflicts. An absent key counts as 0."""
         return self.commit([Add(key, amount)])
 
-    def commit(self, mutations: Iterable[Mutation], conditions: Conditions | None = None) -> Commit:
+    def commit(self, mutations: Iterable[Mutation], conditions: Conditions = NO_CONDITIONS) -> Commit:
         """Applies all mutations in order, if each key of `conditions` has its version, or with 0 is absent."""
         return self._run(self._session.write(mutations, conditions))
 
@@ -124,16 +128,12 @@ class Database(_Reads):
             if outcome := self._run(transaction._finish(value, runs)):
                 return outcome
 
-    def watch(
-        self,
-        *,
-        prefix: Data | None = None,
-        start: Data | None = None,
-        end: Data | None = None,
-        after: str | None = None,
-    ) -> Watch:
-        """Follows the changes after the snapshot `after`, or else from the beginning of the iteration."""
-        return Watch(self, KeyRange.of(prefix, start, end), after)
+    def watch(self, *, after: str | None = None, **keys: Unpack[Keys]) -> Watch:
+        """Follows one `key`, a `prefix`, or the keys from `start` up to but without `end`.
+
+        It yields the changes after the snapshot `after`, or else those from the beginning of the iteration.
+        """
+        return Watch(self, KeyRange.of(keys), after)
 
     def close(self) -> None:
         self._session.endpoints.closed = True
@@ -179,17 +179,10 @@ class Transaction(Buffer):
         return self._db._run(self._get_many(keys))
 
     def scan(
-        self,
-        *,
-        prefix: Data | None = None,
-        start: Data | None = None,
-        end: Data | None = None,
-        reverse: bool = False,
-        limit: int | None = None,
-        keys_only: bool = False,
+        self, *, reverse: bool = False, limit: int | None = None, keys_only: bool = False, **keys: Unpack[Keys]
     ) -> Iterator[tuple[bytes, bytes]]:
         """Yields keys and values, without the writes made during the iteration. Only the part consumed can conflict."""
-        scan = self._scan(KeyRange.of(prefix, start, end), reverse, limit, keys_only)
+        scan = self._scan(KeyRange.of(keys), reverse, limit, keys_only)
         while not scan.is_done():
             yield from self._db._run(scan.page())
 

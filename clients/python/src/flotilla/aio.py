@@ -8,7 +8,7 @@ The errors, rows and mutations are those of `flotilla`. A commit whose task is c
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from typing import Any, Self
+from typing import Any, Self, Unpack
 
 import grpc
 import grpc.aio
@@ -16,8 +16,18 @@ import grpc.aio
 from . import _grpc
 from ._core.attempts import Backoff, Call, Failure, Steps
 from ._core.cursor import Cursor
-from ._core.keys import Data, KeyRange
-from ._core.mutations import Add, Conditions, Delete, DeleteRange, Mutation, Put, version_condition
+from ._core.keys import Data, KeyRange, Keys
+from ._core.mutations import (
+    ANY_VERSION,
+    NO_CONDITIONS,
+    Add,
+    Conditions,
+    Delete,
+    DeleteRange,
+    Mutation,
+    Put,
+    version_condition,
+)
 from ._core.reader import Reader, Scan
 from ._core.results import Batch, Commit, Outcome, Row
 from ._core.session import Session
@@ -44,16 +54,9 @@ class _Reads:
         return await self._db._run(Reader(self._db._session, self._at).get_many(keys))
 
     async def scan(
-        self,
-        *,
-        prefix: Data | None = None,
-        start: Data | None = None,
-        end: Data | None = None,
-        reverse: bool = False,
-        limit: int | None = None,
-        keys_only: bool = False,
+        self, *, reverse: bool = False, limit: int | None = None, keys_only: bool = False, **keys: Unpack[Keys]
     ) -> AsyncIterator[Row]:
-        scan = Scan(Reader(self._db._session, self._at), KeyRange.of(prefix, start, end), reverse, limit, keys_only)
+        scan = Scan(Reader(self._db._session, self._at), KeyRange.of(keys), reverse, limit, keys_only)
         while not scan.is_done():
             for row in await self._db._run(scan.page()):
                 yield row
@@ -79,21 +82,19 @@ class Database(_Reads):
     async def snapshot(self, at: str | None = None) -> Snapshot:
         return Snapshot(self, at or await self._run(self._session.now()))
 
-    async def put(self, key: Data, value: Data, *, if_version: int | None = None) -> Commit:
+    async def put(self, key: Data, value: Data, *, if_version: int | ANY_VERSION = ANY_VERSION) -> Commit:
         return await self.commit([Put(key, value)], version_condition(key, if_version))
 
-    async def delete(self, key: Data, *, if_version: int | None = None) -> Commit:
+    async def delete(self, key: Data, *, if_version: int | ANY_VERSION = ANY_VERSION) -> Commit:
         return await self.commit([Delete(key)], version_condition(key, if_version))
 
-    async def delete_range(
-        self, *, prefix: Data | None = None, start: Data | None = None, end: Data | None = None
-    ) -> Commit:
-        return await self.commit([DeleteRange(prefix=prefix, start=start, end=end)])
+    async def delete_range(self, **keys: Unpack[Keys]) -> Commit:
+        return await self.commit([DeleteRange(**keys)])
 
     async def add(self, key: Data, amount: int) -> Commit:
         return await self.commit([Add(key, amount)])
 
-    async def commit(self, mutations: Iterable[Mutation], conditions: Conditions | None = None) -> Commit:
+    async def commit(self, mutations: Iterable[Mutation], conditions: Conditions = NO_CONDITIONS) -> Commit:
         return await self._run(self._session.write(mutations, conditions))
 
     async def transact[Value](self, function: Callable[[Transaction], Awaitable[Value]]) -> Outcome[Value]:
@@ -103,16 +104,9 @@ class Database(_Reads):
             if outcome := await self._run(transaction._finish(await function(transaction), runs)):
                 return outcome
 
-    async def watch(
-        self,
-        *,
-        prefix: Data | None = None,
-        start: Data | None = None,
-        end: Data | None = None,
-        after: str | None = None,
-    ) -> AsyncGenerator[Batch]:
+    async def watch(self, *, after: str | None = None, **keys: Unpack[Keys]) -> AsyncGenerator[Batch]:
         """Cancel the task or close the generator to end the watch."""
-        cursor = Cursor(self._session, KeyRange.of(prefix, start, end), after)
+        cursor = Cursor(self._session, KeyRange.of(keys), after)
         while True:
             endpoint = cursor.endpoint()
             stream = self._stub(endpoint).watch(cursor.request)
@@ -177,16 +171,9 @@ class Transaction(Buffer):
         return await self._db._run(self._get_many(keys))
 
     async def scan(
-        self,
-        *,
-        prefix: Data | None = None,
-        start: Data | None = None,
-        end: Data | None = None,
-        reverse: bool = False,
-        limit: int | None = None,
-        keys_only: bool = False,
+        self, *, reverse: bool = False, limit: int | None = None, keys_only: bool = False, **keys: Unpack[Keys]
     ) -> AsyncIterator[tuple[bytes, bytes]]:
-        scan = self._scan(KeyRange.of(prefix, start, end), reverse, limit, keys_only)
+        scan = self._scan(KeyRange.of(keys), reverse, limit, keys_only)
         while not scan.is_done():
             for pair in await self._db._run(scan.page()):
                 yield pair

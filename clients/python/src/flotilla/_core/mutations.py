@@ -2,9 +2,10 @@
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from typing import Unpack
 
 from .._proto import keys_pb2 as pb
-from .keys import Data, KeyRange, encode
+from .keys import Data, KeyRange, Keys, encode
 
 
 @dataclass(slots=True)
@@ -18,17 +19,14 @@ class Delete:
     key: Data
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True, init=False)
 class DeleteRange:
     """Deletes the keys with `prefix`, or those from `start` up to but without `end`."""
 
-    prefix: Data | None = None
-    start: Data | None = None
-    end: Data | None = None
+    keys: KeyRange
 
-    def __post_init__(self) -> None:
-        if self.prefix is None and self.start is None and self.end is None:
-            raise ValueError('name a prefix, a start or an end; prefix="" deletes all keys')
+    def __init__(self, **keys: Unpack[Keys]) -> None:
+        self.keys = KeyRange.of(keys)
 
 
 @dataclass(slots=True)
@@ -42,15 +40,22 @@ class Add:
 type Mutation = Put | Delete | DeleteRange | Add
 # The version that each key must have; 0 means absent.
 type Conditions = Mapping[bytes, int] | Mapping[str, int] | Mapping[Data, int]
+NO_CONDITIONS: Conditions = frozendict()
+# The default of `if_version`. It is not None, so that the version of a missing row cannot remove the condition.
+ANY_VERSION = sentinel("ANY_VERSION")
 
 
-def version_condition(key: Data, version: int | None) -> Conditions | None:
-    return None if version is None else {encode(key): version}
+def version_condition(key: Data, version: int | ANY_VERSION) -> Conditions:
+    return NO_CONDITIONS if version is ANY_VERSION else {encode(key): version}
 
 
-def commit_request(mutations: Iterable[Mutation], conditions: Conditions | None = None) -> pb.CommitRequest:
+def commit_request(mutations: Iterable[Mutation], conditions: Conditions = NO_CONDITIONS) -> pb.CommitRequest:
+    if not isinstance(conditions, Mapping):
+        raise TypeError(f"the conditions are a mapping from keys to versions, not {type(conditions).__name__}")
     request = pb.CommitRequest()
-    for key, version in conditions.items() if conditions else ():
+    for key, version in conditions.items():
+        if not isinstance(version, int):
+            raise TypeError(f"a version is an int, or 0 for a key that must be absent, not {type(version).__name__}")
         request.conditions.add(key=encode(key), version=version)
     # Filling a message in place is faster than building and copying one.
     append = request.mutations.add
@@ -66,7 +71,7 @@ def commit_request(mutations: Iterable[Mutation], conditions: Conditions | None 
             add.key = encode(mutation.key)
             add.amount = mutation.amount
         elif isinstance(mutation, DeleteRange):
-            append(delete=KeyRange.of(mutation.prefix, mutation.start, mutation.end).message())
+            append(delete=mutation.keys.message())
         else:
             raise TypeError(f"not a mutation: {mutation!r}")
     return request

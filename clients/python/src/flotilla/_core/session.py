@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from .._proto import keys_pb2 as pb
 from .attempts import Attempts, Backoff, Call, Endpoints, Failure, Steps
 from .errors import ConditionFailed, Conflict, TooOld, Unavailable, UnknownOutcome
-from .mutations import Conditions, Mutation, commit_request
+from .mutations import NO_CONDITIONS, Conditions, Mutation, commit_request
 from .results import Commit
 
 # A node looks for an earlier copy of a commit in all versions since its `at`, so that must be recent.
@@ -44,7 +44,7 @@ class Session:
         response: pb.CommitResponse = yield from self._call(request, backoff or Backoff(self.timeout))
         return Commit(response.version, response.at)
 
-    def write(self, mutations: Iterable[Mutation], conditions: Conditions | None = None) -> Steps[Commit]:
+    def write(self, mutations: Iterable[Mutation], conditions: Conditions = NO_CONDITIONS) -> Steps[Commit]:
         """Commits without reads. Any `at` will do for that, so one that the node rejects is replaced."""
         request = commit_request(mutations, conditions)
         backoff = Backoff(self.timeout)

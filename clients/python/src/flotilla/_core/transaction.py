@@ -3,11 +3,12 @@
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from typing import Unpack
 
 from .._proto import keys_pb2 as pb
 from .attempts import Backoff, Steps
 from .errors import Conflict, Refused
-from .keys import Data, KeyRange, encode
+from .keys import Data, KeyRange, Keys, encode
 from .mutations import Add, Delete, DeleteRange, Mutation, Put, commit_request
 from .reader import Reader, Scan, encode_all
 from .results import Outcome
@@ -129,10 +130,10 @@ class Buffer:
         self._append(Delete(key))
         self._overlay.set(encode(key), None)
 
-    def delete_range(self, *, prefix: Data | None = None, start: Data | None = None, end: Data | None = None) -> None:
-        keys = KeyRange.of(prefix, start, end)
-        self._append(DeleteRange(prefix=prefix, start=start, end=end))
-        self._overlay.delete_range(keys)
+    def delete_range(self, **keys: Unpack[Keys]) -> None:
+        deletion = DeleteRange(**keys)
+        self._append(deletion)
+        self._overlay.delete_range(deletion.keys)
 
     def add(self, key: Data, amount: int) -> None:
         """Adds to a decimal integer. That causes no conflict, unless the transaction also reads the key."""

@@ -5,7 +5,10 @@ package main
 import (
 	"encoding/hex"
 	"errors"
+	"maps"
+	"slices"
 	"strconv"
+	"strings"
 
 	"flotilla.invalid/flotilla"
 )
@@ -27,26 +30,22 @@ func (h *hexText) UnmarshalText(text []byte) error {
 
 // A request is an operation, or a step of a transaction.
 type request struct {
-	Op        string    `json:"op"`
-	Key       hexText   `json:"key"`
-	Keys      []hexText `json:"keys"`
-	Value     hexText   `json:"value"`
-	IfVersion *uint64   `json:"if_version,string"`
-	Amount    int64     `json:"amount"`
-	Range     struct {
-		Prefix *hexText `json:"prefix"`
-		Start  hexText  `json:"start"`
-		End    hexText  `json:"end"`
-	} `json:"range"`
-	Reverse  bool      `json:"reverse"`
-	Limit    *int      `json:"limit"`
-	KeysOnly bool      `json:"keys_only"`
-	At       string    `json:"at"`
-	Steps    []request `json:"steps"`
-	From     hexText   `json:"from"`
-	To       hexText   `json:"to"`
-	After    string    `json:"after"`
-	Until    uint64    `json:"until,string"`
+	Op        string              `json:"op"`
+	Key       hexText             `json:"key"`
+	Keys      []hexText           `json:"keys"`
+	Value     hexText             `json:"value"`
+	IfVersion *uint64             `json:"if_version,string"`
+	Amount    int64               `json:"amount"`
+	Range     map[string]*hexText `json:"range"`
+	Reverse   bool                `json:"reverse"`
+	Limit     *int                `json:"limit"`
+	KeysOnly  bool                `json:"keys_only"`
+	At        string              `json:"at"`
+	Steps     []request           `json:"steps"`
+	From      hexText             `json:"from"`
+	To        hexText             `json:"to"`
+	After     string              `json:"after"`
+	Until     uint64              `json:"until,string"`
 }
 
 func (r request) keys() (keys []string) {
@@ -56,11 +55,31 @@ func (r request) keys() (keys []string) {
 	return keys
 }
 
+// keyRange passes a bound that is null as the empty string, like a variable that was never set.
 func (r request) keyRange() flotilla.Range {
-	if r.Range.Prefix != nil {
-		return flotilla.Prefix(string(*r.Range.Prefix))
+	switch strings.Join(slices.Sorted(maps.Keys(r.Range)), " ") {
+	case "key":
+		return flotilla.Key(r.bound("key"))
+	case "prefix":
+		if prefix := r.Range["prefix"]; prefix != nil && *prefix == "" {
+			return flotilla.All()
+		}
+		return flotilla.Prefix(r.bound("prefix"))
+	case "start":
+		return flotilla.From(r.bound("start"))
+	case "end":
+		return flotilla.Before(r.bound("end"))
+	case "end start":
+		return flotilla.Between(r.bound("start"), r.bound("end"))
 	}
-	return flotilla.Between(string(r.Range.Start), string(r.Range.End))
+	return flotilla.Range{}
+}
+
+func (r request) bound(name string) string {
+	if r.Range[name] == nil {
+		return ""
+	}
+	return string(*r.Range[name])
 }
 
 func (r request) scanOptions() (options []flotilla.ScanOption) {

@@ -45,10 +45,10 @@ def arguments(request):
 
 
 def options(request):
-    found = {name: bytes.fromhex(bound) for name, bound in request.get("range", {}).items()}
+    found = {name: bound and bytes.fromhex(bound) for name, bound in request.get("range", {}).items()}
     found |= {name: request[name] for name in ("reverse", "limit", "keys_only", "after") if name in request}
-    if request.get("if_version") is not None:
-        found["if_version"] = int(request["if_version"])
+    if "if_version" in request:
+        found["if_version"] = request["if_version"] and int(request["if_version"])
     return found
 
 
@@ -124,7 +124,7 @@ class Watcher:
                     self.queue.put_nowait(batch)
             else:
                 await asyncio.to_thread(self.follow_blocking, loop)
-        except flotilla.Error as error:
+        except (flotilla.Error, TypeError, ValueError) as error:
             self.queue.put_nowait(error)
 
     def follow_blocking(self, loop):
@@ -188,6 +188,8 @@ async def serve():
         except flotilla.Error as error:
             key = getattr(error, "key", None)
             answer({"error": type(error).__name__, "key": key and key.hex(), "message": str(error)})
+        except (TypeError, ValueError) as error:
+            answer({"error": "Refused", "key": None, "message": str(error)})
     for watcher in watchers:
         await watcher.stop()
     await settled(db.close())

@@ -14,14 +14,14 @@ from flotilla import Add, Delete, DeleteRange, Put
 
 def test_a_commit_applies_all_mutations_or_none(flotilla_db):
     db = flotilla_db
-    assert list(db.scan()) == []
+    assert list(db.scan(prefix="")) == []
     version = db.commit([Put("a", "é"), Put("b/1", ""), Put("c", "")]).version
     mutations = [Delete("c"), DeleteRange(prefix="b/"), Add("n", 2), Add("n", 3)]
     with pytest.raises(flotilla.ConditionFailed) as failure:
         db.commit(mutations, {"a": version, "c": 0})
     assert failure.value.key == b"c"
     db.commit(mutations, {"a": version, "n": 0})
-    assert [(row.key, row.value) for row in db.scan()] == [(b"a", "é".encode()), (b"n", b"5")]
+    assert [(row.key, row.value) for row in db.scan(prefix="")] == [(b"a", "é".encode()), (b"n", b"5")]
     assert [row.key for row in db.get_many(["n", *(f"absent/{n}" for n in range(10_000)), "a"])] == [b"n", b"a"]
 
 
@@ -40,7 +40,7 @@ def test_leaving_a_loop_ends_what_is_read_and_watched(flotilla_db):
     firsts = []
 
     def take_first(tx):
-        for key, _ in tx.scan():
+        for key, _ in tx.scan(prefix=""):
             firsts.append(key)
             break
         db.put("b", "changed")
@@ -91,7 +91,12 @@ def test_mistakes_are_reported(flotilla_db):
         (ValueError, "host:port", lambda: flotilla.connect("http://127.0.0.1:1")),
         (ValueError, "name a prefix", flotilla_db.delete_range),
         (ValueError, "either", lambda: flotilla_db.delete_range(prefix="a", end="b")),
-        (ValueError, "negative", lambda: list(flotilla_db.scan(limit=-1))),
+        (TypeError, "'prefx'", lambda: list(flotilla_db.scan(prefx="a"))),
+        (TypeError, "not int", lambda: DeleteRange(start=0)),
+        (TypeError, "not NoneType", lambda: flotilla_db.get(None)),
+        (TypeError, "a mapping", lambda: flotilla_db.commit([Delete("a")], None)),
+        (TypeError, "a version", lambda: flotilla_db.commit([Delete("a")], {"a": None})),
+        (ValueError, "negative", lambda: list(flotilla_db.scan(prefix="", limit=-1))),
         (TypeError, "several keys", lambda: flotilla_db.get_many("ab")),
         (TypeError, "not a mutation", lambda: flotilla_db.commit([("a", "b")])),
         (TypeError, "flotilla.aio", lambda: flotilla_db.transact(asynchronous)),

@@ -6,7 +6,7 @@ import type { Batch, Commit, Database, Range, ScanOptions, Transaction, WriteOpt
 import { ConditionFailed, Conflict, connect, FlotillaError } from "flotilla-client";
 import { testCluster } from "flotilla-client/testing";
 
-type HexRange = { prefix?: string; start?: string; end?: string };
+type HexRange = Record<string, string | null>;
 type Scan = { op: "scan"; range: HexRange; reverse?: boolean; limit?: number | null; keys_only?: boolean };
 type Access =
   | { op: "get"; key: string }
@@ -33,8 +33,8 @@ const answer = (message: object) => console.log(JSON.stringify(message));
 const committed = ({ version, at }: Commit) => ({ version: String(version), at });
 
 function rangeOf(range: HexRange): Range {
-  const fields = Object.entries(range).map(([name, hex]) => [name, bytes(hex)]);
-  return fields.length > 0 ? Object.fromEntries(fields) : { prefix: "" };
+  const fields = Object.entries(range).map(([name, hex]) => [name, hex === null ? undefined : bytes(hex)]);
+  return Object.fromEntries(fields);
 }
 
 function scanOptions({ range, reverse, limit, keys_only }: Scan): ScanOptions {
@@ -42,7 +42,8 @@ function scanOptions({ range, reverse, limit, keys_only }: Scan): ScanOptions {
 }
 
 function writeOptions({ if_version }: { if_version?: string | null }): WriteOptions {
-  return typeof if_version === "string" ? { ifVersion: BigInt(if_version) } : {};
+  if (if_version === undefined) return {};
+  return { ifVersion: if_version === null ? undefined : BigInt(if_version) } as WriteOptions;
 }
 
 function shown(row: { key: Buffer; value?: Buffer | undefined; version?: bigint } | undefined) {

@@ -1,10 +1,12 @@
 //! Reads requests in JSON. Unknown fields are refused, because a commit with a misspelt
-//! `conditions` would write unconditionally.
+//! `conditions` would write unconditionally. So is `null`, because a deletion whose `end` is an
+//! unset variable would go on to the last key.
 
 use std::fmt;
 use std::marker::PhantomData;
 use std::str::FromStr;
 
+use admission::Deadline;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
@@ -25,23 +27,23 @@ const BODY_BYTES_MAX: usize = 2 * WRITE_BYTES_MAX;
 
 type Parsed<T> = Result<T, Status>;
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields, expecting = "a range, such as {\"key\": \"a\"}")]
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a range, such as {\"key\": \"a\"}")]
 struct Range {
-    key: Option<String>,
-    key_b64: Option<String>,
-    prefix: Option<String>,
-    prefix_b64: Option<String>,
-    start: Option<String>,
-    start_b64: Option<String>,
-    end: Option<String>,
-    end_b64: Option<String>,
+    key: Text,
+    key_b64: Text,
+    prefix: Text,
+    prefix_b64: Text,
+    start: Text,
+    start_b64: Text,
+    end: Text,
+    end_b64: Text,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "an object")]
 struct Read {
-    ranges: List<Range>,
+    ranges: List<Object<Range>>,
     at: String,
     limit: u32,
     reverse: bool,
@@ -51,34 +53,46 @@ struct Read {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a condition with a key and a version")]
 struct Condition {
-    key: Option<String>,
-    key_b64: Option<String>,
+    #[serde(default)]
+    key: Text,
+    #[serde(default)]
+    key_b64: Text,
     version: Number<u64>,
 }
 
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a put with a key and a value")]
+struct Put {
+    key: Text,
+    key_b64: Text,
+    value: Text,
+    value_b64: Text,
+}
+
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "lowercase")]
+#[serde(deny_unknown_fields, expecting = "an add with a key and an amount")]
+struct Add {
+    #[serde(default)]
+    key: Text,
+    #[serde(default)]
+    key_b64: Text,
+    amount: Number<i64>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
 enum Mutation {
-    Put {
-        key: Option<String>,
-        key_b64: Option<String>,
-        value: Option<String>,
-        value_b64: Option<String>,
-    },
-    Delete(Range),
-    Add {
-        key: Option<String>,
-        key_b64: Option<String>,
-        amount: Number<i64>,
-    },
+    Put(Object<Put>),
+    Delete(Object<Range>),
+    Add(Object<Add>),
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "an object")]
 struct Commit {
     at: String,
-    reads: List<Range>,
-    conditions: List<Condition>,
+    reads: List<Object<Range>>,
+    conditions: List<Object<Condition>>,
     mutations: List<Mutation>,
     id: String,
 }
@@ -86,7 +100,7 @@ struct Commit {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object")]
 struct Watch {
-    range: Range,
+    range: Object<Range>,
     #[serde(default)]
     after: String,
 }
@@ -97,6 +111,12 @@ pub(in crate::keys) async fn body_of(request: Request<Body>) -> Parsed<Vec<u8>> 
     let media_type = content_type.and_then(|text| text.split(';').next()).unwrap_or_default();
     if request.method() != Method::POST || !media_type.trim().eq_ignore_ascii_case(JSON) {
         let reason = format!("send a POST with the content type {JSON}, as `curl --json` does");
+        return Err(Status::invalid_argument(reason));
+    }
+    if request.headers().contains_key("grpc-timeout")
+        && request.extensions().get::<Deadline>().is_none()
+    {
+        let reason = "grpc-timeout is a number and one of H, M, S, m, u and n, such as 5S";
         return Err(Status::invalid_argument(reason));
     }
     let mut body = request.into_body();
@@ -114,7 +134,7 @@ pub(in crate::keys) async fn body_of(request: Request<Body>) -> Parsed<Vec<u8>> 
 fn parse<T: DeserializeOwned>(text: &[u8]) -> Parsed<T> {
     // Editors on Windows begin a file with a byte order mark.
     let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
-    serde_json::from_slice(text).map_err(|error| {
+    serde_json::from_slice(text).map(|Object(request)| request).map_err(|error| {
         let mut reason = format!("the request is not valid: {error}");
         reason.truncate(reason.floor_char_boundary(1 << 10));
         Status::invalid_argument(reason)
@@ -128,7 +148,7 @@ pub(in crate::keys) fn read_request(text: &[u8]) -> Parsed<keyspb::ReadRequest> 
 
 pub(in crate::keys) fn commit_request(text: &[u8]) -> Parsed<keyspb::CommitRequest> {
     let Commit { at, reads, conditions, mutations, id } = parse(text)?;
-    let condition = |Condition { key, key_b64, version }| {
+    let condition = |Object(Condition { key, key_b64, version })| {
         Ok(keyspb::Condition { key: required("key", key, key_b64)?, version: version.0 })
     };
     Ok(keyspb::CommitRequest {
@@ -145,7 +165,7 @@ pub(in crate::keys) fn watch_request(text: &[u8]) -> Parsed<keyspb::WatchRequest
     Ok(keyspb::WatchRequest { range: Some(range(watched)?), after })
 }
 
-fn range(range: Range) -> Parsed<keyspb::Range> {
+fn range(Object(range): Object<Range>) -> Parsed<keyspb::Range> {
     Ok(keyspb::Range {
         key: optional("key", range.key, range.key_b64)?,
         prefix: optional("prefix", range.prefix, range.prefix_b64)?,
@@ -156,21 +176,21 @@ fn range(range: Range) -> Parsed<keyspb::Range> {
 
 fn mutation(mutation: Mutation) -> Parsed<keyspb::Mutation> {
     let kind = match mutation {
-        Mutation::Put { key, key_b64, value, value_b64 } => Kind::Put(keyspb::Put {
+        Mutation::Put(Object(Put { key, key_b64, value, value_b64 })) => Kind::Put(keyspb::Put {
             key: required("key", key, key_b64)?,
             value: required("value", value, value_b64)?,
         }),
         Mutation::Delete(deleted) => Kind::Delete(range(deleted)?),
-        Mutation::Add { key, key_b64, amount } => {
+        Mutation::Add(Object(Add { key, key_b64, amount })) => {
             Kind::Add(keyspb::Add { key: required("key", key, key_b64)?, amount: amount.0 })
         }
     };
     Ok(keyspb::Mutation { kind: Some(kind) })
 }
 
-fn optional(name: &str, text: Option<String>, base64: Option<String>) -> Parsed<Option<Bytes>> {
+fn optional(name: &str, text: Text, base64: Text) -> Parsed<Option<Bytes>> {
     let invalid = |reason| Status::invalid_argument(format!("{name}_b64: {reason}"));
-    match (text, base64) {
+    match (text.unless_null(name, "")?, base64.unless_null(name, "_b64")?) {
         (text, None) => Ok(text.map(Bytes::from)),
         (None, Some(base64)) => match BASE64_STANDARD.decode(base64) {
             Ok(bytes) => Ok(Some(bytes.into())),
@@ -180,9 +200,58 @@ fn optional(name: &str, text: Option<String>, base64: Option<String>) -> Parsed<
     }
 }
 
-fn required(name: &str, text: Option<String>, base64: Option<String>) -> Parsed<Bytes> {
+fn required(name: &str, text: Text, base64: Text) -> Parsed<Bytes> {
     let missing = || Status::invalid_argument(format!("the field {name} or {name}_b64 is missing"));
     optional(name, text, base64)?.ok_or_else(missing)
+}
+
+/// A field with text. With an `Option`, `null` would be the same as an absent field.
+#[derive(Default)]
+enum Text {
+    #[default]
+    Absent,
+    Null,
+    Given(String),
+}
+
+impl Text {
+    fn unless_null(self, name: &str, suffix: &str) -> Parsed<Option<String>> {
+        match self {
+            Text::Absent => Ok(None),
+            Text::Given(text) => Ok(Some(text)),
+            Text::Null => Err(Status::invalid_argument(format!("{name}{suffix} must not be null"))),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Text {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Text, D::Error> {
+        Ok(Option::<String>::deserialize(deserializer)?.map_or(Text::Null, Text::Given))
+    }
+}
+
+/// A struct that must be an object. serde would also take an array, as the fields in their order.
+struct Object<T>(T);
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Object<T>, D::Error> {
+        T::deserialize(ObjectDeserializer(deserializer)).map(Object)
+    }
+}
+
+struct ObjectDeserializer<D>(D);
+
+impl<'de, D: Deserializer<'de>> Deserializer<'de> for ObjectDeserializer<D> {
+    type Error = D::Error;
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        self.0.deserialize_map(visitor)
+    }
+
+    serde::forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit
+        unit_struct newtype_struct seq tuple tuple_struct map struct enum identifier ignored_any
+    }
 }
 
 /// A list that is refused while it is read, if it is too long. An element of three bytes takes

@@ -1,0 +1,58 @@
+// The parts of the TypeScript client that the drivers' protocol does not reach. Its argument is an endpoint.
+
+import { deepEqual, rejects } from "node:assert/strict";
+import { after, test } from "node:test";
+import { connect, type Transaction } from "flotilla-client";
+
+const db = connect({ endpoints: process.argv.slice(2), timeoutMs: 60_000 });
+after(() => db.close());
+
+async function contents(prefix: string): Promise<string[]> {
+  return await Array.fromAsync(db.scan({ prefix }), (row) => `${row.key.subarray(prefix.length)}=${row.value}`);
+}
+
+test("arguments that the types forbid are refused", async () => {
+  const prefix = "interface/arguments/";
+  const key = `${prefix}k`;
+  const { at } = await db.put(key, "old");
+  const put = { key, value: "new" };
+  // Calls a method as JavaScript does, and begins the iterator that it may return.
+  const call = async (target: object, name: string, args: unknown[]) => {
+    const result: Partial<AsyncGenerator> | undefined = await Reflect.apply(Reflect.get(target, name), target, args);
+    await result?.next?.();
+  };
+  const mistakes: [string, unknown[], RegExp][] = [
+    ["scan", [], /not undefined/],
+    ["scan", [prefix], /not string/],
+    ["scan", [Buffer.from(prefix)], /not bytes/],
+    ["scan", [[prefix]], /not array/],
+    ["scan", [{ prefix: null }], /not null/],
+    ["scan", [{ prefix, at }], /no field "at"/],
+    ["scan", [{ prefix }, { limit: 1 }], /no further argument/],
+    ["watch", [prefix], /not string/],
+    ["watch", [{ key, at }], /no field "at"/],
+    ["watch", [{ key }, { after: at }], /no further argument/],
+    ["get", [key, { at }], /no field "at"/],
+    ["snapshot", [at], /not string/],
+    ["put", [key, "new", { ifversion: 0n }], /no field "ifversion"/],
+    ["delete", [key, 1n], /not bigint/],
+    ["add", [`${prefix}n`, 1, { ifVersion: 1n }], /no field "ifVersion"/],
+    ["commit", [[{ put }], [{ key, version: 0n }]], /not array/],
+    ["commit", [[{ put }], { conditions: undefined }], /no array/],
+    ["commit", [[{ put }], { conditions: [{ key, prefix, version: 0n }] }], /no field "prefix"/],
+    ["commit", [[{ put: { ...put, ifVersion: 0n } }]], /no field "ifVersion"/],
+    ["commit", [[{ put, delete: key }]], /either a put/],
+  ];
+  for (const [name, args, message] of mistakes) await rejects(call(db, name, args), { name: "Refused", message });
+  for (const [name, args] of [
+    ["scan", [prefix]],
+    ["put", [key, "new", { ifVersion: 0n }]],
+    ["delete", [key, { ifVersion: 0n }]],
+  ] as [string, unknown[]][]) {
+    await rejects(
+      db.transact((tx: Transaction) => call(tx, name, args)),
+      { name: "Refused" },
+    );
+  }
+  deepEqual(await contents(prefix), ["k=old"]);
+});

@@ -1,0 +1,62 @@
+"""A client never does more, or less, than its program meant: it refuses what it cannot understand."""
+
+from harness import Case, step
+
+
+class Mistakes(Case):
+    def setUp(self):
+        self.db = self.driver()
+
+    def names(self, keys, **fields):
+        return [row[0].removeprefix(self.prefix) for row in self.db.scan(keys, **fields)]
+
+    def test_a_range_that_is_not_understood_is_refused(self):
+        # No other test has keys below or above these, so a client that fails here deletes few keys of others.
+        low, high = b"\x00" + self.prefix, b"\xff\xff" + self.prefix
+        self.db.fill({low: b"", high: b""})
+        self.addCleanup(self.db.call, "transact", steps=[step("delete", key=low), step("delete", key=high)])
+        put = step("put", key=self.prefix, value=b"")
+        for keys in [
+            {},
+            {"prefix": None},
+            {"key": None},
+            {"key": b""},
+            {"start": None},
+            {"end": None},
+            {"start": high, "end": None},
+            {"start": None, "end": b"\x01"},
+            {"start": high, "stop": high},
+            {"prefx": high},
+            {"prefix": high, "end": high},
+            {"key": high, "prefix": high},
+        ]:
+            with self.subTest(keys=keys):
+                for op in ["scan", "watch", "delete_range"]:
+                    self.assert_error(self.db.attempt(op, range=keys), "Refused")
+                for op in ["scan", "delete_range"]:
+                    self.assert_error(self.db.attempt("transact", steps=[put, step(op, range=keys)]), "Refused")
+        self.assertEqual(len(self.db.call("get_many", keys=[low, high, self.prefix])["rows"]), 2)
+        for reverse, key in [(False, low), (True, high)]:
+            self.assertEqual(self.db.scan({"prefix": b""}, limit=1, reverse=reverse)[0][0], key)
+        self.assert_error(self.db.attempt("scan", range={"prefix": high}, limit=-1), "Refused")
+
+    def test_an_unset_version_does_not_remove_the_condition(self):
+        if self.client == "go":
+            # `PutIf` and `DeleteIf` always have a version, whose zero value requires an absent key.
+            unset, error = "0", "ConditionFailed"
+        else:
+            unset, error = None, "Refused"
+        self.db.fill({self.prefix: b"old"})
+        self.assertEqual(self.db.attempt("put", key=self.prefix, value=b"", if_version=unset).get("error"), error)
+        self.assertEqual(self.db.attempt("delete", key=self.prefix, if_version=unset).get("error"), error)
+        self.assertEqual(self.db.value(self.prefix), b"old")
+
+    def test_a_range_may_be_one_key(self):
+        a, key, longer = self.keys("a b b\0")
+        self.db.call("watch", range={"key": key})
+        self.db.fill({a: b"", key: b"1", longer: b""})
+        self.assertEqual(self.names({"key": key}), [b"b"])
+        version = self.db.call("delete_range", range={"key": key})["version"]
+        self.assertEqual([change[:2] for change in self.db.changes(version)], [(key, b"1"), (key, None)])
+        steps = [step("delete_range", range={"key": a}), step("scan", range={"prefix": self.prefix})]
+        self.assertEqual(self.db.call("transact", steps=steps)["results"][1], [[longer.hex(), ""]])
