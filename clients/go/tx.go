@@ -12,9 +12,12 @@ import (
 	"flotilla.invalid/flotilla/internal/keyspb"
 )
 
+var errPanicked = errors.New("flotilla: the function of the transaction has panicked")
+
 // A Tx is one run of the function of [DB.Transact]. Its reads see its own writes.
 //
-// It is safe for concurrent use. Using it after the function has returned panics.
+// It is safe for concurrent use. A read that ends after the function has returned fails with [ErrRefused]. A write at
+// that time is dropped if the run has failed. Otherwise it panics, because the commit lacks it.
 type Tx struct {
 	db *DB
 
@@ -22,18 +25,21 @@ type Tx struct {
 	atMutex sync.Mutex
 	at      string
 
-	mutex     sync.Mutex
-	hasEnded  bool
+	mutex    sync.Mutex
+	hasEnded bool
+	// The gets and the loops over scans that have not ended.
+	openReads int
 	keysRead  map[string]struct{}
 	scanned   []*Range
 	mutations []*keyspb.Mutation
 	writes    overlay
-	// The first reason to refuse the commit.
-	refusal error
+	// The first reason not to commit.
+	failure error
 }
 
 // Transact runs the function as a serializable transaction. If that returns an error, nothing is written, and Transact
-// returns the same error.
+// returns the same error. The function must wait for its goroutines. If it returns nil while one of them is reading,
+// nothing is written either, and the error is [ErrRefused].
 //
 // After a conflict the function runs again, so it should have no other effects. Once the timeout has passed, a conflict
 // ends Transact with [ErrConflict]. The timeout does not interrupt the function: each of its calls has its own.
@@ -55,15 +61,27 @@ func (db *DB) Transact(ctx context.Context, function func(tx *Tx) error) (Commit
 	}
 }
 
-func (tx *Tx) run(function func(tx *Tx) error) error {
-	defer tx.update(func() { tx.hasEnded = true })
+func (tx *Tx) run(function func(tx *Tx) error) (err error) {
+	// This error remains if the function panics.
+	err = errPanicked
+	defer func() { err = tx.end(err) }()
 	return function(tx)
 }
 
-func (tx *Tx) commit(ctx context.Context) (Commit, error) {
-	if tx.refusal != nil {
-		return Commit{}, tx.refusal
+// end notes the function's result. It returns the reason not to commit, if there is one.
+func (tx *Tx) end(result error) error {
+	tx.mutex.Lock()
+	defer tx.mutex.Unlock()
+	tx.hasEnded = true
+	if result != nil {
+		tx.failure = result
+	} else if tx.failure == nil && tx.openReads > 0 {
+		tx.failure = refused("the function of a transaction has returned during one of its reads: wait for all of them")
 	}
+	return tx.failure
+}
+
+func (tx *Tx) commit(ctx context.Context) (Commit, error) {
 	tx.atMutex.Lock()
 	defer tx.atMutex.Unlock()
 	if len(tx.mutations) == 0 {
@@ -91,14 +109,29 @@ func (tx *Tx) commit(ctx context.Context) (Commit, error) {
 	return commit, nil
 }
 
-// update calls the function with the mutex held.
-func (tx *Tx) update(function func()) {
+// update calls the function with the mutex held, unless the run has ended.
+func (tx *Tx) update(function func()) error {
 	tx.mutex.Lock()
 	defer tx.mutex.Unlock()
 	if tx.hasEnded {
-		panic("flotilla: a Tx was used after its function had returned")
+		return refused("the transaction has ended: wait for all its reads within its function")
 	}
 	function()
+	return nil
+}
+
+// openRead begins a read with a call of the function. Unless it fails, the caller must call closeRead.
+func (tx *Tx) openRead(function func()) error {
+	return tx.update(func() {
+		tx.openReads++
+		function()
+	})
+}
+
+func (tx *Tx) closeRead() {
+	tx.mutex.Lock()
+	defer tx.mutex.Unlock()
+	tx.openReads--
 }
 
 func (tx *Tx) read(ctx context.Context, request *keyspb.ReadRequest) (*keyspb.ReadResponse, error) {
@@ -135,11 +168,15 @@ func (tx *Tx) Add(key string, amount int64) {
 }
 
 func (tx *Tx) buffer(mutation Mutation, addToOverlay func()) {
-	tx.update(func() {
+	late := tx.update(func() {
 		tx.mutations = append(tx.mutations, mutation.message)
-		tx.refusal = cmp.Or(tx.refusal, mutation.err)
+		tx.failure = cmp.Or(tx.failure, mutation.err)
 		addToOverlay()
 	})
+	// The failure does not change after the end.
+	if late != nil && tx.failure == nil {
+		panic("flotilla: a Tx was written to after its function had returned nil")
+	}
 }
 
 // Get is like [DB.Get].
@@ -154,22 +191,29 @@ func (tx *Tx) Get(ctx context.Context, key string) (row Row, found bool, err err
 // GetMany is like [DB.GetMany].
 func (tx *Tx) GetMany(ctx context.Context, keys ...string) ([]Row, error) {
 	writes, needed := make([]write, len(keys)), make([]string, 0, len(keys))
-	tx.update(func() {
+	err := tx.openRead(func() {
 		for index, key := range keys {
 			if writes[index] = tx.writes.get(key); !writes[index].replaces {
 				needed = append(needed, key)
 			}
 		}
 	})
+	if err != nil {
+		return nil, err
+	}
+	defer tx.closeRead()
 	stored, err := getMany(ctx, tx, needed)
 	if err != nil {
 		return nil, err
 	}
-	tx.update(func() {
+	err = tx.update(func() {
 		for _, key := range needed {
 			tx.keysRead[key] = struct{}{}
 		}
 	})
+	if err != nil {
+		return nil, err
+	}
 	rows := make([]Row, 0, len(keys))
 	for index, key := range keys {
 		row, found := Row{Key: key}, len(stored) > 0 && stored[0].Key == key
@@ -192,10 +236,14 @@ func (tx *Tx) Scan(ctx context.Context, keys Range, options ...ScanOption) iter.
 	chosen := scanSettingsOf(options)
 	return limited(keys, chosen.limit, func(yield func(Row, error) bool) {
 		var writes overlay
-		tx.update(func() { writes = tx.writes.within(keys) })
+		if err := tx.openRead(func() { writes = tx.writes.within(keys) }); err != nil {
+			yield(Row{}, err)
+			return
+		}
+		defer tx.closeRead()
 		var consumed *Range
-		consume := func(part Range) {
-			tx.update(func() {
+		consume := func(part Range) error {
+			return tx.update(func() {
 				if consumed == nil {
 					consumed = new(Range)
 					tx.scanned = append(tx.scanned, consumed)
@@ -204,19 +252,21 @@ func (tx *Tx) Scan(ctx context.Context, keys Range, options ...ScanOption) iter.
 			})
 		}
 		for row, err := range writes.merge(scan(ctx, tx, keys, chosen), chosen) {
+			if err == nil && chosen.reverse {
+				err = consume(span(row.Key, keys.end))
+			} else if err == nil {
+				err = consume(span(keys.start, successor(row.Key)))
+			}
 			if err != nil {
 				yield(Row{}, err)
 				return
-			}
-			if chosen.reverse {
-				consume(span(row.Key, keys.end))
-			} else {
-				consume(span(keys.start, successor(row.Key)))
 			}
 			if !yield(row, nil) {
 				return
 			}
 		}
-		consume(keys)
+		if err := consume(keys); err != nil {
+			yield(Row{}, err)
+		}
 	})
 }

@@ -1,5 +1,6 @@
 // The calls that a program makes on a cluster.
 
+import { nextTick } from "node:process";
 import { checkFields, checkNoOptions } from "./arguments.ts";
 import { backOff, Cluster, type ConnectOptions } from "./cluster.ts";
 import { Conflict, Refused } from "./errors.ts";
@@ -95,7 +96,8 @@ export class Database implements AsyncDisposable {
 
   /**
    * Runs a function as a serializable transaction. After a conflict it runs again, until the timeout, so it should have
-   * no other effects. If it throws, nothing is written.
+   * no other effects. If it throws, nothing is written. The same holds, with the error `Refused`, if it returns
+   * while one of its reads is under way, or if it returns a generator.
    */
   async transact<T>(run: (tx: Transaction) => T | Promise<T>, options: Signal = {}): Promise<Outcome<T>> {
     const signal = signalIn("transact", options);
@@ -103,7 +105,7 @@ export class Database implements AsyncDisposable {
     for (let failures = 0; ; failures++) {
       signal?.throwIfAborted();
       const tx = new Transaction(this.#cluster, signal);
-      const value = await Promise.try(run, tx).catch((error: unknown) => {
+      const value = await runWhole(run, tx).catch((error: unknown) => {
         tx.end();
         throw error;
       });
@@ -136,6 +138,24 @@ export class Database implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     this.close();
   }
+}
+
+/** The tags of iterators that run the program's code only when they are iterated. */
+const LAZY_TAGS: unknown[] = ["Generator", "AsyncGenerator", "Iterator Helper"];
+
+/** Runs the function of a transaction, and refuses it if it has left a part of its work undone. */
+async function runWhole<T>(run: (tx: Transaction) => T | Promise<T>, tx: Transaction): Promise<T> {
+  const value = await run(tx);
+  if (LAZY_TAGS.includes(Object(value)[Symbol.toStringTag])) {
+    throw new Refused("the function of a transaction has returned a generator, which would run after the commit");
+  }
+  // A tick follows all pending microtasks, and precedes all IO. So work that nobody awaits has then either ended, or
+  // is waiting for IO, such as a read.
+  await new Promise((resolve) => nextTick(resolve));
+  if (tx.isReading()) {
+    throw new Refused("the function of a transaction has returned during one of its reads: await all of them");
+  }
+  return value;
 }
 
 /** The signal of options that may also have the fields `others`. */

@@ -41,6 +41,8 @@ export class Reader {
   readonly #signal: AbortSignal | undefined;
   #at: string | undefined;
   #firstRead: Promise<Page> | undefined;
+  /** @internal The pages that were asked for and have not arrived. */
+  openPages = 0;
 
   /** @internal */
   constructor(cluster: Cluster, signal: AbortSignal | undefined, at?: string) {
@@ -98,7 +100,8 @@ export class Reader {
 
   async *#pages(ranges: Fields[], limit: number, request: ReadRequest): AsyncGenerator<Row[], void> {
     while (ranges.length > 0) {
-      const page = await this.#read({ ...request, ranges, limit });
+      this.openPages++;
+      const page = await this.#read({ ...request, ranges, limit }).finally(() => this.openPages--);
       yield page.rows.map(decodeRow) as Row[];
       ranges = page.rest;
       // Pages grow, so that a transaction with a small limit soon gets past the rows that it has deleted.

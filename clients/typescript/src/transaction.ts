@@ -39,6 +39,7 @@ export class Transaction {
   readonly #deletedSpans: Span[] = [];
   readonly #readKeys = new Set<Key>();
   readonly #readSpans = new Set<Span>();
+  readonly #scans: ScanState[] = [];
   #ended = false;
 
   /** @internal */
@@ -100,7 +101,19 @@ export class Transaction {
   scan(options: ScanOptions & { keysOnly?: false | undefined }): AsyncGenerator<Entry, void>;
   scan(options: ScanOptions): AsyncGenerator<Omit<Entry, "value"> & Partial<Entry>, void>;
   scan(options: ScanOptions, ...extra: []): AsyncGenerator<ScannedEntry, void> {
-    return this.#rows(scanOf(options, extra));
+    const state = { hasLoop: false, hasEnded: false };
+    const rows = this.#rows(scanOf(options, extra), state);
+    this.#scans.push(state);
+    rows[Symbol.asyncIterator] = () => {
+      state.hasLoop = true;
+      return rows;
+    };
+    return rows;
+  }
+
+  /** @internal Whether a read waits for its response, or a loop over a scan has not ended. */
+  isReading(): boolean {
+    return this.reader.openPages > 0 || this.#scans.some(({ hasLoop, hasEnded }) => hasLoop && !hasEnded);
   }
 
   /** @internal Ends the run. Later calls are refused, because no commit would have them. */
@@ -111,23 +124,27 @@ export class Transaction {
     return { reads: [...keys, ...ranges], mutations: this.#mutations };
   }
 
-  async *#rows(scan: Scan): AsyncGenerator<ScannedEntry, void> {
-    this.#checkOpen();
-    const span = spanOf(scan.range);
-    let left = scan.limit;
-    if (left === 0) return;
-    const consumed = { ...span };
-    for await (const page of this.#overlaidPages(span, scan)) {
-      for (const { key, bytes, write, stored } of page) {
-        this.#checkOpen();
-        if (scan.reverse) consumed.start = key;
-        else consumed.end = successor(key);
-        this.#readSpans.add(consumed);
-        yield { key: bytes, value: scan.keysOnly ? undefined : write ? valueAfter(write, stored) : stored };
-        if (--left === 0) return;
+  async *#rows(scan: Scan, state: ScanState): AsyncGenerator<ScannedEntry, void> {
+    try {
+      this.#checkOpen();
+      const span = spanOf(scan.range);
+      let left = scan.limit;
+      if (left === 0) return;
+      const consumed = { ...span };
+      for await (const page of this.#overlaidPages(span, scan)) {
+        for (const { key, bytes, write, stored } of page) {
+          this.#checkOpen();
+          if (scan.reverse) consumed.start = key;
+          else consumed.end = successor(key);
+          this.#readSpans.add(consumed);
+          yield { key: bytes, value: scan.keysOnly ? undefined : write ? valueAfter(write, stored) : stored };
+          if (--left === 0) return;
+        }
       }
+      this.#readSpans.add(Object.assign(consumed, span));
+    } finally {
+      state.hasEnded = true;
     }
-    this.#readSpans.add(Object.assign(consumed, span));
   }
 
   /** The keys that exist after the buffered writes, in the order of the scan. */
@@ -168,6 +185,12 @@ export class Transaction {
   #checkOpen(): void {
     if (this.#ended) throw new Refused("the transaction has ended: await all its calls within its function");
   }
+}
+
+/** A loop always ends its scan, also at a `break`. A caller of `next` may leave it unfinished on purpose. */
+interface ScanState {
+  hasLoop: boolean;
+  hasEnded: boolean;
 }
 
 interface ScannedEntry {

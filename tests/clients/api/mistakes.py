@@ -60,3 +60,24 @@ class Mistakes(Case):
         self.assertEqual([change[:2] for change in self.db.changes(version)], [(key, b"1"), (key, None)])
         steps = [step("delete_range", range={"key": a}), step("scan", range={"prefix": self.prefix})]
         self.assertEqual(self.db.call("transact", steps=steps)["results"][1], [[longer.hex(), ""]])
+
+    def test_a_function_that_returns_during_a_read_writes_nothing(self):
+        stock, order = self.keys("stock order")
+        self.db.fill({stock: b"5"})
+        put, background = step("put", key=order, value=b""), step("background", range={"prefix": stock})
+        for steps, error in [
+            ([put, background], "Refused"),
+            ([background], "Refused"),
+            ([put, background, step("fail")], "Own"),
+        ]:
+            with self.subTest(steps=steps):
+                answer = self.db.attempt("transact", steps=steps)
+                self.assertEqual((answer.get("error"), answer["late_read_failed"]), (error, True), answer)
+        self.assertEqual(self.names({"prefix": self.prefix}), [b"stock"])
+
+    def test_a_scan_that_was_left_on_purpose_commits(self):
+        a, b = self.keys("a b")
+        self.db.fill({a: b"", b: b""})
+        answer = self.db.call("transact", steps=[step("first", range={"prefix": self.prefix}), step("delete", key=a)])
+        self.assertEqual(answer["results"][0], [a.hex(), ""])
+        self.assertEqual(self.names({"prefix": self.prefix}), [b"b"])

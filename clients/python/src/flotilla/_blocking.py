@@ -117,15 +117,20 @@ class Database(_Reads):
     def transact[Value](self, function: Callable[[Transaction], Value]) -> Outcome[Value]:
         """Runs `function` as a serializable transaction, and again after a conflict, until the timeout.
 
-        The function must have no other effects. If it raises an error, nothing is written.
+        The function must have no other effects. If it raises an error, nothing is written. The same holds if it returns
+        while another thread reads in the transaction (`Refused`), or if it returns a generator (`TypeError`).
         """
         runs = Backoff(self._session.timeout)
         while True:
             transaction = Transaction(self)
-            value = function(transaction)
+            try:
+                value = function(transaction)
+                is_reading = transaction._is_reading()
+            finally:
+                transaction._end()
             if isinstance(value, Awaitable):
                 raise TypeError("an async function needs flotilla.aio")
-            if outcome := self._run(transaction._finish(value, runs)):
+            if outcome := self._run(transaction._finish(value, is_reading, runs)):
                 return outcome
 
     def watch(self, *, after: str | None = None, **keys: Unpack[Keys]) -> Watch:
@@ -170,21 +175,39 @@ class Transaction(Buffer):
     def __init__(self, db: Database) -> None:
         super().__init__(db._session)
         self._db = db
+        # The thread of each read that has not ended.
+        self._reading_threads: list[int] = []
 
     def get(self, key: Data) -> bytes | None:
-        return self._db._run(self._get(key))
+        with self._reading():
+            return self._db._run(self._get(key))
 
     def get_many(self, keys: Iterable[Data]) -> list[tuple[bytes, bytes]]:
         """Returns the keys that exist, with their values, in the order of `keys`."""
-        return self._db._run(self._get_many(keys))
+        with self._reading():
+            return self._db._run(self._get_many(keys))
 
     def scan(
         self, *, reverse: bool = False, limit: int | None = None, keys_only: bool = False, **keys: Unpack[Keys]
     ) -> Iterator[tuple[bytes, bytes]]:
         """Yields keys and values, without the writes made during the iteration. Only the part consumed can conflict."""
-        scan = self._scan(KeyRange.of(keys), reverse, limit, keys_only)
-        while not scan.is_done():
-            yield from self._db._run(scan.page())
+        with self._reading():
+            scan = self._scan(KeyRange.of(keys), reverse, limit, keys_only)
+            while not scan.is_done():
+                yield from self._db._run(scan.page())
+
+    @contextlib.contextmanager
+    def _reading(self) -> Iterator[None]:
+        thread = threading.get_ident()
+        self._reading_threads.append(thread)
+        try:
+            yield
+        finally:
+            self._reading_threads.remove(thread)
+
+    def _is_reading(self) -> bool:
+        """Tells whether another thread is reading. The function's own thread has left its open scans on purpose."""
+        return bool(set(self._reading_threads) - {threading.get_ident()})
 
 
 class Watch:

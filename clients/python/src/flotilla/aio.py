@@ -37,6 +37,9 @@ from ._proto import keys_pb2 as pb
 
 __all__ = ["Database", "Snapshot", "Transaction", "connect"]
 
+# A task that `gather` wraps begins, or passes on its result, within this many iterations of the event loop.
+SETTLING_ITERATIONS = 3
+
 
 def connect(endpoints: str | Sequence[str], tls: TLS | None = None, timeout: float = 10) -> Database:
     """Returns a client, which connects at its first call, and then belongs to that call's event loop."""
@@ -98,10 +101,16 @@ class Database(_Reads):
         return await self._run(self._session.write(mutations, conditions))
 
     async def transact[Value](self, function: Callable[[Transaction], Awaitable[Value]]) -> Outcome[Value]:
+        """Raises `Refused`, and writes nothing, if `function` returns before a task that reads in the transaction."""
         runs = Backoff(self._session.timeout)
         while True:
             transaction = Transaction(self)
-            if outcome := await self._run(transaction._finish(await function(transaction), runs)):
+            try:
+                value = await function(transaction)
+                is_reading = await transaction._is_reading()
+            finally:
+                transaction._end()
+            if outcome := await self._run(transaction._finish(value, is_reading, runs)):
                 return outcome
 
     async def watch(self, *, after: str | None = None, **keys: Unpack[Keys]) -> AsyncGenerator[Batch]:
@@ -163,20 +172,39 @@ class Transaction(Buffer):
     def __init__(self, db: Database) -> None:
         super().__init__(db._session)
         self._db = db
+        self._reading_tasks: set[asyncio.Task[Any]] = set()
 
     async def get(self, key: Data) -> bytes | None:
-        return await self._db._run(self._get(key))
+        return await self._read(self._get(key))
 
     async def get_many(self, keys: Iterable[Data]) -> list[tuple[bytes, bytes]]:
-        return await self._db._run(self._get_many(keys))
+        return await self._read(self._get_many(keys))
 
     async def scan(
         self, *, reverse: bool = False, limit: int | None = None, keys_only: bool = False, **keys: Unpack[Keys]
     ) -> AsyncIterator[tuple[bytes, bytes]]:
         scan = self._scan(KeyRange.of(keys), reverse, limit, keys_only)
         while not scan.is_done():
-            for pair in await self._db._run(scan.page()):
+            for pair in await self._read(scan.page()):
                 yield pair
+
+    async def _read[Result](self, steps: Steps[Result]) -> Result:
+        if task := asyncio.current_task():
+            self._reading_tasks.add(task)
+        return await self._db._run(steps)
+
+    async def _is_reading(self) -> bool:
+        """Tells whether another task has read, and is still running. Tasks that are ready to run get their turn first.
+
+        It asks the tasks and not the scans, because `break` does not end an asynchronous generator.
+        """
+        own = asyncio.current_task()
+        for iteration in range(SETTLING_ITERATIONS + 1):
+            if iteration > 0:
+                await asyncio.sleep(0)
+            if any(task is not own and not task.done() and not task.cancelling() for task in self._reading_tasks):
+                return True
+        return False
 
 
 async def _receive(endpoint: str, stream: Any, seconds: float) -> pb.WatchResponse | Failure:

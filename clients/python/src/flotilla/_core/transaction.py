@@ -1,7 +1,7 @@
 """A transaction: it buffers mutations, lays them over what it reads, and notes the reads for the node to validate."""
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Generator, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Unpack
 
@@ -15,6 +15,8 @@ from .results import Outcome
 from .session import Session
 
 INTEGER = re.compile(rb"[+-]?[0-9]+")
+# These run the program's code only when they are iterated or awaited.
+LAZY_TYPES = (Generator, AsyncGenerator, Awaitable, map, filter)
 
 
 @dataclass
@@ -145,6 +147,9 @@ class Buffer:
         self._require_open()
         self._mutations.append(mutation)
 
+    def _end(self) -> None:
+        self._is_open = False
+
     def _require_open(self) -> None:
         if not self._is_open:
             raise ValueError("the transaction has ended")
@@ -167,9 +172,13 @@ class Buffer:
         self._scans.append(scan)
         return scan
 
-    def _finish[Value](self, value: Value, runs: Backoff) -> Steps[Outcome[Value] | None]:
-        """Commits. Returns None, after a pause, if the function must run again."""
-        self._is_open = False
+    def _finish[Value](self, value: Value, is_reading: bool, runs: Backoff) -> Steps[Outcome[Value] | None]:
+        """Commits, unless the function has left work undone. Returns None, after a pause, if it must run again."""
+        if isinstance(value, LAZY_TYPES):
+            name = type(value).__name__
+            raise TypeError(f"the function of a transaction has returned a {name}, which would run after the commit")
+        if is_reading:
+            raise Refused("the function of a transaction has returned during one of its reads: wait for all of them")
         session = self._reader.session
         if not self._mutations:
             return Outcome(value, None, self._reader.at or (yield from session.now()))

@@ -42,6 +42,9 @@ func main() {
 		if err != nil {
 			answer = failed(err)
 		}
+		if finishBackground != nil {
+			answer["late_read_failed"] = finishBackground()
+		}
 		reply(answer)
 	}
 }

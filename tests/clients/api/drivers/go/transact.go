@@ -4,6 +4,7 @@ package main
 
 import (
 	"cmp"
+	"errors"
 	"strconv"
 	"sync"
 
@@ -42,6 +43,12 @@ func runStep(tx *flotilla.Tx, step request, isFirstRun bool) (any, error) {
 		tx.Add(string(step.Key), step.Amount)
 	case "transfer":
 		return nil, transfer(tx, string(step.From), string(step.To), step.Amount)
+	case "first":
+		for row, err := range tx.Scan(ctx, step.keyRange()) {
+			return pair(row), err
+		}
+	case "background":
+		startBackground(tx, step.keyRange())
 	case "pause":
 		if isFirstRun {
 			reply(object{"paused": true})
@@ -53,6 +60,32 @@ func runStep(tx *flotilla.Tx, step request, isFirstRun bool) (any, error) {
 		panic("unknown step " + step.Op)
 	}
 	return nil, nil
+}
+
+// finishBackground lets the loop of the step `background` go on, and reports whether its late reads were refused.
+var finishBackground func() bool
+
+func startBackground(tx *flotilla.Tx, keys flotilla.Range) {
+	hasRow, mayGoOn, hasFailed := make(chan struct{}), make(chan struct{}), make(chan bool)
+	go func() {
+		var getError, scanError error
+		for row, err := range tx.Scan(ctx, keys) {
+			if scanError = err; err == nil {
+				close(hasRow)
+				<-mayGoOn
+				_, _, getError = tx.Get(ctx, row.Key)
+				// The run has failed, so this must not panic.
+				tx.Delete(row.Key)
+			}
+		}
+		hasFailed <- errors.Is(getError, flotilla.ErrRefused) && errors.Is(scanError, flotilla.ErrRefused)
+	}()
+	finishBackground = func() bool {
+		finishBackground = nil
+		close(mayGoOn)
+		return <-hasFailed
+	}
+	<-hasRow
 }
 
 func transfer(tx *flotilla.Tx, from, to string, amount int64) error {

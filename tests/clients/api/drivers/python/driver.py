@@ -8,6 +8,7 @@ import inspect
 import json
 import os
 import sys
+import threading
 
 import flotilla.aio
 import flotilla.testing
@@ -28,6 +29,28 @@ async def settled(result):
 
 async def listed(rows):
     return [row async for row in rows] if IS_AIO else list(rows)
+
+
+async def rows_in(scan):
+    if IS_AIO:
+        async for row in scan:
+            yield row
+    else:
+        for row in scan:
+            yield row
+
+
+async def wait_for(event):
+    await settled(asyncio.to_thread(event.wait) if IS_AIO else event.wait())
+
+
+def completed(coroutine):
+    """Runs a coroutine that uses the blocking client, and therefore awaits nothing."""
+    try:
+        coroutine.send(None)
+    except StopIteration as stop:
+        return stop.value
+    raise AssertionError("the blocking client has suspended a coroutine")
 
 
 def answer(message):
@@ -63,8 +86,48 @@ async def rows_of(source, request):
     return [shown(row, request.get("keys_only")) for row in await listed(source.scan(**options(request)))]
 
 
-async def run_step(tx, step, is_first_run):
+class Background:
+    """A loop over a scan, in a task or a thread. It waits at its first row until `finish`."""
+
+    def __init__(self):
+        self.has_row = threading.Event()
+        self.may_go_on = threading.Event()
+        self.worker = None
+        self.has_failed = False
+
+    async def loop(self, tx, step):
+        try:
+            async for key, _ in rows_in(tx.scan(**options(step))):
+                self.has_row.set()
+                await wait_for(self.may_go_on)
+                await settled(tx.get(key))
+        except ValueError:
+            self.has_failed = True
+
+    async def start(self, tx, step):
+        if IS_AIO:
+            self.worker = asyncio.create_task(self.loop(tx, step))
+        else:
+            self.worker = threading.Thread(target=completed, args=[self.loop(tx, step)])
+            self.worker.start()
+        await wait_for(self.has_row)
+
+    async def finish(self):
+        """Returns the fields for the answer."""
+        if not self.worker:
+            return {}
+        self.may_go_on.set()
+        await (self.worker if IS_AIO else asyncio.to_thread(self.worker.join))
+        return {"late_read_failed": self.has_failed}
+
+
+async def run_step(tx, step, is_first_run, background):
     match step["op"]:
+        case "first":
+            async for row in rows_in(tx.scan(**options(step))):
+                return shown(row)
+        case "background":
+            await background.start(tx, step)
         case "get":
             value = await settled(tx.get(*arguments(step)))
             return None if value is None else [step["key"], value.hex()]
@@ -87,22 +150,15 @@ async def run_step(tx, step, is_first_run):
     return None
 
 
-async def transact(db, steps):
+async def transact(db, steps, background):
     runs = 0
 
     async def function(tx):
         nonlocal runs
         runs += 1
-        return [await run_step(tx, step, runs == 1) for step in steps]
+        return [await run_step(tx, step, runs == 1, background) for step in steps]
 
-    def blocking_function(tx):
-        try:
-            function(tx).send(None)
-        except StopIteration as stop:
-            return stop.value
-        raise AssertionError("the blocking client has suspended a coroutine")
-
-    outcome = await settled(db.transact(function if IS_AIO else blocking_function))
+    outcome = await settled(db.transact(function if IS_AIO else lambda tx: completed(function(tx))))
     return {"results": outcome.value, "runs": runs, "at": outcome.at}
 
 
@@ -146,7 +202,7 @@ class Watcher:
         await asyncio.wait([self.task])
 
 
-async def handle(db, watchers, request):
+async def handle(db, watchers, background, request):
     match request["op"]:
         case "get":
             row = await settled(db.get(*arguments(request)))
@@ -157,7 +213,7 @@ async def handle(db, watchers, request):
             snapshot = await settled(db.snapshot(request.get("at")))
             return {"rows": await rows_of(snapshot, request), "at": snapshot.at}
         case "transact":
-            return await transact(db, request["steps"])
+            return await transact(db, request["steps"], background)
         case "watch":
             watchers.append(Watcher(db.watch(**options(request))))
             await watchers[-1].wait(0)
@@ -181,15 +237,17 @@ async def serve():
     db = connect(os.environ["ENDPOINTS"], tls, float(os.environ["TIMEOUT_SECONDS"]))
     watchers = []
     while line := await next_line():
+        background = Background()
         try:
-            answer(await handle(db, watchers, json.loads(line)))
+            reply = await handle(db, watchers, background, json.loads(line))
         except Own:
-            answer({"error": "Own"})
+            reply = {"error": "Own"}
         except flotilla.Error as error:
             key = getattr(error, "key", None)
-            answer({"error": type(error).__name__, "key": key and key.hex(), "message": str(error)})
+            reply = {"error": type(error).__name__, "key": key and key.hex(), "message": str(error)}
         except (TypeError, ValueError) as error:
-            answer({"error": "Refused", "key": None, "message": str(error)})
+            reply = {"error": "Refused", "key": None, "message": str(error)}
+        answer(reply | await background.finish())
     for watcher in watchers:
         await watcher.stop()
     await settled(db.close())

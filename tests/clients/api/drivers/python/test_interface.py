@@ -1,8 +1,10 @@
 """The parts of the Python client that the drivers' protocol does not reach. pytest runs this with its fixtures."""
 
+import asyncio
 import threading
 import time
 
+import flotilla.aio
 import pytest
 from flotilla._core.reader import Reader
 from flotilla._core.session import Session
@@ -58,6 +60,77 @@ def test_leaving_a_loop_ends_what_is_read_and_watched(flotilla_db):
         assert [change.value for change in next(batch for batch in watch if batch.changes).changes] == [value]
     threading.Timer(0.05, watch.close).start()
     assert not any(batch.changes for batch in watch)
+
+
+def generator(tx):
+    yield tx.put("stock", "4")
+
+
+async def async_generator(tx):
+    yield tx.put("stock", "4")
+
+
+LAZY_WORK = [generator, async_generator, lambda tx: map(tx.delete, ["stock"])]
+
+
+def test_a_transaction_whose_work_would_run_later_is_refused(flotilla_db):
+    db = flotilla_db
+    for work in LAZY_WORK:
+        with pytest.raises(TypeError, match="after the commit"):
+            db.transact(lambda tx, work=work: tx.put("order", "") or work(tx))
+    assert db.get("order") is None
+
+    db.commit([Put("a", ""), Put("b", "")])
+    scans = []
+
+    def take_first(tx):
+        scans.append(tx.scan(prefix=""))
+        tx.delete(next(scans[-1])[0])
+
+    db.transact(take_first)
+    assert [row.key for row in db.scan(prefix="")] == [b"b"]
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_a_task_that_nobody_awaits_is_refused(flotilla_endpoints):
+    tasks = []
+
+    async def take(tx):
+        tx.put("stock", await tx.get("stock") or "4")
+
+    async def take_in_tasks(tx):
+        await asyncio.gather(take(tx), take(tx))
+
+    def leaving(work):
+        return lambda tx: tasks.append(asyncio.create_task(work(tx)))
+
+    async def cancel_a_read(tx):
+        leaving(take)(tx)
+        await asyncio.sleep(0)
+        tasks[-1].cancel()
+        tx.put("order", "pears")
+
+    async def main():
+        async with flotilla.aio.connect(flotilla_endpoints, timeout=60) as db:
+            for error, works in [
+                (flotilla.Refused, [leaving(take), leaving(take_in_tasks)]),
+                (TypeError, [take, *LAZY_WORK]),
+            ]:
+                for work in works:
+
+                    async def order(tx, work=work):
+                        tx.put("order", "")
+                        return work(tx)
+
+                    with pytest.raises(error, match="has returned"):
+                        await db.transact(order)
+            await asyncio.wait(tasks)
+            assert all(isinstance(task.exception(), ValueError) for task in tasks)
+            assert await db.get_many(["order", "stock"]) == []
+            await db.transact(cancel_a_read)
+            assert [row.key for row in await db.get_many(["order", "stock"])] == [b"order"]
+
+    asyncio.run(main())
 
 
 def test_concurrent_first_reads_share_one_snapshot():

@@ -3,7 +3,7 @@
 import { EventEmitter, once } from "node:events";
 import { createInterface } from "node:readline";
 import type { Batch, Commit, Database, Range, ScanOptions, Transaction, WriteOptions } from "flotilla-client";
-import { ConditionFailed, Conflict, connect, FlotillaError } from "flotilla-client";
+import { ConditionFailed, Conflict, connect, FlotillaError, Refused } from "flotilla-client";
 import { testCluster } from "flotilla-client/testing";
 
 type HexRange = Record<string, string | null>;
@@ -15,7 +15,12 @@ type Access =
   | { op: "delete"; key: string; if_version?: string | null }
   | { op: "delete_range"; range: HexRange }
   | { op: "add"; key: string; amount: bigint };
-type Step = Access | Scan | { op: "transfer"; from: string; to: string; amount: bigint } | { op: "pause" | "fail" };
+type Step =
+  | Access
+  | Scan
+  | { op: "first" | "background"; range: HexRange }
+  | { op: "transfer"; from: string; to: string; amount: bigint }
+  | { op: "pause" | "fail" };
 type Call =
   | Access
   | (Scan & { at?: string | null })
@@ -27,6 +32,8 @@ type Call =
 const OWN_ERROR = new Error("the program's own error");
 const lines = createInterface(process.stdin)[Symbol.asyncIterator]();
 let running: RunningWatch | undefined;
+/** Lets the loop of the step `background` go on, and returns the fields for the answer. */
+let finishBackground: (() => Promise<object>) | undefined;
 
 const bytes = (hex: string) => Uint8Array.fromHex(hex);
 const answer = (message: object) => console.log(JSON.stringify(message));
@@ -94,6 +101,28 @@ class RunningWatch {
   }
 }
 
+async function startBackground(tx: Transaction, range: Range): Promise<void> {
+  const hasRow = Promise.withResolvers<void>();
+  const mayGoOn = Promise.withResolvers<void>();
+  const loop = async () => {
+    for await (const row of tx.scan(range)) {
+      hasRow.resolve();
+      await mayGoOn.promise;
+      await tx.get(row.key);
+    }
+  };
+  const hasFailed = loop().then(
+    () => false,
+    (error) => error instanceof Refused,
+  );
+  finishBackground = async () => {
+    finishBackground = undefined;
+    mayGoOn.resolve();
+    return { late_read_failed: await hasFailed };
+  };
+  await hasRow.promise;
+}
+
 async function runStep(tx: Transaction, step: Step, isFirstRun: boolean): Promise<unknown> {
   switch (step.op) {
     case "get":
@@ -116,6 +145,11 @@ async function runStep(tx: Transaction, step: Step, isFirstRun: boolean): Promis
       tx.put(bytes(step.from), String(from - step.amount));
       return tx.put(bytes(step.to), String(to + step.amount));
     }
+    case "first":
+      for await (const row of tx.scan(rangeOf(step.range))) return shown(row);
+      return null;
+    case "background":
+      return await startBackground(tx, rangeOf(step.range));
     case "pause":
       if (isFirstRun) {
         answer({ paused: true });
@@ -190,7 +224,10 @@ async function serve(): Promise<void> {
   const { ENDPOINTS = "", TIMEOUT_SECONDS, TLS_CA: ca, TLS_CERT: cert, TLS_KEY: key } = process.env;
   const tls = ca && cert && key ? { ca, cert, key } : undefined;
   await using db = connect({ endpoints: ENDPOINTS.split(","), tls, timeoutMs: 1000 * Number(TIMEOUT_SECONDS) });
-  for await (const line of lines) answer(await runCall(db, JSON.parse(line, exactAmounts)).catch(failure));
+  for await (const line of lines) {
+    const reply = await runCall(db, JSON.parse(line, exactAmounts)).catch(failure);
+    answer({ ...reply, ...(await finishBackground?.()) });
+  }
 }
 
 async function tryFixture(): Promise<void> {

@@ -56,3 +56,48 @@ test("arguments that the types forbid are refused", async () => {
   }
   deepEqual(await contents(prefix), ["k=old"]);
 });
+
+test("a transaction commits all the work of its function, or none", async () => {
+  const prefix = "interface/whole/";
+  const order = `${prefix}order`;
+  const stock = `${prefix}stock`;
+  await db.put(stock, "5");
+  const take = async (tx: Transaction) => tx.put(stock, String(Number((await tx.get(stock))?.value) - 1));
+  const stray: Promise<unknown>[] = [];
+  const leave = (work: Promise<unknown>) => void stray.push(work.catch(() => {}));
+  for (const [unfinished, message] of [
+    [(tx) => leave(take(tx)), /during one of its reads/],
+    [(tx) => leave(Promise.resolve(tx).then().then().then().then().then(take)), /during one of its reads/],
+    [(tx) => leave(tx.scan({ prefix }).next()), /during one of its reads/],
+    [
+      function* (tx) {
+        yield tx.delete(stock);
+      },
+      /generator/,
+    ],
+    [
+      async function* (tx) {
+        yield take(tx);
+      },
+      /generator/,
+    ],
+    [(tx) => [stock].values().map((key) => tx.delete(key)), /generator/],
+  ] as [(tx: Transaction) => unknown, RegExp][]) {
+    const run = (tx: Transaction) => {
+      tx.put(order, "pears");
+      return unfinished(tx);
+    };
+    await rejects(db.transact(run), { name: "Refused", message });
+  }
+  await Promise.all(stray);
+  deepEqual(await contents(prefix), ["stock=5"]);
+
+  await db.transact(async (tx) => {
+    const first = await tx.scan({ prefix }).next();
+    tx.put(order, "pears");
+    tx.put(stock, first.value?.value ?? "");
+    // This read needs no server, so its work ends before the commit.
+    leave(take(tx));
+  });
+  deepEqual(await contents(prefix), ["order=pears", "stock=4"]);
+});
