@@ -81,3 +81,22 @@ class Mistakes(Case):
         answer = self.db.call("transact", steps=[step("first", range={"prefix": self.prefix}), step("delete", key=a)])
         self.assertEqual(answer["results"][0], [a.hex(), ""])
         self.assertEqual(self.names({"prefix": self.prefix}), [b"b"])
+
+    def test_every_at_begins_a_scan_and_a_watch(self):
+        a, b, c, d = self.keys("a b c d")
+        keys = {"prefix": self.prefix}
+        self.db.call("watch", range=keys)
+        # The n-th of these has the first n keys.
+        moments = [
+            self.db.call("scan", range=keys)["at"],
+            self.db.call("put", key=a, value=b"")["at"],
+            self.db.fill({b: b""})["at"],
+        ]
+        version = self.db.call("put", key=c, value=b"")["version"]
+        moments.append(self.db.call("changes", until=version)["batches"][-1]["at"])
+        version = self.db.call("put", key=d, value=b"")["version"]
+        for count, at in enumerate(moments):
+            self.assertEqual([row[0] for row in self.db.scan(keys, at=at)], [a, b, c, d][:count])
+            self.db.call("unwatch")
+            self.db.call("watch", range=keys, after=at)
+            self.assertEqual([change[0] for change in self.db.changes(version)], [a, b, c, d][count:])
