@@ -19,11 +19,13 @@ def python(*arguments, **options):
 
 
 class PythonPackage(unittest.TestCase):
-    def test_the_wheel_is_pure_and_typed(self):
+    def test_the_wheel_is_pure_and_typed_and_has_its_license(self):
         [wheel] = installed("python").glob("*.whl")
-        self.assertRegex(wheel.name, r"^flotilla-[\d.]+-py3-none-any\.whl$")
+        self.assertRegex(wheel.name, r"^flotilla_client-[\d.]+-py3-none-any\.whl$")
         with zipfile.ZipFile(wheel) as archive:
             self.assertLessEqual({"flotilla/py.typed", "flotilla/_proto/keys_pb2.pyi"}, set(archive.namelist()))
+            [name] = [name for name in archive.namelist() if name.endswith("/LICENSE")]
+            self.assertEqual(archive.read(name), (CHECKOUT / "LICENSE").read_bytes())
 
     def test_the_generated_code_is_current(self):
         tools = {**os.environ, "PYTHONPATH": str(python_tools())}
