@@ -380,8 +380,16 @@ fn assert_null_and_arrays_are_refused(address: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_in_json_whose_deadline_passes_is_no_success() {
+async fn json_tells_nginx_not_to_buffer_a_watch_and_a_passed_deadline_is_no_success() {
     let cluster = Cluster::start(1).await;
+    let mut watch = TcpStream::connect(&cluster.endpoints[0]).expect("connected");
+    let body = r#"{"range":{"key":"k"}}"#;
+    let head = format!("Content-Type: application/json\r\nContent-Length: {}", body.len());
+    write!(watch, "POST /v1/watch HTTP/1.0\r\n{head}\r\n\r\n{body}").expect("sent");
+    let lines = BufReader::new(watch).lines().map(|line| line.expect("a header"));
+    let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+    assert!(head.iter().any(|header| header == "x-accel-buffering: no"), "{head:?}");
+
     cluster.run("put k v --etcd").ends(0);
     for path in ["/v1/commit", "/v3/kv/put"] {
         let mut socket = TcpStream::connect(&cluster.endpoints[0]).expect("connected");

@@ -36,6 +36,7 @@ mod reflection;
 mod refusals;
 mod role_port;
 mod shared_port;
+mod streamed_lines;
 
 pub use self::account::CallerId;
 pub use self::account::lasting::LastingMemory;
@@ -67,6 +68,7 @@ pub use self::role_port::{OpenPort, Port};
 pub use self::shared_port::{
     Callers, ForeignCalls, Gate, Mount, SharedPort, claim_for_cluster, reads_safe_point,
 };
+pub use self::streamed_lines::streamed_lines;
 
 /// Calls that a client may cancel before the server has seen them, without losing its connection.
 /// All calls that time out while a server stalls are such calls; h2's default is 20.

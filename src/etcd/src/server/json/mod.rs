@@ -7,10 +7,9 @@
 mod messages;
 pub(super) mod routes;
 
-use admission::{etcd_json_route, map_sent_body};
+use admission::{etcd_json_route, map_sent_body, streamed_lines};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
-use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
@@ -20,6 +19,7 @@ use tonic::{Status, Streaming};
 use self::messages::{JsonDecoder, error_of, request_of, requests_of};
 use self::routes::{ROUTES, Route};
 
+const JSON: &str = "application/json";
 /// A header of HTTP with this prefix becomes metadata of the call.
 const METADATA_PREFIX: &str = "grpc-metadata-";
 
@@ -103,12 +103,7 @@ async fn as_json(route: &Route, mut answer: Response<Body>) -> Result<Response<B
         return Ok(response);
     }
     let later = texts.map(|text| text.unwrap_or_else(|status| error_of(&status, true)));
-    let frames =
-        stream::iter([first]).chain(later).map(Frame::data).map(Ok::<Frame<Bytes>, Status>);
-    let mut response = response_with(Body::new(StreamBody::new(frames)));
-    // Otherwise nginx keeps the end of an event in its buffer until the next one arrives.
-    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
-    Ok(response)
+    Ok(streamed_lines(JSON, stream::iter([first]).chain(later)))
 }
 
 pub(super) fn refusal(status: &Status, is_stream: bool) -> Response<Body> {
@@ -119,7 +114,7 @@ pub(super) fn refusal(status: &Status, is_stream: bool) -> Response<Body> {
 
 fn response_with(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
-    let content_type = HeaderValue::from_static("application/json");
+    let content_type = HeaderValue::from_static(JSON);
     response.headers_mut().insert(header::CONTENT_TYPE, content_type);
     response
 }

@@ -5,15 +5,11 @@
 
 mod requests;
 
-use std::convert::Infallible;
-
-use admission::http_status;
+use admission::{http_status, streamed_lines};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use futures::StreamExt;
-use http_body::Frame;
-use http_body_util::StreamBody;
 use proto::keyspb::{CommitResponse, Range, ReadResponse, Row, WatchResponse};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::json;
@@ -121,14 +117,10 @@ fn line(message: &impl Serialize) -> Bytes {
     line.into()
 }
 
-fn response(content_type: &'static str, body: Body) -> Response<Body> {
-    let mut response = Response::new(body);
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-    response
-}
-
 fn single(message: &impl Serialize) -> Response<Body> {
-    response(JSON, Body::new(http_body_util::Full::new(line(message))))
+    let mut response = Response::new(Body::new(http_body_util::Full::new(line(message))));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(JSON));
+    response
 }
 
 pub(super) fn page(page: &ReadResponse) -> Response<Body> {
@@ -145,8 +137,7 @@ pub(super) fn changes(messages: Messages) -> Response<Body> {
         Ok(message) => line(&Json::<WatchResponse>(&message)),
         Err(status) => line(&Json::<Status>(&status)),
     });
-    let frames = lines.map(|line| Ok::<_, Infallible>(Frame::data(line)));
-    response("application/x-ndjson", Body::new(StreamBody::new(frames)))
+    streamed_lines("application/x-ndjson", lines)
 }
 
 pub(super) fn refusal(status: Status) -> Response<Body> {
