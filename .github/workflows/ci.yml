@@ -17,9 +17,6 @@ jobs:
       RUSTUP_TOOLCHAIN: "1.100"
     steps:
       - uses: actions/checkout@v7
-        with:
-          # The API of the last release comes from the history.
-          fetch-depth: 0
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - uses: actions/setup-python@v7
         with:
