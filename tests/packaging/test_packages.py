@@ -3,7 +3,7 @@
 import re
 from unittest import TestCase
 
-from harness import CHECKOUT, attempt, eventually, packages, require
+from harness import CHECKOUT, attempt, eventually, packages, require, run
 from host import TOOLS, Host, debian
 
 UNITS = ["flotilla-scheduler", "flotilla-store", "flotilla-store@2", "flotilla-store@3", "flotilla-etcd"]
@@ -104,6 +104,21 @@ class Checks:
         host.assert_no_processes()
         self.assertEqual(sh("find /etc/systemd -name 'flotilla*'"), "")
         sh("test -d /var/lib/flotilla/store/db")
+
+
+class ReleaseWorkflow(TestCase):
+    workflow = (CHECKOUT / ".github/workflows/release.yml").read_text()
+
+    def test_it_builds_on_the_debian_of_the_image(self):
+        images = dict(re.findall(r"(?m)^ARG (\w+_IMAGE)=(\S+)", (CHECKOUT / "Dockerfile").read_text()))
+        self.assertEqual(images, {"BASE_IMAGE": "debian:bookworm-slim", "RUST_IMAGE": "rust:1-bookworm"})
+        self.assertEqual(re.findall(r"(?m)^ +container: (\S+)", self.workflow), [images["RUST_IMAGE"]])
+
+    def test_it_packs_the_optimized_binary(self):
+        [command] = re.findall(r"(?m)^ +- run: (make .*)", self.workflow)
+        # Without the flags of a calling make, which might skip the build.
+        steps = run("env", "--unset=MAKEFLAGS", *command.split(), "--dry-run", cwd=CHECKOUT)
+        self.assertRegex(steps, r"(?s)scripts/optimize (\S+)\n.*FLOTILLA_BIN=\1/flotilla scripts/dist")
 
 
 class DebianPackage(Checks, TestCase):
