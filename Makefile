@@ -20,11 +20,10 @@ endif
 # Always the whole workspace: with `-p` of a library alone, cargo selects other features of shared crates and compiles them again.
 CARGO_BUILD := cargo build --release --workspace
 CARGO_TEST := cargo test --release --workspace
-BENCH_CASES := $(CARGO_TARGET_DIR)/release/bench-cases
 # With OPTIMIZED=1, the targets that depend on `build` use the binary of scripts/optimize. Cargo's tests never do.
 ifeq ($(OPTIMIZED),1)
 FLOTILLA := $(CACHE)/optimized/flotilla
-BUILD_FLOTILLA := $(CARGO_BUILD) --bin bench-cases && scripts/optimize $(CACHE)/optimized $(BENCH_CASES)
+BUILD_FLOTILLA := CACHE=$(CACHE) scripts/optimize $(CACHE)/optimized
 else
 FLOTILLA := $(CARGO_TARGET_DIR)/release/flotilla
 BUILD_FLOTILLA := $(CARGO_BUILD) --bin flotilla
@@ -274,8 +273,8 @@ test-backups: build ## backups in a real S3 server under faults, and the drill o
 test-s3-vendors: build
 	$(TEST_ENV) tests/backups/run --server=minio $(CASES)
 	$(TEST_ENV) tests/backups/run --server=ceph $(CASES)
-test-bench: ## how the benchmarks in Python compute their figures, and that each call is timed
-	python3 -B -m unittest discover -s tests/bench
+test-bench: build ## very short runs of the benchmark, its arithmetic, and that each call is timed
+	$(TEST_ENV) python3 -B -m unittest discover -s tests/bench
 
 ##@ Stages of the TinyKV course
 
@@ -424,41 +423,12 @@ cargo-install:
 
 ##@ Benchmarks
 
-SIZE ?= 1GB
-.PHONY: bench bench-api bench-backup bench-calls bench-growth bench-logins bench-nodes bench-programs bench-zones bench-raft idle
-bench: build ## beside etcd and the limits of this machine: OPTIONS="--cases put-stream"
-	$(CARGO_BUILD) --bin bench-cases
-	$(TEST_ENV) tests/bench/with-etcd $(BENCH_CASES) $(OPTIONS)
-	$(if $(OPTIONS),,@$(TEST_ENV) tests/bench/api/time-calls)
-## others: bench-api|backup|calls|growth|logins|nodes|programs|zones|raft, and idle
-# Each call of the APIs and of the command line, which `bench` without options includes: OPTIONS="--headline"
-bench-calls: build
-	@$(TEST_ENV) tests/bench/api/time-calls $(OPTIONS)
-# Puts beside a follower, a restore beside a load, and their memory: SIZE=1GB OPTIONS="--parts restore --stores 1"
-bench-backup: build
-	@$(TEST_ENV) tests/bench/backup --size $(SIZE) $(OPTIONS)
-# As root: many regions, uncached data and more stores, beside etcd: OPTIONS="--parts regions --regions 3000"
-bench-growth: build
-	@$(TEST_ENV) tests/bench/growth $(OPTIONS)
-# etcd's API with a login beside without, and in JSON beside etcd.
-bench-logins: build
-	@$(TEST_ENV) tests/clients/etcd/run --rates
-# A lone node beside etcd, and three nodes beside nine processes: OPTIONS="--pairs 3"
-bench-nodes: build
-	@$(TEST_ENV) tests/bench/nodes $(OPTIONS)
-# go-ycsb and JuiceFS beside etcd, about ten minutes: OPTIONS="--rows a,c --rounds 1"
-bench-programs: build
+.PHONY: bench bench-api bench-calls bench-raft
+bench: build ## both of the next two, beside etcd or another build: OPTIONS="--against ./flotilla-old"
 	@$(TEST_ENV) tests/bench/run $(OPTIONS)
-# As root: three machines with a round-trip time and power-offs, beside etcd: OPTIONS="--rows put,get" or "--parts
-# clients"
-bench-zones: build
-	@$(TEST_ENV) tests/bench/zones $(OPTIONS)
-# The Go client on three nodes, beside etcd's and TiKV's: OPTIONS="--cases put-64,add-64"
-bench-api: build
-	@$(TEST_ENV) tests/bench/api/run $(OPTIONS)
-# CPU per entry of the raft core, beside raft-rs in the same run.
-bench-raft:
+bench-api: build ## the rates of many callers: OPTIONS="--rows load/keys/put-64,load/keys/get-64"
+	@$(TEST_ENV) tests/bench/run --suite loads $(OPTIONS)
+bench-calls: build ## the time of each call of the APIs and of the command line: OPTIONS="--headline"
+	@$(TEST_ENV) tests/bench/run --suite calls $(OPTIONS)
+bench-raft: ## processor time for each entry of the Raft core, beside raft-rs
 	cd tests/interop/raft-rs && $(PEER_CARGO) bench --features criterion
-# Processor time and memory of an idle cluster with the status page open: REGIONS=n
-idle: build
-	FLOTILLA_BIN=$(FLOTILLA) python3 -B tests/monitoring/idle.py $(addprefix --regions ,$(REGIONS))

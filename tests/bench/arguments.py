@@ -1,4 +1,4 @@
-"""Parsers for the values of the benchmarks' options."""
+"""Parsers for the values of the benchmark's options."""
 
 import argparse
 import math
@@ -47,11 +47,3 @@ def directory(text: str) -> Path:
     if os.path.isdir(text):
         return Path(text).absolute()
     raise argparse.ArgumentTypeError(f"{text!r} is not a directory")
-
-
-def add_servers(parser: argparse.ArgumentParser) -> None:
-    """Adds the options for the binaries of both systems, and for their data."""
-    add = parser.add_argument
-    add("--flotilla", type=executable, default=os.environ.get("FLOTILLA_BIN"), help="(default: $FLOTILLA_BIN)")
-    add("--etcd", type=executable, default=os.environ.get("ETCD_BIN"), help="(default: $ETCD_BIN, or else it is built)")
-    add("--dir", type=directory, help="for the clusters' data (default: the temporary directory)")

@@ -1,98 +1,38 @@
-"""Empty clusters of Flotilla and etcd with three replicas by default, which sync every write.
+"""Starts the clusters of the benchmarks: three servers on loopback, which are empty and sync every write.
 
-This file also has the waits for such clusters. A wait that times out raises `Failure`.
+All connections have mutual TLS. Nodes have a token, and members of etcd have certificates from openssl.
 """
 
 import http.client
 import json
 import os
 import socket
-import subprocess
+import ssl
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
-sys.path += [str(Path(__file__).resolve().parents[2] / path) for path in ["src/test-cluster", "tests/support"]]
+sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
 import polling
-from playground import WITH_DISK_RESERVE, Playground
-from processes import Failure, last_lines, running
+from processes import Failure, last_lines, output_of, running
 
-REPLICAS = 3
-READY_SECONDS_MAX = 60
-SETTLE_SECONDS_MAX = 180
+SERVERS = 3
+READY_SECONDS_MAX = 120
+# A node sets this much of its disk aside when it starts. The default would only slow the start down.
+RESERVE_DISK_BYTES = 32 << 20
 
 
 @dataclass(frozen=True)
 class Cluster:
-    # The addresses that a client is given, separated by commas.
-    endpoints: str
+    binary: str
+    is_flotilla: bool
+    endpoints: Sequence[str]
     pids: Sequence[int]
-    # The address of each of Flotilla's stores, by its process id.
-    stores: Mapping[int, str] = field(default_factory=dict)
-
-
-def wait_until(what: str, condition: Callable[[], bool]) -> None:
-    polling.wait_until(what, condition, seconds=SETTLE_SECONDS_MAX, failure=Failure)
-
-
-def wait_for_start[Result](
-    find: Callable[[], Result | None], servers: Sequence[subprocess.Popen[str]], log: Path
-) -> Result:
-    """Calls `find` until it has a result, and fails if a server ends before."""
-
-    def failure(reason: str) -> Failure:
-        return Failure(f"{log.stem} did not start ({reason}):\n{last_lines(log.read_text(errors='replace'))}")
-
-    def attempt() -> Result | None:
-        if any(server.poll() is not None for server in servers):
-            raise failure("a process has ended")
-        return find()
-
-    return polling.wait_until("it is ready", attempt, seconds=READY_SECONDS_MAX, interval=0.05, failure=failure)
-
-
-def until_it_succeeds(request: Callable[[], None]) -> None:
-    """Repeats a request to a server that is starting. The interval is short, because the start is timed."""
-    errors = (OSError, http.client.HTTPException, Failure)
-    try:
-        polling.retry(request, errors, seconds=READY_SECONDS_MAX, interval=0.005)
-    except errors as error:
-        raise Failure(f"a server did not start: {error}") from error
-
-
-@contextmanager
-def flotilla(
-    binary: Path,
-    work: Path,
-    stores: int = REPLICAS,
-    flags: Sequence[str] = (),
-    variables: Mapping[str, str] | None = None,
-) -> Iterator[Cluster]:
-    """Stores and a scheduler, with their data in a folder of `work`. The playground gets `flags` and `variables`."""
-    environment = {**os.environ, "TMPDIR": str(work), "XDG_STATE_HOME": str(work), **(variables or {})}
-    try:
-        playground = Playground(WITH_DISK_RESERVE, *flags, stores=stores, binary=binary, environment=environment)
-    except RuntimeError as error:
-        raise Failure(str(error)) from error
-    with playground:
-        servers = {int(process["pid"]): process for process in playground.report["processes"]}
-        addresses = {pid: server["address"] for pid, server in servers.items() if server["name"].startswith("store")}
-        yield Cluster(",".join(playground.endpoints), list(servers), addresses)
-
-
-@contextmanager
-def nodes(binary: Path, work: Path) -> Iterator[Cluster]:
-    """Three nodes with default settings, with their data in a folder of `work`."""
-    environment = {**os.environ, "TMPDIR": str(work), "XDG_STATE_HOME": str(work)}
-    try:
-        playground = Playground(WITH_DISK_RESERVE, nodes=REPLICAS, binary=binary, environment=environment)
-    except RuntimeError as error:
-        raise Failure(str(error)) from error
-    with playground:
-        pids = [int(process["pid"]) for process in playground.report["processes"]]
-        yield Cluster(",".join(playground.endpoints), pids)
+    # This directory has ca.pem, the .pem and .key of `program` and of `operator`, who is an admin.
+    # Nodes also have the file `token` there.
+    certificates: str
 
 
 def free_addresses(count: int) -> list[str]:
@@ -102,37 +42,127 @@ def free_addresses(count: int) -> list[str]:
         return [f"127.0.0.1:{listener.getsockname()[1]}" for listener in listeners]
 
 
-def etcd_leader(addresses: Sequence[str]) -> str | None:
-    """The address of the leader, once all members answer."""
-    leader = None
-    for address in addresses:
-        try:
-            with closing(http.client.HTTPConnection(address, timeout=1)) as connection:
-                connection.request("POST", "/v3/maintenance/status", "{}")
-                status = json.load(connection.getresponse())
-            if status["leader"] == status["header"]["member_id"]:
-                leader = address
-        except OSError, http.client.HTTPException, ValueError, KeyError:
-            return None
-    return leader
+def environment(work: Path) -> dict[str, str]:
+    """The caller's variables, without those that would change a setting or name another cluster."""
+    kept = {name: value for name, value in os.environ.items() if not name.startswith(("FLOTILLA_", "ETCD_"))}
+    return {**kept, "TMPDIR": str(work), "FLOTILLA_RESERVE_DISK_BYTES": str(RESERVE_DISK_BYTES)}
 
 
 @contextmanager
-def etcd(binary: Path, work: Path, all_members: bool, count: int = REPLICAS) -> Iterator[Cluster]:
-    """So many members. Clients get the address of the leader, or with `all_members` those of all."""
-    addresses = free_addresses(2 * count)
-    clients, peers = addresses[:count], addresses[count:]
-    initial = ",".join(f"m{number}=http://{peer}" for number, peer in enumerate(peers))
-    log = work / "etcd.log"
+def servers(
+    commands: Sequence[Sequence[str]], work: Path, is_flotilla: bool, is_ready: Callable[[], bool]
+) -> Iterator[list[int]]:
+    """Runs a server for each command, and yields their process ids once the cluster is ready."""
+    log = work / "servers.log"
+
+    def failure(reason: str) -> Failure:
+        return Failure(f"{commands[0][0]} did not start ({reason}):\n{last_lines(log.read_text(errors='replace'))}")
+
+    def has_started() -> bool:
+        if any(process.poll() is not None for process in processes):
+            raise failure("a process has ended")
+        return is_ready()
+
     with log.open("w") as output, ExitStack() as stack:
-        members = []
-        for number, (client, peer) in enumerate(zip(clients, peers)):
-            command = [str(binary), f"--name=m{number}", f"--data-dir={work}/m{number}", "--log-level=error"]
-            command += [f"--listen-client-urls=http://{client}", f"--advertise-client-urls=http://{client}"]
-            command += [f"--listen-peer-urls=http://{peer}", f"--initial-advertise-peer-urls=http://{peer}"]
-            command += [f"--initial-cluster={initial}", f"--quota-backend-bytes={8 << 30}"]
-            members.append(stack.enter_context(running(command, output)))
-            # After SIGTERM, a leader spends seconds on a transfer to members that have stopped.
-            stack.callback(members[-1].kill)
-        leader = wait_for_start(lambda: etcd_leader(clients), members, log)
-        yield Cluster(",".join(clients) if all_members else leader, [member.pid for member in members])
+        processes = [stack.enter_context(running(command, output, environment(work))) for command in commands]
+        # All stop at once. An instrumented build of Flotilla writes its counts only at an orderly end. After SIGTERM,
+        # etcd's leader would spend seconds on a transfer to members that have stopped.
+        for process in processes:
+            stack.callback(process.terminate if is_flotilla else process.kill)
+        polling.wait_until("the cluster is ready", has_started, seconds=READY_SECONDS_MAX, failure=failure)
+        yield [process.pid for process in processes]
+
+
+@contextmanager
+def nodes(binary: Path, work: Path) -> Iterator[Cluster]:
+    """Nodes with a token, started as docs/operate/nodes.md says. Their files are in the new directory `work`."""
+    certificates, addresses = work / "certificates", free_addresses(SERVERS)
+    certificates.mkdir(parents=True)
+    token = certificates / "token"
+    token.touch(mode=0o600)
+    token.write_text(output_of([str(binary), "token", "create"], environment(work)))
+
+    def with_token(*arguments: str) -> list[str]:
+        return [str(binary), *arguments, f"--token-file={token}"]
+
+    def flotilla(*arguments: str) -> str:
+        return output_of(with_token(*arguments), environment(work))
+
+    flotilla("cert", "create", str(certificates), "--client=program")
+    flotilla("cert", "create", str(certificates), "--client=operator", "--role=admin")
+    join = ",".join(addresses)
+    commands = [
+        with_token(
+            "node", f"--name=node-{number}", f"--addr={address}", f"--join={join}", f"--data-dir={work}/{number}"
+        )
+        for number, address in enumerate(addresses, start=1)
+    ]
+    is_founded = False
+
+    def is_ready() -> bool:
+        nonlocal is_founded
+        if not is_founded and all(answers(address, "/livez", certificates) for address in addresses):
+            flotilla("init", f"--endpoints={addresses[0]}", f"--timeout={READY_SECONDS_MAX}s")
+            is_founded = True
+        if not is_founded or not all(answers(address, "/readyz", certificates) for address in addresses):
+            return False
+        # Until then, a write may need fewer than three copies.
+        machines = json.loads(flotilla("node", "ls", f"--endpoints={join}", "--output=json"))["machines"]
+        return [machine["may_fail"] for machine in machines] == [True] * SERVERS
+
+    with servers(commands, work, is_flotilla=True, is_ready=is_ready) as pids:
+        yield Cluster(str(binary), True, addresses, pids, str(certificates))
+
+
+@contextmanager
+def members(binary: Path, work: Path, is_flotilla: bool) -> Iterator[Cluster]:
+    """Members of etcd, or nodes that are started with etcd's flags. Their files are in the new directory `work`."""
+    certificates, addresses = work / "certificates", free_addresses(2 * SERVERS)
+    create_certificates(certificates)
+    clients, peers = addresses[:SERVERS], addresses[SERVERS:]
+    initial = ",".join(f"m{number}=https://{peer}" for number, peer in enumerate(peers))
+    shared = [str(binary), "as-etcd"] if is_flotilla else [str(binary)]
+    shared += [f"--initial-cluster={initial}", f"--quota-backend-bytes={8 << 30}", "--log-level=error"]
+    for port in ["--", "--peer-"]:
+        shared += [f"{port}cert-file={certificates}/member.pem", f"{port}key-file={certificates}/member.key"]
+        shared += [f"{port}trusted-ca-file={certificates}/ca.pem", f"{port}client-cert-auth"]
+    commands = []
+    for number, (client, peer) in enumerate(zip(clients, peers)):
+        command = [*shared, f"--name=m{number}", f"--data-dir={work}/{number}"]
+        command += [f"--listen-client-urls=https://{client}", f"--advertise-client-urls=https://{client}"]
+        command += [f"--listen-peer-urls=https://{peer}", f"--initial-advertise-peer-urls=https://{peer}"]
+        commands.append(command)
+
+    def is_ready() -> bool:
+        return all(answers(client, "/health", certificates) for client in clients)
+
+    with servers(commands, work, is_flotilla, is_ready) as pids:
+        yield Cluster(str(binary), is_flotilla, clients, pids, str(certificates))
+
+
+def create_certificates(directory: Path) -> None:
+    """Creates an authority, and the certificates of members and clients. All keys are P-256."""
+    directory.mkdir(parents=True)
+
+    def create(name: str, *options: str) -> None:
+        command = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-noenc"]
+        command += ["-config", os.devnull, "-subj", f"/CN={name}"]
+        output_of([*command, "-keyout", f"{directory}/{name}.key", "-out", f"{directory}/{name}.pem", *options])
+
+    create("ca", "-addext", "basicConstraints=critical,CA:TRUE", "-addext", "keyUsage=keyCertSign")
+    signed = ["-CA", f"{directory}/ca.pem", "-CAkey", f"{directory}/ca.key"]
+    for client in ["program", "operator"]:
+        create(client, *signed, "-addext", "extendedKeyUsage=clientAuth")
+    usage = "extendedKeyUsage=serverAuth,clientAuth"
+    create("member", *signed, "-addext", usage, "-addext", "subjectAltName=IP:127.0.0.1")
+
+
+def answers(address: str, path: str, certificates: Path) -> bool:
+    context = ssl.create_default_context(cafile=certificates / "ca.pem")
+    context.load_cert_chain(certificates / "operator.pem", certificates / "operator.key")
+    try:
+        with closing(http.client.HTTPSConnection(address, timeout=5, context=context)) as connection:
+            connection.request("GET", path)
+            return connection.getresponse().status == http.HTTPStatus.OK
+    except OSError, http.client.HTTPException:
+        return False

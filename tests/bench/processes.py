@@ -1,18 +1,13 @@
-"""Child processes: their lifetime, their output and their processor time."""
+"""Child processes: their lifetime and their output."""
 
-import os
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor, wait
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from pathlib import Path
 from typing import IO
 
-STOP_SECONDS_MAX = 20
-CLIENT_SECONDS_MAX = 1800
+STOP_SECONDS_MAX = 60
 LINES_SHOWN = 15
 
 
@@ -41,10 +36,12 @@ def last_lines(output: str) -> str:
 
 
 @contextmanager
-def running(command: Sequence[str], output: IO[str] | int) -> Iterator[subprocess.Popen[str]]:
+def running(
+    command: Sequence[str], output: IO[str] | int, environment: Mapping[str, str] | None = None
+) -> Iterator[subprocess.Popen[str]]:
     """Starts a process, and stops it at the end of the block."""
     with subprocess.Popen(
-        command, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT, text=True, errors="replace"
+        command, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT, env=environment, errors="replace"
     ) as process:
         try:
             yield process
@@ -56,43 +53,22 @@ def running(command: Sequence[str], output: IO[str] | int) -> Iterator[subproces
                 process.kill()
 
 
-def run_client(
-    command: Sequence[str], servers: Sequence[int] = (), on_line: Callable[[str], None] = lambda _: None
-) -> str:
-    """Runs a program to its end and returns its output. `on_line` sees each line at once.
+def output_of(command: Sequence[str], environment: Mapping[str, str] | None = None) -> str:
+    """Runs a short command that must succeed, and returns what it prints on stdout."""
+    done = subprocess.run(
+        command, stdin=subprocess.DEVNULL, capture_output=True, env=environment, errors="replace", check=False
+    )
+    if done.returncode:
+        raise Failure(f"`{' '.join(command[:3])}` ended with exit code {done.returncode}:\n{last_lines(done.stderr)}")
+    return done.stdout
 
-    Clients wait for a failed cluster for many minutes, so the end of a server ends the program.
-    """
-    lines: list[str] = []
-    deadline = time.monotonic() + CLIENT_SECONDS_MAX
-    with ThreadPoolExecutor(1) as pool, running(command, subprocess.PIPE) as process:
 
-        def read() -> int:
-            for line in process.stdout or ():
-                on_line(line)
-                lines.append(line)
-            return process.wait()
-
-        reader = pool.submit(read)
-        while not wait([reader], timeout=1).done:
-            cpu_seconds(servers)
-            if time.monotonic() > deadline:
-                raise Failure(f"{command[0]} did not end within {CLIENT_SECONDS_MAX} s")
-        if code := reader.result():
+def follow_output(command: Sequence[str], on_line: Callable[[str], None]) -> None:
+    """Runs a program that must succeed. `on_line` sees each line of stdout and stderr at once."""
+    lines = []
+    with running(command, subprocess.PIPE) as process:
+        for line in process.stdout or ():
+            on_line(line)
+            lines.append(line)
+        if code := process.wait():
             raise Failure(f"{command[0]} ended with exit code {code}:\n{last_lines(''.join(lines))}")
-    return "".join(lines)
-
-
-def cpu_seconds(servers: Sequence[int]) -> float:
-    """The user and system time of the processes with these ids. Fails if one has ended."""
-    ticks = 0
-    for pid in servers:
-        try:
-            # The second field is the name in parentheses, which may contain spaces.
-            fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        except FileNotFoundError, ProcessLookupError:
-            fields = []
-        if not fields or fields[0] == "Z":
-            raise Failure(f"the server with process id {pid} has ended")
-        ticks += int(fields[11]) + int(fields[12])
-    return ticks / os.sysconf("SC_CLK_TCK")

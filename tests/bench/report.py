@@ -1,67 +1,148 @@
-"""The Markdown tables of a run: ratios to etcd, and the figures behind them."""
+"""The choice of rows, and the Markdown tables of their figures."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
 from statistics import median
+from typing import Literal
 
-from workloads import SYSTEMS, Sample
+from processes import Failure
+from ratios import confidence_interval, median_and_range
 
-# The samples of a row and a system, one for each round.
-Samples = Mapping[tuple[str, str], Sequence[Sample]]
 
-TITLES = {
-    "insert-1": "go-ycsb, inserts, 1 thread",
-    "insert-64": "go-ycsb, inserts, 64 threads",
-    "insert-4k": "go-ycsb, inserts of 4 KiB, 64 threads",
-    "insert-100k": "go-ycsb, inserts of 100 KiB, 8 threads",
-    "a": "go-ycsb, workload A, 64 threads",
-    "mdtest-1": "JuiceFS `mdtest`, files created, 1 thread",
-    "mdtest-16": "JuiceFS `mdtest`, files created, 16 threads",
-    **{row: f"go-ycsb, workload {row.upper()}, 64 threads" for row in "bcdef"},
+@dataclass(frozen=True)
+class Row:
+    name: str
+    suite: str
+    # The rows of a group share their clusters.
+    group: str
+    beside: str
+    # For a call, this is the highest acceptable ratio of our time to etcd's.
+    target: float
+    is_headline: bool = False
+    is_long: bool = False
+
+
+@dataclass(frozen=True)
+class Dataset:
+    size: int
+    age: str
+
+    def __str__(self) -> str:
+        return f"{self.size:,} keys, {self.age}"
+
+
+def duration(seconds: float) -> str:
+    if seconds < 1e-3:
+        return f"{seconds * 1e6:.0f} µs"
+    return f"{seconds * 1e3:.1f} ms" if seconds < 1 else f"{seconds:.2f} s"
+
+
+@dataclass(frozen=True)
+class Figure:
+    title: str
+    show: Callable[[float], str]
+    is_more_better: bool = False
+
+
+# A call has only the first figure, and idle servers have only the last.
+FIGURES = {
+    "time": Figure("time", duration),
+    "rate": Figure("operations a second", "{:,.0f}".format, is_more_better=True),
+    "latency": Figure("median latency", duration),
+    "server_cpu": Figure("servers' CPU per operation", duration),
+    "client_cpu": Figure("client's CPU per operation", duration),
+    "syncs": Figure("log syncs per operation", "{:.3f}".format),
+    "idle_cpu": Figure("servers' idle CPU", "{:.2%}".format),
 }
+
+# The reference is etcd, another build of Flotilla, or nothing.
+type Reference = Literal["etcd", "build"] | None
+# A sample has the figures of one round: ours, and then those of the reference if there is one.
+type Sample = Sequence[Mapping[str, float]]
+
+
+def select(rows: Sequence[Row], patterns: Sequence[str] | None, is_headline: bool, with_long: bool) -> list[Row]:
+    rows = [row for row in rows if (row.is_headline or not is_headline) and (with_long or not row.is_long)]
+    for pattern in patterns or []:
+        if not any(fnmatchcase(row.name, pattern) for row in rows):
+            raise Failure(f"no row matches {pattern!r}; --list prints the rows")
+    return [row for row in rows if any(fnmatchcase(row.name, pattern) for pattern in patterns or ["*"])]
 
 
 def table(header: Sequence[str], lines: Sequence[Sequence[str]]) -> str:
     return "\n".join(f"| {' | '.join(cells)} |" for cells in [header, ["---"] * len(header), *lines])
 
 
-def ratio(ours: Sequence[float], etcds: Sequence[float]) -> str:
-    """The median and the range of the rounds' ratios. Without a figure of each, it is empty."""
-    if not ours or not etcds or 0 in etcds:
-        return ""
-    ratios = [our / etcd for our, etcd in zip(ours, etcds)]
-    return f"{median(ratios):.2f}" + (f" ({min(ratios):.2f} to {max(ratios):.2f})" if len(ratios) > 1 else "")
+def ratios(rounds: Sequence[Sample], figure: str) -> list[float]:
+    """Our figure over the reference's, in each round. There are none if a figure is 0, as syncs of reads may be."""
+    pairs = [[side[figure] for side in sample] for sample in rounds]
+    return [ours / theirs for ours, theirs in pairs] if all(len(pair) == 2 and all(pair) for pair in pairs) else []
 
 
-def ratio_table(samples: Samples) -> str | None:
-    def line(title: str, row: str, is_cpu: bool = False) -> list[str]:
-        def figures(system: str) -> list[float]:
-            return [sample.cpu_microseconds if is_cpu else sample.rate for sample in samples.get((row, system), [])]
-
-        return [title, *(ratio(figures(system), figures("etcd")) for system in ("raw", "transactional"))]
-
-    lines = []
-    for row, title in TITLES.items():
-        lines.append(line(title, row))
-        if row == "a":
-            lines.append(line(f"{TITLES['c']}: the servers' processor time", "c", is_cpu=True))
-    lines = [cells for cells in lines if any(cells[1:])]
-    return table(["/ etcd", "raw", "transactional"], lines) if lines else None
+def cell(rounds: Sequence[Sample], figure: str, reference: Reference) -> str:
+    """The ratio, and then the median figure of each side."""
+    medians = " / ".join(FIGURES[figure].show(median(one[figure] for one in side)) for side in zip(*rounds))
+    if not (measured := ratios(rounds, figure)):
+        return medians
+    if reference != "build":
+        return f"{median_and_range(measured)}: {medians}"
+    interval = confidence_interval(measured)
+    if interval.low <= 1 <= interval.high:
+        return f"{interval}: {medians}"
+    is_better = (interval.low > 1) == FIGURES[figure].is_more_better
+    return f"{interval}: {medians} **{'better' if is_better else 'WORSE'}**"
 
 
-def figures(rounds: Sequence[Sample]) -> str:
-    if not rounds:
-        return ""
-    rate, cpu = median(sample.rate for sample in rounds), median(sample.cpu_microseconds for sample in rounds)
-    conflicts = median(sample.conflicts / sample.operations for sample in rounds)
-    return f"{rate:,.0f}/s, {cpu:,.0f} µs" + (f", {conflicts:.2g} conflicts" if conflicts else "")
+@dataclass
+class Results:
+    """The samples of the rows of one suite."""
 
+    rows: Sequence[Row]
+    datasets: Sequence[Dataset]
+    reference: Reference
+    samples: dict[tuple[str, Dataset], list[Sample]] = field(default_factory=dict)
 
-def figure_table(samples: Samples) -> str:
-    systems = [system for system in SYSTEMS if any(system == measured for _, measured in samples)]
-    lines = [[title, *(figures(samples.get((row, system), [])) for system in systems)] for row, title in TITLES.items()]
-    header = ["operations a second; the servers' processor time and conflicts per operation", *systems]
-    return table(header, [cells for cells in lines if any(cells[1:])])
+    def rounds(self, row: Row, dataset: Dataset) -> list[Sample]:
+        return self.samples.get((row.name, dataset), [])
 
+    def loads_report(self) -> str:
+        """A table for each dataset, with a column for each figure."""
+        figures = [name for name in FIGURES if any(name in rounds[0][0] for rounds in self.samples.values())]
 
-def tables(samples: Samples) -> str:
-    return "\n\n".join(filter(None, [ratio_table(samples), figure_table(samples)]))
+        def cells(rounds: Sequence[Sample]) -> list[str]:
+            if not rounds:
+                return ["not measured"] * len(figures)
+            return [cell(rounds, name, self.reference) if name in rounds[0][0] else "" for name in figures]
+
+        titles = [FIGURES[name].title for name in figures]
+        return "\n\n".join(
+            table([str(dataset), *titles], [[row.name, *cells(self.rounds(row, dataset))] for row in self.rows])
+            for dataset in self.datasets
+        )
+
+    def calls_report(self, is_worst_first: bool) -> str:
+        """One table, with a column for each dataset. Only a comparison with etcd has targets."""
+        worst = {row: max(self.excess(row, dataset) for dataset in self.datasets) for row in self.rows}
+        rows = sorted(self.rows, key=lambda row: -worst[row]) if is_worst_first else self.rows
+        titles = [str(dataset) for dataset in self.datasets]
+        if self.reference != "etcd":
+            return table(["row", *titles], [[row.name, *self.times(row)] for row in rows])
+        lines = [[row.name, f"{row.target:g}", *self.times(row), row.beside] for row in rows]
+        misses = sum(excess > 1 for excess in worst.values())
+        return (
+            f"{table(['row', 'target', *titles, 'beside'], lines)}\n\n{misses} of {len(rows)} rows miss their target."
+        )
+
+    def times(self, row: Row) -> list[str]:
+        def marked(dataset: Dataset) -> str:
+            rounds = self.rounds(row, dataset)
+            is_miss = self.reference == "etcd" and self.excess(row, dataset) > 1
+            return (cell(rounds, "time", self.reference) if rounds else "not measured") + (" **MISS**" * is_miss)
+
+        return [marked(dataset) for dataset in self.datasets]
+
+    def excess(self, row: Row, dataset: Dataset) -> float:
+        """The median ratio over the target, so above 1 is a miss. A row that was not measured misses by infinity."""
+        target = row.target if self.reference == "etcd" else 1
+        return median(ratios(self.rounds(row, dataset), "time") or [float("inf")]) / target

@@ -61,8 +61,6 @@ class Program:
 
     def __init__(self, command: Sequence[str | Path], log: Path, descriptors: Sequence[int] = ()) -> None:
         self.log = log
-        # The value of `time.monotonic` at the arrival of each line.
-        self.line_times: list[float] = []
         self.has_ended = False
         self._lines: list[str] = []
         self._lines_read = 0
@@ -86,7 +84,6 @@ class Program:
         with self.process.stdout as output:
             for line in output:
                 with self._changed:
-                    self.line_times.append(time.monotonic())
                     self._lines.append(line)
                     self._changed.notify_all()
         with self._changed:

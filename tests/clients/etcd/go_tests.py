@@ -86,15 +86,6 @@ def programs_of_etcd():
     return {"ETCD_BIN": str(real_etcd()), "ETCDUTL_BIN": str(etcd_tools().etcdutl)}
 
 
-def measure_rates():
-    """Prints the cost of a login, and the speed of JSON beside etcd's. Returns the exit code."""
-    require_go()
-    # Unlike the tests, this client is optimized.
-    command = ["go", "test", "-count=1", "-vet=off", "-run=TestRates", "-pairs=21"]
-    variables = environment(CGO_ENABLED="0", **programs_of_etcd())
-    return subprocess.run(command, cwd=HERE / "go", env=variables, check=False).returncode
-
-
 def run_tests(binary, *flags, **variables):
     """Returns the names of the tests and subtests that have passed, and of the skipped ones. None may fail."""
     command = [binary, "-test.v", f"-test.timeout={SECONDS_MAX}s", *flags]
@@ -131,7 +122,7 @@ class Storage(unittest.TestCase):
 class GoClient(unittest.TestCase):
     def test_the_go_client_beside_a_real_etcd(self):
         passed, skipped = run_tests(
-            client_tests(), f"-test.short={not IS_LONG}", "-test.skip=TestRates|TestReleases", **programs_of_etcd()
+            client_tests(), f"-test.short={not IS_LONG}", "-test.skip=TestReleases", **programs_of_etcd()
         )
         self.assertTrue(passed)
         if IS_LONG:
