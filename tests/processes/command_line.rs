@@ -63,7 +63,7 @@ fn a_value_names_a_file_only_with_the_option() {
     let at_path = &format!("@{path}");
     for (global, typed, value) in [
         ("--literal", at_path, &**at_path),
-        ("", &"@alice".to_owned(), "@alice"),
+        ("", at_path, &**at_path),
         ("", &format!("--file {path}"), "contents"),
     ] {
         let feed = |runner: &str, lines: &str| {
@@ -85,13 +85,12 @@ fn a_value_names_a_file_only_with_the_option() {
         feed("--txn shell", "cas v --delete VALUE");
     }
 
-    cluster.run("put --txn v @alice").is(0, "").omits("--file");
-    cluster.run_args(&["put", "--txn", "v", at_path]).is(2, "").says("--file");
-    stored("@alice");
+    cluster.run_args(&["put", "--txn", "v", at_path]).is(0, "");
+    stored(at_path);
     // No single word stands for both the option and a path.
     for word in ["--file".to_owned(), format!("--file={path}")] {
         cluster.feed_args(&["put", "--txn", "v", &word], b"input").ends(2);
-        stored("@alice");
+        stored(at_path);
     }
 }
 

@@ -3,7 +3,6 @@
 
 use std::cell::Cell;
 use std::io::{BufRead, BufReader, IsTerminal, Read, Write};
-use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -320,14 +319,6 @@ impl Context {
         }
         if form.file {
             return Ok(std::fs::read(typed).map_err(Failure::io(typed))?.into());
-        }
-        // Storing `@PATH` in place of a file that was meant would destroy the previous value.
-        let names_file = typed.strip_prefix('@').is_some_and(|path| Path::new(path).exists());
-        if names_file && !self.options.literal {
-            let shown = escape::show(typed.as_bytes());
-            return Err(Failure::Usage(format!(
-                "'{shown}' names a file: `--file PATH` stores its contents, and --literal this text"
-            )));
         }
         self.key(typed)
     }

@@ -56,7 +56,7 @@ pub(crate) struct GlobalOptions {
         value_parser = BoolishValueParser::new()
     )]
     pub(crate) escaped: bool,
-    /// Take keys and values as they are typed, even the values - and @PATH
+    /// Take keys and values as they are typed, even the value -
     #[arg(
         long,
         global = true,
