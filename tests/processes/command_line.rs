@@ -95,9 +95,28 @@ fn a_value_names_a_file_only_with_the_option() {
 }
 
 #[test]
-fn a_dash_means_stdin_only_on_the_command_line() {
+fn a_bare_dash_is_refused_on_the_command_line() {
     let cluster = Playground::new(&["--nodes=1"]);
-    cluster.feed("put a -", "input").is(0, "");
+    for line in [
+        "put a -",
+        "put a - --txn",
+        "put a - --etcd",
+        "put a - --if-version 0",
+        "mput a 1 b -",
+        "append a -",
+        "cas a --absent -",
+        "cas a - 1",
+    ] {
+        cluster.run(line).is(2, "").says("`--file -`").says("--literal");
+    }
+    cluster.feed("mput --file a - b -", "input").is(2, "").says("only one value");
+    for runner in ["shell", "txn"] {
+        cluster.feed(runner, "put a --file -\n").is(2, "").says("cannot read stdin");
+    }
+    cluster.run("scan").is(0, "");
+
+    cluster.feed("put a --file -", "in").is(0, "");
+    cluster.feed("append --literal a --file -", "put").is(0, "5\n");
     cluster.feed("put --literal b -", "input").is(0, "");
     cluster.feed("shell", "put c -\nscan").is(0, "a\tinput\nb\t-\nc\t-\n");
     cluster.feed("txn", "put d -\nget d").is(0, "d\t-\n");
@@ -106,10 +125,10 @@ fn a_dash_means_stdin_only_on_the_command_line() {
 #[test]
 fn get_into_a_pipe_gives_the_stored_bytes() {
     let cluster = Playground::new(&["--nodes=1"]);
-    cluster.feed("put line -", r#"{"a":"\n"}"#).is(0, "");
+    cluster.feed("put line --file -", r#"{"a":"\n"}"#).is(0, "");
     cluster.run("get line").is(0, "{\"a\":\"\\n\"}\n").omits("warning");
     for file in [&b"\xff\0\x1b"[..], b"two\nlines\n"] {
-        cluster.feed("put file -", file).is(0, "");
+        cluster.feed("put file --file -", file).is(0, "");
         assert_eq!(cluster.run("get file").bytes, file);
     }
     cluster.feed("shell", "get file; echo end").is(0, "two\nlines\n\nend\n");

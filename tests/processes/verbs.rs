@@ -14,7 +14,7 @@ fn a_command_that_waits_for_stdin_can_be_interrupted() {
     let mut waiting = Vec::new();
     for _ in 0..8 {
         let mut command = command(dir.path());
-        command.args(["put", "k", "-"]).stdin(Stdio::piped()).stderr(Stdio::null());
+        command.args(["put", "k", "--file", "-"]).stdin(Stdio::piped()).stderr(Stdio::null());
         waiting.push(command.spawn().expect("the binary starts"));
     }
     // Nothing shows that a process reads stdin.
@@ -74,7 +74,7 @@ fn verbs_for_data() {
 
 fn bytes_survive(playground: &Playground) {
     let value: Vec<u8> = (0..=255).collect();
-    playground.feed_args(&["put", "--escaped", "x'00ff0a'", "-"], &value).ends(0);
+    playground.feed_args(&["put", "--escaped", "x'00ff0a'", "--file", "-"], &value).ends(0);
     assert_eq!(playground.run_args(&["get", "--escaped", "\\0\\xff\\n"]).bytes, value);
     let shown = playground.ok(&["get", "--hex", "00ff0a", "-o", "plain"]);
     playground.ok(&["put", "--escaped", "copy", shown.trim_end_matches('\n')]);
@@ -88,7 +88,7 @@ fn large_values_are_read_back(playground: &Playground) {
     let keys = ["big0", "big1", "big2", "big3", "big4"];
     for (key, size) in keys.iter().zip(sizes) {
         let value = vec![key.as_bytes()[3]; size];
-        playground.feed_args(&["put", key, "-"], &value).ends(0);
+        playground.feed_args(&["put", key, "--file", "-"], &value).ends(0);
     }
     let expected: String = keys
         .iter()
@@ -114,7 +114,7 @@ fn errors_are_reported(playground: &Playground) {
     playground.fails(&["mput", "a", "b", "c"], 2, &["c"]);
     playground.fails(&["playground", "--schedulers", "2"], 2, &["even"]);
     let big = vec![b'v'; (6 << 20) + 1];
-    let output = playground.feed_args(&["put", "big", "-"], &big);
+    let output = playground.feed_args(&["put", "big", "--file", "-"], &big);
     output.ends(1).says("6291456");
     playground.run_args(&["get", "k", "--endpoints", "127.0.0.1:1"]).ends(4);
 }

@@ -46,6 +46,8 @@ pub(crate) struct Context {
     other_space: Rc<OtherSpace>,
     /// The command has said that it takes escapes as they are typed.
     has_noted_escapes: Cell<bool>,
+    /// A value of the command has consumed stdin.
+    has_read_stdin: Cell<bool>,
     client: Option<Client>,
     admin: Option<Admin>,
 }
@@ -61,6 +63,7 @@ impl Context {
             guard: Guard::default(),
             other_space: Rc::new(OtherSpace::new()),
             has_noted_escapes: Cell::new(false),
+            has_read_stdin: Cell::new(false),
             client: None,
             admin: None,
         }
@@ -307,20 +310,30 @@ impl Context {
 
     /// The bytes of a value. Its text may come from anybody, so only `form` makes it name a file.
     ///
-    /// `-` stands for stdin on the command line. In a shell or a script it is a value, because
-    /// stdin may hold the following commands.
+    /// A bare `-` is refused on the command line, where many programs take it for stdin. In a shell
+    /// or a script it is a value, because stdin may hold the following commands.
     pub(crate) fn value(&self, typed: &str, form: ValueForm) -> Result<Bytes, Failure> {
         let is_command_line = self.editor.is_none() && self.txn.is_none();
-        if typed == "-" && is_command_line && !self.options.literal {
-            let mut bytes = Vec::new();
-            let read = Stdin::open().and_then(|mut stdin| stdin.read_to_end(&mut bytes));
-            read.map_err(Failure::io("stdin"))?;
-            return Ok(bytes.into());
+        let usage = |reason: &str| Err(Failure::Usage(reason.to_owned()));
+        match (typed, form.file) {
+            ("-", true) if is_command_line => self.value_from_stdin(),
+            ("-", true) => usage("`--file -` cannot read stdin in the shell or in `txn`"),
+            (path, true) => Ok(std::fs::read(path).map_err(Failure::io(path))?.into()),
+            ("-", false) if is_command_line && !self.options.literal => usage(
+                "the value - is ambiguous: `--file -` reads stdin, and --literal means a dash",
+            ),
+            (text, false) => self.key(text),
         }
-        if form.file {
-            return Ok(std::fs::read(typed).map_err(Failure::io(typed))?.into());
+    }
+
+    fn value_from_stdin(&self) -> Result<Bytes, Failure> {
+        if self.has_read_stdin.replace(true) {
+            return Err(Failure::Usage("only one value can be read from stdin".to_owned()));
         }
-        self.key(typed)
+        let mut bytes = Vec::new();
+        let read = Stdin::open().and_then(|mut stdin| stdin.read_to_end(&mut bytes));
+        read.map_err(Failure::io("stdin"))?;
+        Ok(bytes.into())
     }
 
     /// Like [`Context::confirm_action`] for a change of the cluster, which is named if it is a

@@ -140,7 +140,7 @@ pub(crate) struct WithEtcd<A: Args> {
 /// and a script that stores the text of its users would read a file of their choice.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct ValueForm {
-    /// Take each value as the path of a file, and use its contents
+    /// Take each value as the path of a file, and use its contents; the path - means stdin
     #[arg(long)]
     pub(crate) file: bool,
 }

@@ -18,7 +18,7 @@ use crate::write_target;
 pub(crate) struct Put {
     /// Key
     pub(super) key: String,
-    /// Value; on the command line, `-` reads it from stdin unless --literal is given
+    /// Value; outside the shell, a bare - needs --file (stdin) or --literal (a dash)
     #[arg(allow_negative_numbers = true)]
     value: String,
     #[command(flatten)]
