@@ -17,6 +17,14 @@ impl Cursor {
         let (timestamp, cluster_id) = typed.trim().split_once('@')?;
         Some(Cursor { timestamp: timestamp.parse().ok()?, cluster_id: cluster_id.parse().ok()? })
     }
+
+    /// The timestamp, or the reason why it means nothing in the cluster `cluster_id`.
+    pub fn timestamp_in(self, cluster_id: u64) -> Result<u64, String> {
+        match self.cluster_id == cluster_id {
+            true => Ok(self.timestamp),
+            false => Err(format!("{self} is of another cluster than {cluster_id}")),
+        }
+    }
 }
 
 impl fmt::Display for Cursor {

@@ -89,12 +89,24 @@ async fn a_watch_ends_after_an_error_that_no_retry_cures() {
 }
 
 #[tokio::test]
-async fn a_snapshot_may_lie_in_the_past_but_not_in_the_future() {
+async fn a_snapshot_may_lie_in_the_past_but_not_in_the_future_or_in_another_cluster() {
     let (_cluster, db) = start().await;
     let before = db.snapshot().await.unwrap().timestamp();
     db.transact(async |txn| txn.put("key", "value").await).await.unwrap();
     assert_eq!(db.snapshot_at(before).await.unwrap().get("key").await.unwrap(), None);
     assert_eq!(db.snapshot_at(u64::MAX).await.unwrap_err().kind(), ErrorKind::InvalidInput);
+
+    let at = format!("{before}@{}", db.cluster_id());
+    assert_eq!(db.snapshot_at(&at).await.unwrap().timestamp(), before);
+    let mut watch = db.watch(.., at);
+    while watch.next().await.unwrap().unwrap().changes.is_empty() {}
+    let foreign = format!("{before}@1");
+    for (at, kind) in [(&*foreign, ErrorKind::TooOld), ("now", ErrorKind::InvalidInput)] {
+        assert_eq!(db.snapshot_at(at).await.unwrap_err().kind(), kind);
+        let mut watch = db.watch(.., at);
+        assert_eq!(watch.next().await.unwrap().unwrap_err().kind(), kind);
+        assert!(watch.next().await.is_none());
+    }
 }
 
 #[tokio::test]

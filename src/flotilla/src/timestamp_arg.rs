@@ -7,6 +7,7 @@
 //! | `2026-12-17T20:03:18.123Z`, `2026-12-17 21:03:18+01:00` | the end of that millisecond |
 //! | `2026-12-17T20:03:18.123456Z` | the end of the millisecond before it |
 //! | `467182394823948290` | that timestamp, as shown in error messages and by `mvcc` |
+//! | `467182394823948290@7351` | that timestamp of one cluster: a program's `at`, or a cursor |
 //!
 //! In an argument, "now" is a timestamp from the scheduler, not the clock of this machine.
 
@@ -15,8 +16,9 @@ pub(crate) use admin::text::{age_ms, time as show};
 use admin::{Clock, SystemClock};
 use chrono::DateTime;
 use client::core::txn::{LOGICAL_BITS, physical_ms};
+use proto::cursor::Cursor;
 
-/// Parses a timestamp argument.
+/// Parses any argument that names a moment.
 pub(crate) fn parse(typed: &str) -> Result<TimestampArg, String> {
     let typed = typed.trim();
     if typed == "now" {
@@ -24,6 +26,9 @@ pub(crate) fn parse(typed: &str) -> Result<TimestampArg, String> {
     }
     if let Some(age) = typed.strip_suffix("ago") {
         return crate::parse::duration(age.trim()).map(TimestampArg::Ago);
+    }
+    if let Some(cursor) = Cursor::parse(typed) {
+        return Ok(TimestampArg::Cursor(cursor));
     }
     let too_early = |what: &str| format!("{what} is before the year 2000");
     if let Ok(timestamp) = typed.parse::<u64>() {
@@ -33,7 +38,7 @@ pub(crate) fn parse(typed: &str) -> Result<TimestampArg, String> {
         };
     }
     let Ok(time) = DateTime::parse_from_rfc3339(typed) else {
-        let known = "now, '5m ago', 2026-12-17T20:03:18Z, or a timestamp";
+        let known = "now, '5m ago', 2026-12-17T20:03:18Z, a timestamp, or TIMESTAMP@CLUSTER";
         return Err(format!("not a time (use {known})"));
     };
     // The rest of a millisecond that has only begun may have later writes.
@@ -63,7 +68,7 @@ mod tests {
     const NOW: u64 = (MS << LOGICAL_BITS) + 7;
 
     fn at(typed: &str) -> Result<u64, String> {
-        parse(typed)?.timestamp(NOW)
+        parse(typed)?.in_cluster(7351)?.timestamp(NOW)
     }
 
     #[test]
@@ -77,6 +82,8 @@ mod tests {
         assert_eq!(at("2026-12-17 21:03:18+01:00"), end_of(MS - 123));
         assert_eq!(at("2026-12-17T20:03:18.123Z"), Ok(NOW), "the current millisecond");
         assert_eq!(at(&(NOW - 9).to_string()), Ok(NOW - 9));
+        assert_eq!(at(&format!("{NOW}@7351")), Ok(NOW));
+        assert!(at(&format!("{NOW}@1")).unwrap_err().contains("another cluster"));
     }
 
     #[test]
@@ -96,7 +103,7 @@ mod tests {
         for typed in ["1797537798", "0", "1999-01-01T00:00:00Z"] {
             assert!(at(typed).is_err_and(|error| error.contains("2000")), "{typed}");
         }
-        for typed in ["", "yesterday", "2026-12-17"] {
+        for typed in ["", "yesterday", "2026-12-17", "now@7351", "467182394823948290@"] {
             assert!(at(typed).unwrap_err().starts_with("not a time"), "{typed}");
         }
         for age in ["", "5 ago", "-5m"] {

@@ -35,7 +35,7 @@ pub(crate) struct TxnArgs {
     pub(crate) read_only: bool,
     /// Read data as of this time, and refuse writes: 'now', '5m ago', 2026-12-17T20:03:18Z, a
     /// timestamp, or TIMESTAMP@CLUSTER
-    #[arg(long, value_name = "TIME", value_parser = past_time::parse)]
+    #[arg(long, value_name = "TIME", value_parser = timestamp_arg::parse)]
     pub(crate) at: Option<TimestampArg>,
 }
 

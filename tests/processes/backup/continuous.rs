@@ -127,6 +127,35 @@ async fn every_moment_equals_a_save_while_processes_are_killed_and_regions_chang
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_option_for_a_moment_takes_the_at_of_a_program() {
+    let cluster = Cluster::start(1).await;
+    let target = Cluster::start(1).await;
+    let client = cluster.client(patient()).await;
+    let dir = &directory(&cluster);
+    let followed = Followed { cluster: &cluster, dir };
+    let _follower = followed.follow(&["--prefix", "k/"]);
+    let version = cluster.run("put k/a 1 --if-version 0").ends(0).text();
+    let version = version.trim();
+    let at = format!("{version}@{}", client.cluster_id());
+    let foreign = format!("{version}@{}", target.client(patient()).await.cluster_id());
+    cluster.run("put k/a 2 --txn").ends(0);
+    followed.totals(client.timestamp().await.unwrap());
+
+    assert_eq!(target.json(&["tso", &at])["timestamp"], version);
+    for (servers, line) in [
+        (&cluster, "gc barriers set feed --at".to_owned()),
+        (&cluster, format!("backup save {dir}.save --prefix k/ --at")),
+        (&target, format!("backup verify {dir}.save --at")),
+        (&target, format!("backup restore {dir} --at")),
+        (&cluster, "gc run --no-wait --safe-point".to_owned()),
+    ] {
+        servers.run(&format!("{line} {foreign}")).ends(2).says("another cluster");
+        servers.run(&format!("{line} {at}")).ends(0);
+    }
+    target.run("get k/a --txn").is(0, "1\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn neither_a_destroyed_range_nor_a_stop_needs_a_new_base() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client(patient()).await;

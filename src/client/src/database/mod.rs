@@ -6,6 +6,7 @@
 //! Tests: the examples here, `tests/library/database.rs` and `tests/processes/database.rs`.
 
 mod batch;
+mod moment;
 mod raw;
 mod results;
 mod scan;
@@ -17,6 +18,7 @@ use std::time::Duration;
 use security::{Security, SecurityConfig};
 
 pub use self::batch::Batch;
+pub use self::moment::Moment;
 pub use self::raw::{Expiry, Raw, RawEntry, Swap};
 pub use self::results::Results;
 pub use self::scan::Scan;
@@ -262,17 +264,18 @@ impl Database {
         Ok(self.client().snapshot(self.timestamp().await?))
     }
 
-    /// Takes a snapshot of the past. The timestamp is that of a commit, of another snapshot, or a
-    /// watch's cursor. Reads fail with [`ErrorKind::TooOld`] once its versions are collected, which
-    /// by default is after ten minutes.
-    pub async fn snapshot_at(&self, timestamp: u64) -> Result<Snapshot> {
+    /// Takes a snapshot of the past. The moment is the timestamp of a commit or of another
+    /// snapshot, a watch's cursor, or another program's `at`. Reads fail with [`ErrorKind::TooOld`]
+    /// once its versions are collected, which by default is after ten minutes.
+    pub async fn snapshot_at(&self, at: impl Moment) -> Result<Snapshot> {
+        let timestamp = at.timestamp_in(self.cluster_id())?;
         self.client().check_not_ahead("timestamp", timestamp).await?;
         Ok(self.client().snapshot(timestamp))
     }
 
-    /// Delivers every change that is committed in a range after a timestamp, once and in commit
-    /// order. The timestamp is that of a snapshot, or the [cursor](Commits::cursor) of an earlier
-    /// watch.
+    /// Delivers every change that is committed in a range after a moment, once and in commit
+    /// order. The moment is the timestamp of a snapshot, the [cursor](Commits::cursor) of an
+    /// earlier watch, or another program's `at`.
     ///
     /// The stream goes on after an error of the kind [`ErrorKind::Unavailable`], and ends after any
     /// other error.
@@ -297,8 +300,15 @@ impl Database {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn watch(&self, range: impl Into<KeyRange>, after: u64) -> Results<'static, Commits> {
-        watch::commits(self.client().watch(range.into(), after))
+    pub fn watch(
+        &self,
+        range: impl Into<KeyRange>,
+        after: impl Moment,
+    ) -> Results<'static, Commits> {
+        match after.timestamp_in(self.cluster_id()) {
+            Ok(after) => watch::commits(self.client().watch(range.into(), after)),
+            Err(error) => Results::new(futures::stream::iter([Err(error)])),
+        }
     }
 
     /// Waits until the transactions that have ended have also removed their locks. If a program

@@ -35,8 +35,8 @@ pub(crate) enum Verb {
     Status,
     /// Remove old versions now; transactions older than the safe point are rolled back
     Run {
-        /// New safe point, below which no version can be read any more: now, '1m ago', a time, or a
-        /// timestamp [default: now minus the life time]
+        /// New safe point, below which no version can be read any more: now, '1m ago', a time, a
+        /// timestamp, or a program's `at` [default: now minus the life time]
         #[arg(long, value_name = "TIME", value_parser = parse)]
         safe_point: Option<TimestampArg>,
         #[command(flatten)]
@@ -63,7 +63,8 @@ pub(crate) enum BarrierVerb {
     Set {
         /// Name of the barrier; an existing one is replaced
         name: String,
-        /// Time that stays readable: now, '5m ago', a time, or a timestamp [default: now]
+        /// Time that stays readable: now, '5m ago', a time, a timestamp, or a program's `at`
+        /// [default: now]
         #[arg(long, value_name = "TIME", value_parser = parse)]
         at: Option<TimestampArg>,
         /// Time until the barrier expires
@@ -195,6 +196,13 @@ impl Regions {
     }
 }
 
+/// Garbage collection counts time by timestamps, so this needs no history of the clocks.
+async fn timestamp_of(context: &mut Context, at: TimestampArg) -> Result<u64, Failure> {
+    let client = context.client().await?;
+    let at = at.in_cluster(client.cluster_id()).map_err(Failure::Usage)?;
+    at.timestamp(client.timestamp().await?).map_err(Failure::Usage)
+}
+
 /// Runs `gc run`: raises the safe point, and waits until all regions are clean.
 async fn collect(
     context: &mut Context,
@@ -202,10 +210,7 @@ async fn collect(
     wait: &wait::Args,
 ) -> Result<(), Failure> {
     let wanted = match safe_point {
-        Some(safe_point) => {
-            let now = context.client().await?.timestamp().await?;
-            safe_point.timestamp(now).map_err(Failure::Usage)?
-        }
+        Some(safe_point) => timestamp_of(context, safe_point).await?,
         None => request(context, None).await?.limit,
     };
     let started = request(context, Some(Change::SafePoint(wanted))).await?;
@@ -263,9 +268,7 @@ async fn barriers(context: &mut Context, verb: BarrierVerb) -> Result<(), Failur
     let change = match verb {
         BarrierVerb::Ls => None,
         BarrierVerb::Set { name, at, time } => {
-            let now = context.client().await?.timestamp().await?;
-            let timestamp =
-                at.unwrap_or(TimestampArg::Now).timestamp(now).map_err(Failure::Usage)?;
+            let timestamp = timestamp_of(context, at.unwrap_or(TimestampArg::Now)).await?;
             Some(SetBarrier { name, timestamp, ttl_seconds: time.as_secs().max(1) })
         }
         BarrierVerb::Rm { name } => {

@@ -9,10 +9,9 @@ use crate::context::Context;
 use crate::escape::show;
 use crate::failure::Failure;
 use crate::output::{insert_bytes, note};
-use crate::past_time;
 use crate::read_source::ReadSource;
 use crate::space::Wanted;
-use crate::timestamp_arg::TimestampArg;
+use crate::timestamp_arg::{self, TimestampArg};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Get {
@@ -30,7 +29,7 @@ pub(crate) struct Get {
 pub(crate) struct ReadTime {
     /// Read transactional data as of this time: 'now', '5m ago', 2026-12-17T20:03:18Z, a
     /// timestamp, or TIMESTAMP@CLUSTER. Raw data has no history
-    #[arg(long, value_name = "TIME", value_parser = past_time::parse)]
+    #[arg(long, value_name = "TIME", value_parser = timestamp_arg::parse)]
     pub(crate) at: Option<TimestampArg>,
 }
 

@@ -5,19 +5,29 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::timestamp_arg::show;
+use crate::past_time;
+use crate::timestamp_arg::{self, TimestampArg, show};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Timestamp to decode [default: a new one from the scheduler]
-    timestamp: Option<u64>,
+    /// Timestamp or a program's `at` to decode, which needs no cluster; or a time such as '5m ago'
+    /// [default: a new timestamp from the scheduler]
+    #[arg(value_parser = parse)]
+    timestamp: Option<TimestampArg>,
+}
+
+/// Any number can be decoded, even one that is too small to be a moment of a cluster.
+fn parse(typed: &str) -> Result<TimestampArg, String> {
+    typed.parse().map(TimestampArg::Timestamp).or_else(|_| timestamp_arg::parse(typed))
 }
 
 /// Prints the timestamp, its time of day, and its logical counter.
 pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure> {
-    let timestamp = match args.timestamp {
-        Some(timestamp) => timestamp,
-        None => context.client().await?.timestamp().await?,
+    let timestamp = match args.timestamp.unwrap_or(TimestampArg::Now) {
+        TimestampArg::Timestamp(timestamp) => timestamp,
+        TimestampArg::Cursor(cursor) => cursor.timestamp,
+        TimestampArg::Now => context.client().await?.timestamp().await?,
+        time => past_time::resolve(&context.database().await?, "tso", time).await?,
     };
     let physical_ms = physical_ms(timestamp);
     let logical = timestamp & ((1 << LOGICAL_BITS) - 1);

@@ -20,7 +20,7 @@ pub enum TimestampArg {
     Millisecond(u64),
     /// Exactly this timestamp.
     Timestamp(u64),
-    /// Exactly this timestamp. The caller must check that it is of the right cluster.
+    /// Exactly this timestamp. The caller must check its cluster with [`TimestampArg::in_cluster`].
     Cursor(Cursor),
 }
 
@@ -32,6 +32,14 @@ impl TimestampArg {
     /// Whether this names a past time by the clock, and not a snapshot.
     pub fn is_wall_time(self) -> bool {
         matches!(self, TimestampArg::Ago(_) | TimestampArg::Millisecond(_))
+    }
+
+    /// The same moment without the name of a cluster. Fails if it names another cluster.
+    pub fn in_cluster(self, cluster_id: u64) -> Result<TimestampArg, String> {
+        match self {
+            TimestampArg::Cursor(cursor) => cursor.timestamp_in(cluster_id).map(Self::Timestamp),
+            other => Ok(other),
+        }
     }
 
     /// The timestamp of the data that a cluster had then. Fails if a wrong clock has left that

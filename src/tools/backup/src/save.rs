@@ -148,9 +148,10 @@ impl Save<'_> {
         let history = breaks::read(self.cluster).await?;
         let own_ms = self.host.clock.wall_ms();
         let created = self.cluster.timestamp().await?;
+        let refusal = |reason| Error::Usage(format!("--at: {reason}"));
         let at = scope.at.unwrap_or(TimestampArg::Now);
-        let timestamp = at.in_history(&history, own_ms, created);
-        let mut timestamp = timestamp.map_err(|reason| Error::Usage(format!("--at: {reason}")))?;
+        let at = at.in_cluster(self.cluster.id()).map_err(refusal)?;
+        let mut timestamp = at.in_history(&history, own_ms, created).map_err(refusal)?;
         if at.is_wall_time() {
             timestamp = later_writes::last_snapshot_without(
                 self.cluster,

@@ -20,7 +20,8 @@ pub(crate) struct SaveArgs {
     /// Leave out the keys that etcd's API has under the prefix, instead of refusing it
     #[arg(long, requires = "prefix")]
     pub(super) without_etcd: bool,
-    /// Transactional data as of this time: '5m ago', a time, or a timestamp [default: now]
+    /// Transactional data as of this time: '5m ago', a time, a timestamp, or a program's `at`
+    /// [default: now]
     #[arg(long, value_name = "TIME", value_parser = timestamp_arg::parse)]
     pub(super) at: Option<TimestampArg>,
     /// With --at, save raw data as they are now, instead of refusing them
@@ -61,8 +62,8 @@ pub(crate) struct SelectionArgs {
     /// or - for stdin
     #[arg(value_parser = path_parser())]
     pub(super) path: PathBuf,
-    /// The moment of a continuous backup: '5m ago', a wall time, or a timestamp [default: the last
-    /// restorable one]
+    /// The moment of a continuous backup: '5m ago', a wall time, a timestamp, or a program's `at`
+    /// in the cluster that was saved [default: the last restorable one]
     #[arg(long, value_name = "TIME", value_parser = timestamp_arg::parse)]
     pub(super) at: Option<TimestampArg>,
     /// Only keys with this prefix

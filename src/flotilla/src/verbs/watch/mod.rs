@@ -23,7 +23,7 @@ use crate::output::note;
 use crate::past_time;
 use crate::progress;
 use crate::space::{Space, Wanted};
-use crate::timestamp_arg::TimestampArg;
+use crate::timestamp_arg::{self, TimestampArg};
 
 /// Pause after a failure that has come at once.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -38,7 +38,7 @@ pub(crate) struct Args {
     prefix: Option<String>,
     /// Watch transactional data from after this: a cursor that a watch has printed, 'now', '5m
     /// ago', a time, or a timestamp. Raw data has no history
-    #[arg(long, value_name = "WHEN|CURSOR", value_parser = past_time::parse)]
+    #[arg(long, value_name = "WHEN|CURSOR", value_parser = timestamp_arg::parse)]
     from: Option<TimestampArg>,
     /// End after this many changes, and the others of the same commit
     #[arg(long, short, value_name = "COUNT")]

@@ -288,6 +288,16 @@ impl Directory {
         unless_damaged(self.open_base(base).map(|moment| moment.header))
     }
 
+    /// The cluster that was saved, which is the same in all bases; `None` if no base can be read.
+    pub(crate) fn cluster_id(&self) -> Result<Option<u64>> {
+        for base in self.bases().rev() {
+            if let Some(header) = self.header_of(base)? {
+                return Ok(Some(header.cluster_id));
+            }
+        }
+        Ok(None)
+    }
+
     /// Writes a base of these pieces, but does not add it to the listing. Returns the pieces that
     /// it does not need.
     ///

@@ -3,6 +3,9 @@
 //! A damaged file never makes a command take an earlier moment instead. A repeated restore takes
 //! the moment of its first attempt, even if the backup has grown since. But without `--resume`, a
 //! relative time such as `5m ago` is counted anew.
+//!
+//! A moment that names a cluster must name the one that was saved. The target of a restore may be
+//! any other.
 
 use std::path::Path;
 
@@ -12,7 +15,7 @@ use client::core::txn::{LOGICAL_BITS, physical_ms};
 
 use crate::continuous::Directory;
 use crate::error::{Error, Result};
-use crate::format::{Gap, KeyRange};
+use crate::format::{Gap, Header, KeyRange};
 use crate::host::Host;
 use crate::id::BackupId;
 use crate::notice::{Loss, Notice};
@@ -37,7 +40,9 @@ pub(super) struct Chosen {
 
 impl Choice {
     /// Refuses any other moment than the only one of a single save.
-    pub(super) fn check_single(&self, host: &Host, path: &Path, only: u64) -> Result {
+    pub(super) fn check_single(&self, host: &Host, path: &Path, header: &Header) -> Result {
+        self.check_cluster(header.cluster_id)?;
+        let only = header.timestamp;
         match self.at {
             None | Some(TimestampArg::Now) => Ok(()),
             Some(TimestampArg::Millisecond(ms)) if ms == physical_ms(only) => Ok(()),
@@ -50,7 +55,18 @@ impl Choice {
         }
     }
 
+    fn check_cluster(&self, saved: u64) -> Result {
+        let checked = self.at.map(|at| at.in_cluster(saved)).transpose();
+        let refusal = |reason| Error::Usage(format!("--at: {reason}, whose data the backup has"));
+        checked.map(drop).map_err(refusal)
+    }
+
     pub(super) fn in_continuous(&self, host: &Host, directory: &Directory) -> Result<Chosen> {
+        if matches!(self.at, Some(TimestampArg::Cursor(_)))
+            && let Some(saved) = directory.cluster_id()?
+        {
+            self.check_cluster(saved)?;
+        }
         let interrupted = self.interrupted_moment(directory)?;
         let mut time = None;
         let at = match (self.at, interrupted) {
@@ -59,7 +75,9 @@ impl Choice {
                 interrupted
             }
             (None | Some(TimestampArg::Now), None) => self.last_moment(host, directory)?,
-            (Some(at @ TimestampArg::Timestamp(_)), _) => resolve(host, at, directory.last_file())?,
+            (Some(at @ (TimestampArg::Timestamp(_) | TimestampArg::Cursor(_))), _) => {
+                resolve(host, at, directory.last_file())?
+            }
             (Some(wall_time), _) => {
                 let named = time.insert(moment_at(host, directory, wall_time, self.allow_inexact)?);
                 directory.before_later_records(*named)?
@@ -94,7 +112,8 @@ impl Choice {
             return Ok(at);
         }
         directory.plan(moment)?;
-        let is_exact = matches!(self.at, Some(TimestampArg::Timestamp(_)));
+        let is_exact =
+            matches!(self.at, Some(TimestampArg::Timestamp(_) | TimestampArg::Cursor(_)));
         if is_exact && directory.has_commits(moment, at, &self.prefix)? {
             return Err(Error::Unreadable(format!(
                 "{}: {} is not a restorable moment, because both raw and transactional data have \

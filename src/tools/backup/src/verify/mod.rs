@@ -199,7 +199,7 @@ impl Check {
                 "this base has its data in other files: name its path, or that of its directory";
             return Err(Error::Usage(format!("{STDIN}: {reason}")));
         }
-        self.choice.check_single(host, &path, moment.header.timestamp)?;
+        self.choice.check_single(host, &path, &moment.header)?;
         self.read_all(host, path, self.take_prefix(moment, None)?, None)
     }
 
