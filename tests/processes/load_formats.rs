@@ -24,19 +24,28 @@ fn every_export_is_loaded_unchanged() {
         ("export -o json", "load"),
         ("export -o csv", "load"),
         ("export -o plain", "load --format tsv"),
-        ("rscan -o csv", "load"),
+        ("rscan -o csv", "load --escapes on"),
         ("export -o csv --no-header", "load -f csv --no-header --escapes on"),
         ("export -0", "load -0"),
         ("export -0 -o json", "load -0"),
-        ("scan -0 -o csv", "load -0"),
-        ("scan -0", "load -0"),
+        ("export -0 -o csv", "load -0"),
+        ("scan -0 -o csv", "load -0 --escapes on"),
+        ("scan -0", "load -0 --format tsv"),
     ] {
         let exported = ok(export, b"");
         ok("del-range --all --yes", b"");
         ok(load, &exported);
         assert!(ok("export", b"") == expected, "{export} | {load}");
     }
-    for (export, cause) in [("scan -o table", "table"), ("scan -0", "--null")] {
+    ok("load --txn", &expected);
+    let exported = ok("export --txn -o csv", b"");
+    ok("del-range --all --yes --txn", b"");
+    ok("load --txn", &exported);
+    assert!(ok("export --txn", b"") == expected, "the CSV of transactional data");
+
+    for (export, cause) in
+        [("scan -o table", "table"), ("scan -0", "--null"), ("scan -o csv", "--escapes on")]
+    {
         playground.feed("load", ok(export, b"")).ends(1).says(cause);
     }
 }
@@ -92,12 +101,21 @@ fn guesses_and_the_assumed_format_are_named() {
     let file = dir.path().join("sheet.csv");
     std::fs::write(&file, sheet.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>())
         .unwrap();
-    let notes = playground.run_args(&["load", file.to_str().unwrap()]).stderr;
-    for part in ["skipped as a header", "';'", "column 3 \"Note\"", "are kept", "2 records"] {
+    let notes =
+        playground.run_args(&["load", "--extra-fields=drop", file.to_str().unwrap()]).stderr;
+    for part in ["skipped as a header", "';'", "column 3 \"Note\"", "2 records"] {
         assert!(notes.contains(part), "{part}: {notes}");
     }
     playground.run("get path -o raw").is(0, "C:\\temp\\new");
     playground.run("get text -o raw").is(0, "1,5\n\"ü\"");
+
+    // The records before a late stop are written, and a repeated load completes them.
+    let late = "key,value\r\nl/1,plain\r\nl/2,CORP\\nancy\r\nl/3,last\r\n";
+    let stopped = playground.feed("load --skip-bad", late);
+    stopped.ends(1).says("line 3").says("--escapes off").says("before the error are written");
+    playground.run("scan --prefix l/").is(0, "l/1\tplain\n");
+    playground.feed("load --escapes off", late).ends(0);
+    playground.run("scan --prefix l/ -o raw").is(0, "l/1\tplain\nl/2\tCORP\\nancy\nl/3\tlast\n");
 
     for (line, code) in [("load", 1), ("load --skip-bad", 0)] {
         playground

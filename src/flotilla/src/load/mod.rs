@@ -9,7 +9,7 @@
 //! size, so that an invalid one is reported with its line.
 //!
 //! Only acknowledged records are counted. The first batch that fails after its retries ends the
-//! load.
+//! load. An error in the input ends it after all earlier records are written.
 
 mod generate;
 mod placement;
@@ -36,7 +36,7 @@ pub(crate) struct Args {
     input: source::Args,
     /// Write this many generated records instead of reading a file. Their keys are 16 hex digits,
     /// evenly distributed
-    #[arg(long, value_name = "N", conflicts_with_all = ["file", "format", "header", "delimiter", "escapes", "value_field"])]
+    #[arg(long, value_name = "N", conflicts_with_all = ["file", "format", "header", "delimiter", "escapes", "quotes", "value_field"])]
     generate: Option<u64>,
     /// Size of generated values in bytes
     #[arg(long, default_value_t = 256, requires = "generate",
@@ -108,6 +108,9 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     let outcome = writer.feed(records, prefix, args.skip_bad, source.to_owned()).await;
     report.is_cut_off = matches!(outcome, Err(Failure::Client(_) | Failure::Interrupted));
     drop(report);
+    if matches!(outcome, Err(Failure::Input(_))) && progress.has_written() {
+        note("the records before the error are written; a repeated load writes them again");
+    }
     match (outcome, read_as) {
         (Err(Failure::Input(error)), Some(read_as)) => {
             Err(Failure::Input(format!("{error}; {read_as}")))

@@ -77,6 +77,10 @@ impl Progress {
         self.counters.skipped.fetch_add(1, Ordering::Relaxed);
     }
 
+    pub(super) fn has_written(&self) -> bool {
+        self.counters.records.load(Ordering::Relaxed) > 0
+    }
+
     pub(super) fn has_skipped(&self) -> bool {
         self.counters.skipped.load(Ordering::Relaxed) > 0
     }

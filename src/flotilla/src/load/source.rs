@@ -3,7 +3,9 @@
 use std::fs::File;
 use std::io::Read;
 
-use input::records::{Escapes, InputFormat, OpenError, Options, Records};
+use input::records::{
+    Base64, Escapes, ExtraFields, InputFormat, OpenError, Options, Quotes, Records,
+};
 use input::text::decode;
 
 use super::placement::Preview;
@@ -28,13 +30,26 @@ pub(super) struct Args {
     #[arg(long)]
     header: bool,
     /// For csv: the character between cells [default: comma, semicolon, TAB or |, as in the first
-    /// row]
+    /// row; a doubtful row is refused]
     #[arg(long, value_name = "CHARACTER", value_parser = delimiter)]
     delimiter: Option<u8>,
-    /// For csv and tsv: whether backslashes start escapes [default: on for tsv, and for csv that
-    /// `export` has written]
+    /// For csv and tsv: whether backslashes start escapes [default: on with --format tsv, and below
+    /// the header that `export` writes; off below other names in csv; else a doubtful cell is
+    /// refused]
     #[arg(long, value_enum)]
     escapes: Option<Escapes>,
+    /// For csv and tsv: whether quotes enclose cells [default: on for csv, off with --format tsv;
+    /// else a doubtful cell is refused]
+    #[arg(long, value_enum)]
+    quotes: Option<Quotes>,
+    /// For jsonl: which fields are base64 [default: none; a record that looks like one of Consul or
+    /// etcd is refused]
+    #[arg(long, value_enum, conflicts_with = "generate")]
+    base64: Option<Base64>,
+    /// What becomes of columns and fields beside the key, the value and ttl_seconds [default: drop
+    /// with --value-field; else they are refused]
+    #[arg(long, value_enum, conflicts_with = "generate")]
+    extra_fields: Option<ExtraFields>,
     /// The column or field that has the key [default: key; for debian-stanzas, Package]
     #[arg(long, value_name = "NAME")]
     key_field: Option<String>,
@@ -73,6 +88,9 @@ impl Args {
             format: self.format,
             header: (self.header || global.no_header).then_some(self.header),
             escapes: self.escapes,
+            quotes: self.quotes,
+            base64: self.base64,
+            extra_fields: self.extra_fields,
             delimiter: self.delimiter,
             key_field: self.key_field.clone(),
             value_field: self.value_field.clone(),

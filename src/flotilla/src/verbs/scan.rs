@@ -158,7 +158,9 @@ pub(crate) async fn export(context: &mut Context, args: Export) -> Result<(), Fa
             refuse_ttl(args.ttl)?;
             let source = context.read_source(args.at.at).await?;
             let mut pages = source.scan(options.clone());
-            let mut pairs = output.pairs(Columns::Pair);
+            // The header with three columns tells `load` that the cells have escapes.
+            let is_csv = output.format == OutputFormat::Csv;
+            let mut pairs = output.pairs(if is_csv { Columns::PairWithTtl } else { Columns::Pair });
             while let Some(page) = pages.try_next().await? {
                 page.iter().try_for_each(|(key, value)| pairs.push(key, value))?;
             }

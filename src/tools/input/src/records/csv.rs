@@ -7,20 +7,20 @@
 use std::io::{self, BufRead};
 
 use bytes::Bytes;
-use proto::escape;
 
+use super::dialect::Dialect;
 use super::lines::{Lines, is_blank_row};
 use super::record::{Notes, REPEATED_HEADER, TTL, excerpt, parse_ttl_cell};
 use super::rows::{Cells, Row, Rows};
 use super::whole_row::FieldNames;
-use super::{Escapes, NOT_UTF8, Options, Record, RecordError, looks_like_header};
+use super::{NOT_UTF8, Options, Record, RecordError, looks_like_header};
 
 pub(super) const KEY: &str = "key";
 pub(super) const VALUE: &str = "value";
 
 pub(super) struct CsvReader<R> {
-    /// `escapes` is set once the input has decided it.
     options: Options,
+    dialect: Dialect,
     rows: Rows<R>,
     /// The delimiters that the input may have, unless an option has set one. The first is used.
     guesses: Vec<u8>,
@@ -38,7 +38,7 @@ struct Columns {
     count: usize,
     /// The cells of the header; empty if there is none.
     names: Cells,
-    /// The header is the one that `export` writes.
+    /// The header has the names that `export` or `scan` writes.
     is_export: bool,
     /// With these, the value is the whole row.
     fields: Option<FieldNames>,
@@ -56,13 +56,17 @@ pub(super) fn is_named(cell: &[u8], name: &str) -> bool {
 }
 
 impl<R: BufRead> CsvReader<R> {
-    pub(super) fn new(lines: Lines<R>, mut guesses: Vec<u8>, options: Options) -> CsvReader<R> {
+    pub(super) fn new(
+        lines: Lines<R>,
+        dialect: Dialect,
+        mut guesses: Vec<u8>,
+        options: Options,
+    ) -> CsvReader<R> {
         if options.delimiter.is_some() {
             guesses.clear();
         }
-        let delimiter = options.delimiter.or(guesses.first().copied()).unwrap_or(b',');
-        let rows = Rows::new(lines, delimiter);
-        CsvReader { options, rows, guesses, columns: None, header_line: None }
+        let rows = Rows::new(lines, dialect);
+        CsvReader { options, dialect, rows, guesses, columns: None, header_line: None }
     }
 
     pub(super) fn next(&mut self, notes: &mut Notes) -> Result<Option<Record>, RecordError> {
@@ -71,6 +75,7 @@ impl<R: BufRead> CsvReader<R> {
             if self.header_line.as_ref() == Some(&text) {
                 return Err(RecordError::Bad { line, reason: REPEATED_HEADER.into() });
             }
+            self.dialect.check_quotes(row.iter().map(Vec::as_slice), notes)?;
             let is_first = self.columns.is_none();
             let own_ttl = match &row[..] {
                 [_, _, last] if self.header_line.is_none() => parse_ttl_cell(last),
@@ -86,11 +91,14 @@ impl<R: BufRead> CsvReader<R> {
                 Some(columns) => columns,
                 None => {
                     let columns = Columns::of_first_row(&row, &self.options, notes)?;
-                    note_delimiter(&self.guesses, notes);
+                    check_delimiter(&self.guesses, columns.is_named(&self.options), &text, notes)?;
                     self.columns.insert(columns)
                 }
             };
             if is_first && !columns.names.is_empty() {
+                if !columns.is_export {
+                    self.dialect.on_foreign_header();
+                }
                 self.header_line = Some(text);
                 continue;
             }
@@ -100,7 +108,7 @@ impl<R: BufRead> CsvReader<R> {
                               loads it, --skip-bad skips it)";
                 return Err(RecordError::Bad { line: notes.line, reason: reason.to_owned() });
             }
-            let mut record = columns.record(&row, &mut self.options.escapes, notes)?;
+            let mut record = columns.record(&row, &mut self.dialect, &self.options, notes)?;
             record.ttl_seconds = own_ttl.unwrap_or(record.ttl_seconds);
             return Ok(Some(record));
         }
@@ -108,13 +116,27 @@ impl<R: BufRead> CsvReader<R> {
     }
 }
 
-fn note_delimiter(guesses: &[u8], notes: &mut Notes) {
-    if let Some(delimiter) = guesses.first().filter(|_| guesses != b",") {
-        notes.once("delimiter", || {
+/// Stops if the first row has several possible delimiters, unless its names confirm the first.
+fn check_delimiter(
+    guesses: &[u8],
+    has_names: bool,
+    first_row: &[u8],
+    notes: &mut Notes,
+) -> Result<(), RecordError> {
+    let reading = |delimiter: &u8| {
+        format!("its delimiter is '{0}' (--delimiter '{0}')", delimiter.escape_ascii())
+    };
+    match guesses {
+        [] | [b','] => {}
+        [one, other, ..] if !has_names => {
+            return Err(notes.two_readings(&excerpt(first_row), &reading(one), &reading(other)));
+        }
+        [delimiter, ..] => notes.once("delimiter", || {
             let delimiter = delimiter.escape_ascii();
             format!("the delimiter is taken to be '{delimiter}' (--delimiter sets it)")
-        });
+        }),
     }
+    Ok(())
 }
 
 impl Columns {
@@ -170,14 +192,13 @@ impl Columns {
         // A column without its name is the first one that the other does not take.
         let key = key.unwrap_or(usize::from(value == Some(0)));
         let value = value.unwrap_or(usize::from(key == 0));
-        let is_export = row.iter().eq([KEY, VALUE, TTL].iter().take(count).map(|n| n.as_bytes()));
         Ok(Columns {
             key,
             value,
             ttl: find(TTL).or_else(|| find("ttl seconds")),
             count,
             names: row.clone(),
-            is_export,
+            is_export: is_export_header(row),
             fields: None,
         })
     }
@@ -201,15 +222,23 @@ impl Columns {
             ttl: None,
             count: names.len(),
             names,
-            is_export: false,
+            is_export: is_export_header(header),
             fields,
         })
+    }
+
+    /// Whether the header names the column of the key or that of the value.
+    fn is_named(&self, options: &Options) -> bool {
+        let key = options.key_field.as_deref().unwrap_or(KEY);
+        let value = options.value_field.as_deref().unwrap_or(VALUE);
+        self.names.iter().any(|name| is_named(name, key) || is_named(name, value))
     }
 
     fn record(
         &self,
         row: &Cells,
-        escapes: &mut Option<Escapes>,
+        dialect: &mut Dialect,
+        options: &Options,
         notes: &mut Notes,
     ) -> Result<Record, RecordError> {
         let line = notes.line;
@@ -225,7 +254,7 @@ impl Columns {
             )));
         }
         if self.fields.is_none() {
-            self.note_dropped(row, notes);
+            self.drop_others(row, options, notes)?;
         }
         let ttl_seconds = match self.ttl.and_then(|at| row.get(at)).map(|ttl| ttl.trim_ascii()) {
             None | Some(b"") => 0,
@@ -240,7 +269,7 @@ impl Columns {
             if !self.is_export && text.trim_matches(' ').len() < text.len() {
                 notes.once("spaces", || format!("spaces are kept, as in {}", excerpt(cell)));
             }
-            decode_backslashes(text, escapes, self.is_export, notes)
+            dialect.decode(cell, notes)
         };
         let key = decode(key)?;
         let value = match &self.fields {
@@ -253,25 +282,32 @@ impl Columns {
         Ok(Record { line, key, value, ttl_seconds })
     }
 
-    fn note_dropped(&self, row: &Cells, notes: &mut Notes) {
+    /// A column that is empty in this row loses nothing.
+    fn drop_others(
+        &self,
+        row: &Cells,
+        options: &Options,
+        notes: &mut Notes,
+    ) -> Result<(), RecordError> {
         let is_used = |at: usize| at == self.key || at == self.value || Some(at) == self.ttl;
         if !row.iter().enumerate().any(|(at, cell)| !is_used(at) && !cell.is_empty()) {
-            return;
+            return Ok(());
         }
-        notes.once("columns", || {
+        let describe = || {
             let name = |at: usize| match self.names.get(at) {
                 Some(name) => format!("{} {}", at + 1, excerpt(name)),
                 None => (at + 1).to_string(),
             };
-            let dropped: Vec<String> =
+            let others: Vec<String> =
                 (0..self.count).filter(|at| !is_used(*at)).map(name).collect();
-            format!(
-                "dropped: column {} (--key-field and --value-field choose columns; \"{TTL}\" has \
-                 times to live)",
-                dropped.join(", ")
-            )
-        });
+            format!("column {}", others.join(", "))
+        };
+        options.drop_fields("columns", describe, notes)
     }
+}
+
+fn is_export_header(row: &Cells) -> bool {
+    row.iter().eq([KEY, VALUE, TTL].iter().take(row.len().max(2)).map(|name| name.as_bytes()))
 }
 
 fn too_few(row: &Cells, needed: usize, line: u64) -> RecordError {
@@ -296,88 +332,4 @@ pub(super) fn delimiters(line: &[u8]) -> Vec<u8> {
     }
     found.sort_by_key(|byte| (*byte != b'\t', *byte == b'|'));
     found
-}
-
-/// Returns the bytes that a cell stands for. `export -o csv` writes escapes; other programs do not.
-///
-/// Without `--escapes`, the first cell with a backslash decides for the whole input, and sets
-/// `escapes`. It has escapes if the header is that of `export`, and `export` could have written it.
-fn decode_backslashes(
-    cell: &str,
-    escapes: &mut Option<Escapes>,
-    has_export_header: bool,
-    notes: &mut Notes,
-) -> Result<Bytes, RecordError> {
-    if *escapes == Some(Escapes::Off) || !cell.contains('\\') {
-        return Ok(Bytes::copy_from_slice(cell.as_bytes()));
-    }
-    let line = notes.line;
-    let shown = || excerpt(cell.as_bytes());
-    let decoded = has_only_exported_escapes(cell).then(|| escape::parse(cell).ok()).flatten();
-    match (*escapes, decoded) {
-        (Some(_), Some(decoded)) => Ok(decoded),
-        (Some(_), None) => {
-            let reason = format!(
-                "{} has a backslash that starts none of \\xNN \\0 \\t \\n \\r \\\\; --escapes off \
-                 loads the text as it is",
-                shown()
-            );
-            Err(RecordError::Bad { line, reason })
-        }
-        (None, Some(_)) if has_export_header && is_windows_path(cell) => {
-            let error = io::Error::other(format!(
-                "{} may be a Windows path (--escapes off), or have the escapes that `export` \
-                 writes (--escapes on): add one of these",
-                shown()
-            ));
-            Err(RecordError::Io { line, error })
-        }
-        (None, Some(decoded)) if has_export_header => {
-            *escapes = Some(Escapes::On);
-            notes.once("escapes", || {
-                format!(
-                    "the header is that of `export`, so escapes are decoded, as in {} (--escapes \
-                     off keeps them)",
-                    shown()
-                )
-            });
-            Ok(decoded)
-        }
-        (None, _) => {
-            *escapes = Some(Escapes::Off);
-            notes.once("escapes", || {
-                format!(
-                    "backslashes are kept, as in {} (--escapes on decodes the escapes that \
-                     `export` writes)",
-                    shown()
-                )
-            });
-            Ok(Bytes::copy_from_slice(cell.as_bytes()))
-        }
-    }
-}
-
-/// `escape::parse` also accepts a backslash before punctuation, as JSON has it.
-fn has_only_exported_escapes(cell: &str) -> bool {
-    let mut bytes = cell.bytes();
-    while bytes.any(|byte| byte == b'\\') {
-        if !bytes.next().is_some_and(|escaped| b"x0tnr\\".contains(&escaped)) {
-            return false;
-        }
-    }
-    true
-}
-
-/// Whether a cell starts with a drive and one backslash, as `C:\temp`, or with a server and a
-/// share, as `\\files\new`. `export` doubles the backslashes of a path.
-fn is_windows_path(cell: &str) -> bool {
-    match cell.as_bytes() {
-        // A prefix of one letter before a binary id, as `u:\0\x01`.
-        [b'a'..=b'z', b':', b'\\', b'0' | b'x', ..] => false,
-        [drive, b':', b'\\', next, ..] => drive.is_ascii_alphabetic() && *next != b'\\',
-        [b'\\', b'\\', next, ..] if next.is_ascii_alphanumeric() => {
-            cell[2..].split_once('\\').is_some_and(|(_, share)| !share.starts_with('\\'))
-        }
-        _ => false,
-    }
 }

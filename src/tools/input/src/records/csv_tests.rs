@@ -1,7 +1,7 @@
 //! Tests of CSV, and of the titles and headers of tables.
 
 use crate::records::lines::LINE_BYTES_MAX;
-use crate::records::tests::{assert_parts, ok, read};
+use crate::records::tests::{assert_parts, dropping, ok, read};
 use crate::records::{Escapes, InputFormat, Options, RecordError, Records};
 
 const HEADER: &str = "line 1: skipped as a header";
@@ -41,19 +41,29 @@ fn the_first_row_decides_the_delimiter() {
     check("key;value\na;1,5\n", &[("a", "1,5")], &[HEADER, "taken to be ';'"]);
     check("key\tvalue\na,b\t\"1\"\n", &[("a,b", "1")], &[HEADER, "taken to be '\\t'"]);
     check("key|value\na|1\n", &[("a", "1")], &[HEADER, "taken to be '|'"]);
-    check("\"1,b\";1,5\n", &[("1,b", "1,5")], &["as a record", "taken to be ';'"]);
-    check("a|1,x;y\n", &[("a|1", "x;y")], &["as a record", "taken to be ','"]);
+    check("\"1,b\";2\n", &[("1,b", "2")], &["as a record", "taken to be ';'"]);
+    check("key;value;a, b\na;1;\n", &[("a", "1")], &[HEADER, "taken to be ';'"]);
     check("sep=;\nkey;value\na;1\n", &[("a", "1")], &["line 2: skipped"]);
     let options = Options { delimiter: Some(b';'), header: Some(false), ..Options::default() };
     check_with(options, "Doe, J;1\n", &[("Doe, J", "1")], &[]);
 }
 
 #[test]
-fn a_header_names_the_columns_and_the_others_are_reported() {
-    check("Value, KEY,ttl\n1,a,\n2,b,60\n", &[("a", "1"), ("b", "2")], &[HEADER, "3 \"ttl\""]);
+fn a_header_names_the_columns_and_dropped_ones_are_reported() {
+    check_with(
+        dropping(),
+        "Value, KEY,ttl\n1,a,\n2,b,60\n",
+        &[("a", "1"), ("b", "2")],
+        &[HEADER, "3 \"ttl\""],
+    );
     let first = "line 1: \"0\", \"w\" is loaded as a record";
     check("0,w\n1, x\n", &[("0", "w"), ("1", " x")], &[first, "line 2: spaces"]);
-    check("a1,1,x,y\n", &[("a1", "1")], &["as a record", "line 1: dropped: column 3, 4"]);
+    check_with(
+        dropping(),
+        "a1,1,x,y\n",
+        &[("a1", "1")],
+        &["as a record", "line 1: dropped: column 3, 4"],
+    );
     check("key,value\n\"key\",value\n", &[("key", "value")], &[HEADER]);
     let header = Options { header: Some(true), ..Options::default() };
     check_with(header, "id,name\n1,x,,\n", &[("1", "x")], &[]);
@@ -79,25 +89,28 @@ fn a_column_may_have_times_to_live() {
 }
 
 #[test]
-fn only_an_export_has_escapes() {
-    let exported = "key,value\na,x'00'\n\\x3d1,C:\\\\temp\\n\n";
-    check(exported, &[("a", "x'00'"), ("=1", "C:\\temp\n")], &[HEADER, "3: the header is that"]);
-    for first in [r"C:\Users", r#"{x:"\"a"}"#, r"a\", r"\xZ"] {
-        let input = format!("key,value\na,{first}\nb,C:\\temp\\new\n");
-        check(&input, &[("a", first), ("b", r"C:\temp\new")], &[HEADER, "2: backslashes are kept"]);
-    }
-    check("key,value\nu:\\0\\x01,1\n", &[("u:\0\x01", "1")], &[HEADER, "the header is that"]);
-    check("Key,Value\na,C:\\temp\n", &[("a", r"C:\temp")], &[HEADER, "kept"]);
-    check("1,C:\\temp\n", &[("1", r"C:\temp")], &["as a record", "kept"]);
+fn the_header_of_export_means_escapes() {
+    let below = |rows: &str| format!("key,value,ttl_seconds\n{rows}");
+    let exported = below("a,x'00',\n\\x3d1,C:\\\\temp\\n,\nU:\\x01,1,\n");
+    let pairs = [("a", "x'00'"), ("=1", "C:\\temp\n"), ("U:\x01", "1")];
+    check(&exported, &pairs, &[HEADER, "3: escapes are decoded"]);
+    check(&below("u:\\0\\x01,1,\n"), &[("u:\0\x01", "1")], &[HEADER, "escapes are decoded"]);
     for path in [r"C:\temp\new", r"\\files\new"] {
-        let input = format!("key,value\na,{path}\n");
-        assert_parts(&errors(input.as_bytes()), &["may be a Windows path"]);
+        let input = below(&format!("a,{path}\n"));
+        assert_parts(&errors(input.as_bytes()), &["two readings"]);
         let off = Options { escapes: Some(Escapes::Off), ..Options::default() };
         check_with(off, &input, &[("a", path)], &[HEADER]);
     }
-    assert_parts(&errors(b"key,value\na,\\n\nb,C:\\Users\n"), &["line 3: \"C:\\Users\" has a"]);
-    let on = Options { escapes: Some(Escapes::On), header: Some(false), ..Options::default() };
-    check_with(on, "a,C:\\t\n", &[("a", "C:\t")], &[]);
+    let invalid = below("a,\\n\nb,C:\\Users\n");
+    assert_parts(&errors(invalid.as_bytes()), &["line 3: \"C:\\Users\" has a"]);
+}
+
+#[test]
+fn backslashes_that_export_cannot_have_written_are_text() {
+    for text in [r"C:\Users", r#"{x:"\"a"}"#, r"a\", r"\xZ"] {
+        check(&format!("key,value\na,{text}\n"), &[("a", text)], &[HEADER]);
+    }
+    check("Key,Value\na,C:\\temp\n", &[("a", r"C:\temp")], &[HEADER]);
 }
 
 #[test]
@@ -134,7 +147,7 @@ fn a_title_above_the_header_is_skipped() {
         for (delimiter, end) in [(",", "\n"), (";", "\r\n"), (",", "\r"), ("\t", "\n")] {
             let input = format!("{title}Note,Value,Key\nx,1,a\nshort\n");
             let input = input.replace(',', delimiter).replace('\n', end);
-            let (pairs, notes) = read(path, input.as_bytes(), Options::default());
+            let (pairs, notes) = read(path, input.as_bytes(), dropping());
             assert_eq!(pairs[0], ok("a", "1"), "{path} {input:?}");
             let last_line = format!("line {}: key and value need", title.lines().count() + 3);
             assert!(pairs[1].as_ref().is_err_and(|error| error.starts_with(&last_line)));

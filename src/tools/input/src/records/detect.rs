@@ -43,8 +43,7 @@ pub(super) fn format(start: &[u8], path: &str, options: &Options) -> (InputForma
     }
     let start = start.trim_ascii_start();
     let is_json = is_json(start);
-    let extension = Path::new(path).extension().unwrap_or_default();
-    match extension.to_string_lossy().to_ascii_lowercase().as_str() {
+    match extension(path).as_str() {
         "tsv" | "tab" => (InputFormat::Tsv, Basis::Name),
         "json" | "jsonl" | "ndjson" => (InputFormat::Jsonl, Basis::Name),
         // `export > file.csv` writes JSON lines.
@@ -57,6 +56,15 @@ pub(super) fn format(start: &[u8], path: &str, options: &Options) -> (InputForma
         }
         _ => (InputFormat::Jsonl, Basis::Default),
     }
+}
+
+fn extension(path: &str) -> String {
+    Path::new(path).extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase()
+}
+
+/// Whether `--format`, or else the file's name, says that the input is CSV.
+pub(super) fn says_csv(path: &str, options: &Options) -> bool {
+    options.format.map_or_else(|| extension(path) == "csv", |format| format == InputFormat::Csv)
 }
 
 pub(super) fn is_json(start: &[u8]) -> bool {

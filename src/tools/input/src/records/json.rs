@@ -14,50 +14,79 @@ use serde_json::{Deserializer, Map, Value};
 
 use super::lines::{LINE_BYTES_MAX, Lines};
 use super::record::{Notes, excerpt};
-use super::{Fields, Options, RecordError};
+use super::{Base64, Fields, Options, RecordError, TTL, dumps};
 
 const NOT_AN_OBJECT: &str = "not a JSON object";
-const FIELDS: [&str; 5] = ["key", "key_b64", "value", "value_b64", "ttl_seconds"];
 
-pub(super) fn parse(text: &[u8], options: &Options, notes: &mut Notes) -> Result<Fields, String> {
-    let parsed: Value = serde_json::from_slice(text).map_err(|error| match error.is_eof() {
-        true => {
-            "the JSON object is incomplete (write each object on one line, as `jq -c` does, or \
-                 all in one array)"
-                .to_owned()
-        }
-        // The line is reported by the caller.
-        false => error.to_string().replace(" at line 1 column ", " at column "),
-    })?;
-    let Value::Object(object) = parsed else { return Err(NOT_AN_OBJECT.to_owned()) };
+pub(super) fn parse(
+    text: &[u8],
+    options: &Options,
+    notes: &mut Notes,
+) -> Result<Fields, RecordError> {
+    let object = parse_object(text).map_err(|reason| notes.bad(reason))?;
+    dumps::check(&object, options, notes)?;
     let key_field = key_field(&object, options, notes);
-    let key = match object.get(key_field) {
-        Some(Value::Number(_)) if options.names_columns() => written_field(text, key_field),
-        _ => json_bytes(&object, key_field)?,
-    };
-    let key = key.ok_or_else(|| format!("missing field {key_field:?}"))?;
+    let key = key_of(&object, text, key_field, options).map_err(|reason| notes.bad(reason))?;
     if options.whole_records {
         return Ok((key, Bytes::copy_from_slice(text.trim_ascii()), 0));
     }
+    let value = value_of(&object, text, options).map_err(|reason| notes.bad(reason))?;
+    let is_used = |name: &str| {
+        name == TTL || [key_field, "value"].contains(&name.strip_suffix("_b64").unwrap_or(name))
+    };
+    for (name, _) in object.iter().filter(|(name, field)| !is_used(name) && !field.is_null()) {
+        options.drop_fields(name, || format!("field {}", excerpt(name.as_bytes())), notes)?;
+    }
+    Ok((key, value, ttl(&object).map_err(|reason| notes.bad(reason))?))
+}
+
+pub(super) fn parse_object(text: &[u8]) -> Result<Map<String, Value>, String> {
+    match serde_json::from_slice(text) {
+        Ok(Value::Object(object)) => Ok(object),
+        Ok(_) => Err(NOT_AN_OBJECT.to_owned()),
+        Err(error) if error.is_eof() => {
+            let advice = "write each object on one line, as `jq -c` does, or all in one array";
+            Err(format!("the JSON object is incomplete ({advice})"))
+        }
+        // The line is reported by the caller.
+        Err(error) => Err(error.to_string().replace(" at line 1 column ", " at column ")),
+    }
+}
+
+/// `text` is the object as it is written.
+fn key_of(
+    object: &Map<String, Value>,
+    text: &[u8],
+    key_field: &str,
+    options: &Options,
+) -> Result<Bytes, String> {
+    let key = match object.get(key_field) {
+        Some(Value::Number(_)) if options.names_columns() => written_field(text, key_field),
+        _ => json_bytes(object, key_field)?,
+    };
+    let key = key.ok_or_else(|| match object.contains_key("kvs") {
+        true => format!("missing field {key_field:?} (`jq .kvs` gives the records of etcdctl)"),
+        false => format!("missing field {key_field:?}"),
+    })?;
+    dumps::decode_key(key, options)
+}
+
+/// `text` is the object as it is written.
+fn value_of(object: &Map<String, Value>, text: &[u8], options: &Options) -> Result<Bytes, String> {
     let is_nested = matches!(object.get("value"), Some(Value::Object(_) | Value::Array(_)));
     let value = match is_nested && !object.contains_key("value_b64") {
         true => written_field(text, "value"),
-        false => json_bytes(&object, "value")?,
+        false => json_bytes(object, "value")?,
     };
-    let value = value.ok_or(match options.key_field {
-        None => "missing field \"value\"",
-        Some(_) => "missing field \"value\" (--whole-records loads the whole object)",
-    })?;
-    let is_used = |name: &str| {
-        name == "ttl_seconds" || [key_field, "value"].contains(&name.trim_end_matches("_b64"))
-    };
-    for name in object.keys().filter(|name| !is_used(name)) {
-        let name = excerpt(name.as_bytes());
-        notes.once(&name, || {
-            format!("dropped: field {name} (the known fields are {})", FIELDS.join(", "))
-        });
+    match value {
+        Some(value) => dumps::decode_value(value, options),
+        // etcdctl omits an empty value.
+        None if options.base64 == Some(Base64::All) && dumps::is_of_etcd(object) => {
+            Ok(Bytes::new())
+        }
+        None if options.key_field.is_none() => Err("missing field \"value\"".to_owned()),
+        None => Err("missing field \"value\" (--whole-records loads the whole object)".to_owned()),
     }
-    Ok((key, value, ttl(&object)?))
 }
 
 /// The records of `export` are loaded even if `--key-field` names a field that they lack.
@@ -153,6 +182,7 @@ mod tests {
             let text = format!("{{\"key\":\"k\",\"value\":\"v\"{ttl}}}");
             parse(text.as_bytes(), &Options::default(), &mut Notes::default())
                 .map(|(_, _, ttl)| ttl)
+                .map_err(|error| error.to_string())
         };
         assert_eq!(ttl(""), Ok(0));
         assert_eq!(ttl(",\"ttl_seconds\":null"), Ok(0));

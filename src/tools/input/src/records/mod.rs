@@ -5,7 +5,7 @@
 //! | csv | column `key`, else the first | column `value`, else the second |
 //! | debian-stanzas | content of a field (`Package`) | the whole stanza, without the blank line |
 //! | jsonl | `key` or `key_b64` | `value` or `value_b64` (the output of `export`) |
-//! | tsv | up to the first TAB | the rest of the line (the output of `scan -o plain`) |
+//! | tsv | up to the first TAB | the next cell (the output of `scan -o plain`) |
 //!
 //! A time to live is the field or column `ttl_seconds`, or without a header a last cell such as
 //! `ttl_seconds=60`.
@@ -13,10 +13,16 @@
 //! With `--whole-records` the value is a JSON object with all fields or cells of its record.
 //!
 //! Lines may end in CRLF; a carriage return that belongs to a value is written `\r`. Instead of
-//! JSON lines, one JSON array is accepted. Whatever is guessed or dropped is reported in a note.
+//! JSON lines, one JSON array is accepted.
+//!
+//! Text that has two readings ends the input with an error, which names the option for each (see
+//! `dialect`, `dumps` and `header`). So does a column or field that would be lost. Whatever is
+//! concluded from the input, or dropped on request, is reported in a note.
 
 mod csv;
 mod detect;
+mod dialect;
+mod dumps;
 mod header;
 pub mod json;
 mod lines;
@@ -31,9 +37,10 @@ use std::io::{BufRead, Chain, Cursor, Read};
 
 use self::csv::CsvReader;
 use detect::Basis;
+use dialect::Dialect;
 use header::Heading;
 use lines::{Lines, is_blank_row};
-pub use options::{Escapes, InputFormat, Options};
+pub use options::{Base64, Escapes, ExtraFields, InputFormat, Options, Quotes};
 use record::{Fields, NOT_UTF8, Notes, REPEATED_HEADER, looks_like_header};
 pub use record::{Record, RecordError, TTL, ttl_cell};
 
@@ -63,7 +70,7 @@ enum Reader<R> {
     JsonLines(Lines<R>),
     Stanzas(Lines<R>),
     /// With the header, which is no record if it appears again.
-    Tsv(Lines<R>, Option<Vec<u8>>),
+    Tsv(Lines<R>, Dialect, Option<Vec<u8>>),
     Ended,
 }
 
@@ -72,12 +79,13 @@ impl<R: BufRead> Reader<R> {
     fn new(
         mut lines: Lines<R>,
         format: InputFormat,
+        dialect: Dialect,
         delimiters: Vec<u8>,
         options: &Options,
     ) -> Result<Reader<R>, RecordError> {
         Ok(match format {
             InputFormat::Csv => {
-                Reader::Csv(Box::new(CsvReader::new(lines, delimiters, options.clone())))
+                Reader::Csv(Box::new(CsvReader::new(lines, dialect, delimiters, options.clone())))
             }
             InputFormat::DebianStanzas => Reader::Stanzas(lines),
             InputFormat::Jsonl if lines.skip(u8::is_ascii_whitespace)? == Some(b'[') => {
@@ -87,9 +95,9 @@ impl<R: BufRead> Reader<R> {
             InputFormat::Jsonl => Reader::JsonLines(lines),
             InputFormat::Tsv if options.header == Some(true) => {
                 let header = lines.next_content(is_blank_row)?;
-                Reader::Tsv(lines, header)
+                Reader::Tsv(lines, dialect, header)
             }
-            InputFormat::Tsv => Reader::Tsv(lines, None),
+            InputFormat::Tsv => Reader::Tsv(lines, dialect, None),
         })
     }
 }
@@ -104,11 +112,17 @@ impl<R: BufRead> Records<R> {
         // The first line of JSON lines may be invalid, and have a TAB or the words of a header.
         if basis == Basis::Content && format != InputFormat::Jsonl {
             let second = detect::read_start(&mut input, options.null).map_err(unreadable)?;
-            if json::parse(&second, &options, &mut Notes::default()).is_ok() {
+            if json::parse_object(&second).is_ok() {
                 format = InputFormat::Jsonl;
                 basis = Basis::Default;
             }
             start.extend(second);
+        }
+        // Only the reader of CSV knows quotes.
+        if format == InputFormat::Tsv && options.quotes == Some(Quotes::On) {
+            format = InputFormat::Csv;
+            basis = Basis::Option;
+            options.delimiter.get_or_insert(b'\t');
         }
         let may_be_table = matches!(format, InputFormat::Csv | InputFormat::Tsv)
             || (basis == Basis::Default && !detect::is_json(&first_line));
@@ -122,19 +136,12 @@ impl<R: BufRead> Records<R> {
             format = InputFormat::Csv;
             basis = Basis::Content;
         }
-        if format == InputFormat::Tsv {
-            let key_column = detect::key_column(&start, &options);
-            if options.whole_records
-                || key_column.is_some_and(|column| column > 0)
-                || (heading.has_names && options.header.is_none())
-            {
-                // Only the reader of CSV knows columns.
-                format = InputFormat::Csv;
-                basis = Basis::Option;
-                options.delimiter.get_or_insert(b'\t');
-            } else if options.key_field.is_some() && key_column.is_none() {
-                notes.pending.push("--key-field has no effect: no header has that name".to_owned());
-            }
+        if format == InputFormat::Tsv
+            && has_named_columns(&start, heading.has_names, &options, &mut notes)
+        {
+            format = InputFormat::Csv;
+            basis = Basis::Option;
+            options.delimiter.get_or_insert(b'\t');
         }
         let end = detect::line_end(&first_line, format, &options);
         let end = end.map_err(|reason| unreadable(std::io::Error::other(reason)))?;
@@ -143,9 +150,19 @@ impl<R: BufRead> Records<R> {
             options.check(format).map_err(OpenError::Options)?;
         }
         let delimiters = csv::first_delimiters(&start);
+        let delimiter = match format {
+            InputFormat::Tsv => b'\t',
+            _ => options.delimiter.or(delimiters.first().copied()).unwrap_or(b','),
+        };
+        // A header with quotes shows that the writer quotes its cells.
+        if format == InputFormat::Csv && heading.has_names && start.starts_with(b"\"") {
+            options.quotes.get_or_insert(Quotes::On);
+        }
+        let says_csv = detect::says_csv(path, &options);
+        let dialect = Dialect::new(&first_line, format, delimiter, says_csv, &options);
         let lines =
             Lines { input: Cursor::new(start).chain(input), end, count: heading.title_lines };
-        let reader = Reader::new(lines, format, delimiters, &options)?;
+        let reader = Reader::new(lines, format, dialect, delimiters, &options)?;
         let mut records = Records { reader, format, basis, options, notes };
         if basis == Basis::Content {
             records.notes.pending.push(format!("read as {}", records.format_choice()));
@@ -186,11 +203,11 @@ impl<R: BufRead> Records<R> {
                     json::parse(&text, options, notes)
                 })
             }
-            Reader::Tsv(lines, header) => lines.next_content(is_blank_row)?.map(|text| {
+            Reader::Tsv(lines, dialect, header) => lines.next_content(is_blank_row)?.map(|text| {
                 notes.line = lines.count;
                 match header.as_ref() == Some(&text) {
-                    true => Err(REPEATED_HEADER.to_owned()),
-                    false => tsv::parse(&text, options.escapes, notes),
+                    true => Err(notes.bad(REPEATED_HEADER)),
+                    false => tsv::parse(&text, dialect, options, notes),
                 }
             }),
             Reader::Ended => None,
@@ -199,11 +216,22 @@ impl<R: BufRead> Records<R> {
             *reader = Reader::Ended;
             return Ok(None);
         };
-        let line = notes.line;
-        let (key, value, ttl_seconds) =
-            parsed.map_err(|reason| RecordError::Bad { line, reason })?;
-        Ok(Some(Record { line, key, value, ttl_seconds }))
+        let (key, value, ttl_seconds) = parsed?;
+        Ok(Some(Record { line: notes.line, key, value, ttl_seconds }))
     }
+}
+
+/// Whether the columns of TSV are chosen by their names, which only the reader of CSV can do.
+/// `has_names` tells whether the first row names the columns of the key and the value.
+fn has_named_columns(start: &[u8], has_names: bool, options: &Options, notes: &mut Notes) -> bool {
+    let key_column = detect::key_column(start, options);
+    if options.whole_records || has_names || key_column.is_some_and(|column| column > 0) {
+        return true;
+    }
+    if options.key_field.is_some() && key_column.is_none() {
+        notes.pending.push("--key-field has no effect: no header has that name".to_owned());
+    }
+    false
 }
 
 impl<R: BufRead> Iterator for Records<R> {
@@ -216,5 +244,7 @@ impl<R: BufRead> Iterator for Records<R> {
 
 #[cfg(test)]
 mod csv_tests;
+#[cfg(test)]
+mod reading_tests;
 #[cfg(test)]
 mod tests;

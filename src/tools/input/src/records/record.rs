@@ -55,7 +55,7 @@ impl Record {
 
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
-    /// The rest of the input cannot be read.
+    /// The rest of the input cannot be read, or not without a further option.
     #[error("line {line}: {error}")]
     Io { line: u64, error: std::io::Error },
     /// One record is invalid. Reading can continue with the next one.
@@ -91,6 +91,21 @@ impl Notes {
             self.subjects.insert(subject.to_owned());
             self.pending.push(format!("line {}: {}", self.line, text()));
         }
+    }
+
+    /// The error for the current record, which `--skip-bad` may skip.
+    pub(super) fn bad(&self, reason: impl Into<String>) -> RecordError {
+        RecordError::Bad { line: self.line, reason: reason.into() }
+    }
+
+    /// The error for a valid record that needs an option. It is never skipped.
+    pub(super) fn stop(&self, reason: String) -> RecordError {
+        RecordError::Io { line: self.line, error: std::io::Error::other(reason) }
+    }
+
+    /// Each reading names the option that chooses it.
+    pub(super) fn two_readings(&self, subject: &str, one: &str, other: &str) -> RecordError {
+        self.stop(format!("{subject} has two readings: {one}, or {other}. Add one of these"))
     }
 }
 

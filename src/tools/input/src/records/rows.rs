@@ -8,6 +8,7 @@ use std::io::{self, BufRead, Read};
 use csv::{ByteRecord, Reader, ReaderBuilder, Terminator};
 
 use super::RecordError;
+use super::dialect::Dialect;
 use super::lines::{LINE_BYTES_MAX, LineEnd, Lines, is_blank_row, without_mark};
 
 const CELLS_MAX: usize = 1 << 16;
@@ -25,26 +26,33 @@ pub(super) struct Row {
 }
 
 pub(super) fn reader<R: Read>(input: R, delimiter: u8, end: LineEnd) -> Reader<R> {
-    ReaderBuilder::new()
-        .has_headers(false)
-        .flexible(true)
-        .delimiter(delimiter)
-        .terminator(if end == LineEnd::Nul { Terminator::Any(0) } else { Terminator::CRLF })
-        .from_reader(input)
+    builder(delimiter, end).from_reader(input)
 }
 
-pub(super) struct Rows<R>(Reader<RowText<R>>);
+fn builder(delimiter: u8, end: LineEnd) -> ReaderBuilder {
+    let terminator = if end == LineEnd::Nul { Terminator::Any(0) } else { Terminator::CRLF };
+    let mut builder = ReaderBuilder::new();
+    builder.has_headers(false).flexible(true).delimiter(delimiter).terminator(terminator);
+    builder
+}
+
+pub(super) struct Rows<R> {
+    reader: Reader<RowText<R>>,
+    has_quotes: bool,
+}
 
 impl<R: BufRead> Rows<R> {
-    pub(super) fn new(lines: Lines<R>, delimiter: u8) -> Rows<R> {
-        let end = lines.end;
-        Rows(reader(RowText { lines, first_line: 1, text: Vec::new(), passed: 0 }, delimiter, end))
+    pub(super) fn new(lines: Lines<R>, dialect: Dialect) -> Rows<R> {
+        let has_quotes = dialect.has_quotes();
+        let mut builder = builder(dialect.delimiter, lines.end);
+        let input = RowText { lines, first_line: 1, text: Vec::new(), passed: 0 };
+        Rows { reader: builder.quoting(has_quotes).from_reader(input), has_quotes }
     }
 
     pub(super) fn next(&mut self) -> Result<Option<Row>, RecordError> {
         let mut cells = ByteRecord::new();
-        let has_row = self.0.read_byte_record(&mut cells);
-        let input = self.0.get_mut();
+        let has_row = self.reader.read_byte_record(&mut cells);
+        let input = self.reader.get_mut();
         let line = input.first_line;
         // These errors cannot be skipped, because the start of the next row is unknown.
         let fatal = |reason: String| RecordError::Io { line, error: io::Error::other(reason) };
@@ -57,7 +65,7 @@ impl<R: BufRead> Rows<R> {
         if cells.len() > CELLS_MAX {
             return Err(fatal(TOO_LONG.to_owned()));
         }
-        if is_well_quoted(&text, &cells) {
+        if !self.has_quotes || is_well_quoted(&text, &cells) {
             Ok(Some(Row { line, text, cells: cells.iter().map(<[u8]>::to_vec).collect() }))
         } else if input.lines.count > line {
             Err(fatal(format!("a quote is not closed, or {STRAY_TEXT}")))

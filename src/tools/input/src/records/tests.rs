@@ -41,6 +41,10 @@ pub(super) fn ok(key: &str, value: &str) -> Result<(String, String), String> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
+pub(super) fn dropping() -> Options {
+    Options { extra_fields: Some(ExtraFields::Drop), ..Options::default() }
+}
+
 fn bad(error: &str) -> Result<(String, String), String> {
     Err(error.to_owned())
 }
@@ -97,25 +101,11 @@ fn inputs_without_lines_and_options_of_other_formats_are_refused() {
 }
 
 #[test]
-fn tsv_of_a_spreadsheet_is_loaded_as_it_is_with_notes() {
-    let input = b"k\tv\n\"a\"\t\"x\"\nb\t1\t60\nc\tC:\\temp\nd\t\"\t\\n\n";
-    let (pairs, notes) =
-        read("a.tsv", input, Options { header: Some(false), ..Options::default() });
-    let expected = [ok("k", "v"), ok("\"a\"", "\"x\""), ok("b", "1\t60"), ok("c", "C:\temp")];
-    assert_eq!(pairs[..4], expected);
-    let parts = ["2: quotes", "3: the columns", "4: escapes are"];
-    assert_parts(&notes, &parts);
-    let options = Options { header: Some(true), escapes: Some(Escapes::Off), ..Options::default() };
-    let (pairs, notes) = read("a.tsv", b"\nid\tpath\nc\tC:\\temp\n", options);
-    assert_eq!((pairs, notes), (vec![ok("c", "C:\\temp")], vec![]));
-}
-
-#[test]
-fn each_unknown_field_is_named_once() {
+fn each_dropped_field_is_named_once() {
     let line = |more: &str| format!("{{\"key\":\"a\",\"value\":\"1\",{more}}}");
     let lines = ["\"ttl_seconds\":1", "\"ttl\":60", "\"ttl\":1,\"\\u001b\":0"].map(line);
     for input in [lines.join("\n"), format!("[{}]", lines.join(",\n"))] {
-        let (pairs, notes) = read("-", input.as_bytes(), Options::default());
+        let (pairs, notes) = read("-", input.as_bytes(), dropping());
         assert_eq!(pairs, vec![ok("a", "1"); 3]);
         assert_parts(&notes, &["line 2: dropped: field \"ttl\"", "line 3: dropped: field \" \""]);
     }
@@ -189,7 +179,13 @@ fn line_ends_and_blank_rows_are_no_part_of_values() {
         "a\t1\r\nb\t2\\r\r\nc\tx\ty\r\n \t \r\n",
         "a\t1\r\n\r\nb\t2\\r\n  \nc\tx\ty\r\n\t\t\r\n \t \r",
     ] {
-        assert_eq!(records(InputFormat::Tsv, input.as_bytes()), expected, "{input:?}");
+        let options = Options {
+            format: Some(InputFormat::Tsv),
+            escapes: Some(Escapes::On),
+            extra_fields: Some(ExtraFields::Join),
+            ..Options::default()
+        };
+        assert_eq!(read("a.tsv", input.as_bytes(), options).0, expected, "{input:?}");
     }
     let old_mac = records(InputFormat::Tsv, b"a\t1\rb\t2\r");
     assert_eq!(old_mac, [bad("line 1: the lines end in a carriage return: end them in a newline")]);
@@ -255,7 +251,8 @@ fn a_whole_row_is_an_object_with_all_its_cells_as_strings() {
     let object = r#"{"zip":"007","id":"u1","note":"a \"b\"\nc\\","4":"x"}"#;
     let table = "zip,id,note,,\n007,u1,\"a \"\"b\"\"\nc\\\",x,\n,u2\n";
     for (path, delimiter) in [("a.csv", ","), ("a.tsv", "\t"), ("-", ";"), ("-", "\t")] {
-        let (pairs, _) = read(path, table.replace(',', delimiter).as_bytes(), by_id(true));
+        let options = Options { quotes: Some(Quotes::On), ..by_id(true) };
+        let (pairs, _) = read(path, table.replace(',', delimiter).as_bytes(), options);
         assert_eq!(pairs, [ok("u1", object), ok("u2", r#"{"zip":"","id":"u2"}"#)], "{path}");
     }
     let (pairs, _) = read("a.csv", b"id,a,a\n1,2,3\n", by_id(true));
@@ -283,7 +280,8 @@ fn the_key_field_takes_effect_in_every_format_or_says_that_it_has_none() {
         (r#"{"id":"u1","key":"a","value":"Oslo"}"#, "u1", &["dropped: field \"key\""]),
         (r#"{"key":"a","value":"Oslo"}"#, "a", &["no field \"id\""]),
     ] {
-        let (pairs, found_notes) = read("-", input.as_bytes(), by_id(false));
+        let options = Options { extra_fields: Some(ExtraFields::Drop), ..by_id(false) };
+        let (pairs, found_notes) = read("-", input.as_bytes(), options);
         assert_eq!(pairs, [ok(key, "Oslo")], "{input}");
         assert_parts(&found_notes, notes);
     }
