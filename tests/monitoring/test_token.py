@@ -24,9 +24,9 @@ class Token(unittest.TestCase):
         browser.expect("#health", r"^(Healthy|Store \d+ is low on space)$")
         browser.expect("body", self.node.address)
 
-    def test_prometheus_scrapes_with_a_read_only_certificate(self):
+    def test_prometheus_scrapes_with_the_certificate_of_a_monitor(self):
         require("prometheus")
-        self.flotilla("cert", "create", "certs", "--client", "prometheus", "--role", "read-only")
+        self.flotilla("cert", "create", "certs", "--client", "prometheus", "--role", "monitor")
         files = {"ca_file": "ca.pem", "cert_file": "prometheus.pem", "key_file": "prometheus.key"}
         tls = {name: str(self.operator.dir / "certs" / file) for name, file in files.items()}
         prometheus = self.enterContext(Prometheus([self.node.address], scheme="https", tls_config=tls))

@@ -30,9 +30,12 @@ pub(crate) fn grant(text: &str, name: &str, rights: &Rights) -> Result<String, S
     if gives(&AccessRules::parse(text.as_bytes())?, name, rights) {
         return Ok(text.to_owned());
     }
+    let listed_in = |list: &str| {
+        add_to_list(text, list, name).unwrap_or_else(|| format!("{list} = [{name:?}]\n{text}"))
+    };
     let changed = match rights.role {
-        Role::Admin => add_to_list(text, "admins", name)
-            .unwrap_or_else(|| format!("admins = [{name:?}]\n{text}")),
+        Role::Admin => listed_in("admins"),
+        Role::Monitor => listed_in("monitors"),
         _ => format!("{text}{}", client_rule(name, rights)),
     };
     let is_right = |changed: &String| {
@@ -87,7 +90,8 @@ mod tests {
     #[test]
     fn an_existing_rule_is_never_lifted_or_ignored() {
         let text = grant(INITIAL_TEXT, "page", &reader("shop/")).unwrap();
-        for rights in [reader(""), Rights::of(Role::Client), Rights::of(Role::Admin)] {
+        let roles = [Role::Monitor, Role::Client, Role::Admin].map(Rights::of);
+        for rights in roles.into_iter().chain([reader("")]) {
             assert!(grant(&text, "page", &rights).unwrap_err().contains("other rights"));
         }
         assert!(grant(&text, "admin", &reader("")).unwrap_err().contains("other rights"));

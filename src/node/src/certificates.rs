@@ -65,7 +65,7 @@ pub fn create(
             notify(&format!("{unlisted}, so it cannot connect"));
         }
         let rights = match listed.or(earlier.rights) {
-            rights if is_of_set => rights.filter(|rights| rights.role == Role::Restricted),
+            rights if is_of_set => rights.filter(|rights| rights.role <= Role::Restricted),
             rights => Some(rights.unwrap_or(Rights::of(Role::Client))),
         };
         let validity = Validity::for_days(days);

@@ -76,6 +76,7 @@ async fn callers(closed: &Closed) -> Vec<(&'static str, Security, Option<Role>)>
     for client in ["app,gone", "reports --role read-only", "shop --prefix s/", "ops --role admin"] {
         closed.run(&format!("cert create certs --client {client}")).ends(0);
     }
+    closed.run("cert create certs --client prometheus --role monitor").ends(0);
     issue_with_openssl(closed, "expired", -1);
     issue_with_openssl(closed, "unexpired", 1);
     closed.run("cert revoke gone").ends(0);
@@ -96,6 +97,7 @@ async fn callers(closed: &Closed) -> Vec<(&'static str, Security, Option<Role>)>
         ("revoked", revoked, None),
         ("expired", of("expired"), None),
         ("unexpired", of("unexpired"), Some(Role::Client)),
+        ("monitor", of("prometheus"), Some(Role::Monitor)),
         ("read-only", of("reports"), Some(Role::Restricted)),
         ("prefix", of("shop"), Some(Role::Restricted)),
         ("read-write", of("app"), Some(Role::Client)),
@@ -122,7 +124,8 @@ async fn every_call_and_route_admits_only_the_roles_that_it_declares() {
                 Some(role) if role < declaration(path).unwrap().right => Answer::Denied,
                 Some(_) => Answer::Admitted,
             };
-            let answer = match METHOD_PATHS.contains(path) {
+            // One method of etcd's API is a route, because the gateway only refuses it.
+            let answer = match METHOD_PATHS.contains(path) || path.starts_with("/etcdserverpb.") {
                 true => call(&security, address, path).await,
                 false => get(&security, address, path).await,
             };

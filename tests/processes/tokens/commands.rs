@@ -90,6 +90,8 @@ fn a_renewal_keeps_the_rights_and_no_directory_mixes_clusters() {
         ("--role read-only", "read-only", "shop/"),
         ("--days 5", "read-only", "shop/"),
         ("--prefix shop/a/", "read-only", "shop/a/"),
+        ("--role monitor", "monitor", ""),
+        ("--days 5", "monitor", ""),
     ] {
         let line = format!("cert create certs --client shop {options}");
         let created = closed.json(&Vec::from_iter(line.split(' ')));
@@ -101,6 +103,7 @@ fn a_renewal_keeps_the_rights_and_no_directory_mixes_clusters() {
     assert_eq!(names, ["ca.pem", "shop.key", "shop.pem"]);
     closed.certs.openssl("verify -x509_strict -purpose sslclient -CAfile ca.pem shop.pem");
 
+    closed.run("cert create certs --client shop --prefix shop/").ends(2).says("has no prefix");
     closed.run("cert create certs --client admin").ends(2).says("could not be revoked");
     closed.run("cert create certs --host 10.0.0.1").ends(2).says("need no certificates");
     closed.token = new_token(&closed);

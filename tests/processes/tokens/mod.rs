@@ -1,9 +1,10 @@
-//! Clusters that one token protects: who gets in (`callers`), and what operators do (`commands`,
-//! `changes`).
+//! Clusters that one token protects: who gets in (`callers`, `monitors`), and what operators do
+//! (`commands`, `changes`).
 
 mod callers;
 mod changes;
 mod commands;
+mod monitors;
 
 use std::path::PathBuf;
 

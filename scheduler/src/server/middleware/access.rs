@@ -5,6 +5,7 @@
 
 use admission::Caller;
 use axum::extract::Request;
+use axum::http::HeaderName;
 use axum::middleware::Next;
 use axum::response::Response;
 use prost::Message;
@@ -21,6 +22,8 @@ use tonic::metadata::MetadataMap;
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// The header with the key prefix of a restricted client, in hex digits.
 const RESTRICTED_TO: &str = "flotilla-restricted-to";
+/// The header of a monitor, which has no keys. It also counts as restricted, with an empty prefix.
+pub(crate) const MONITOR: HeaderName = HeaderName::from_static("flotilla-monitor");
 
 /// The role that an encoded request needs from a caller with these rights; `None` if it is invalid.
 type RequiredRole = fn(&[u8], &Rights) -> Option<Role>;
@@ -38,19 +41,19 @@ fn rule_for(path: &str) -> Option<RequiredRole> {
 
 fn role_for_config(message: &[u8], _: &Rights) -> Option<Role> {
     let request = ConfigRequest::decode(message).ok()?;
-    Some(if request.set.is_empty() { Role::Restricted } else { Role::Admin })
+    Some(if request.set.is_empty() { Role::Monitor } else { Role::Admin })
 }
 
 fn role_for_balance(message: &[u8], _: &Rights) -> Option<Role> {
     let request = BalanceRequest::decode(message).ok()?;
     let only_shows = request.action == balance_request::Action::Show as i32;
-    Some(if only_shows { Role::Restricted } else { Role::Admin })
+    Some(if only_shows { Role::Monitor } else { Role::Admin })
 }
 
 fn role_for_gc(message: &[u8], _: &Rights) -> Option<Role> {
     let request = GcRequest::decode(message).ok()?;
     Some(match request.change {
-        None => Role::Restricted,
+        None => Role::Monitor,
         Some(Change::Barrier(barrier)) if barrier.name.starts_with(READER_PREFIX) => {
             Role::Restricted
         }
@@ -62,6 +65,10 @@ fn role_for_gc(message: &[u8], _: &Rights) -> Option<Role> {
 
 fn role_for_history(message: &[u8], rights: &Rights) -> Option<Role> {
     let request = HistoryRequest::decode(message).ok()?;
+    let HistoryRequest { header, version, .. } = request.clone();
+    if request == (HistoryRequest { header, version, ..HistoryRequest::default() }) {
+        return Some(Role::Monitor);
+    }
     Some(if is_within_rights(&request, rights) { Role::Restricted } else { Role::Client })
 }
 
@@ -103,9 +110,12 @@ async fn check(request: Request) -> Result<Request, Status> {
     let (mut parts, body) = request.into_parts();
     let invalid = || Status::invalid_argument("the request is invalid, or larger than 1 MiB");
     let rights = parts.extensions.get().map(Caller::rights);
-    if let Some(rights) = rights.filter(|rights| rights.role == Role::Restricted) {
+    if let Some(rights) = rights.filter(|rights| rights.role <= Role::Restricted) {
         let prefix = hex::encode(&rights.prefix).try_into().map_err(|_| invalid())?;
         parts.headers.insert(RESTRICTED_TO, prefix);
+        if rights.role == Role::Monitor {
+            parts.headers.insert(MONITOR, 1.into());
+        }
     }
     let Some(required) = rule_for(parts.uri.path()) else {
         return Ok(Request::from_parts(parts, body));

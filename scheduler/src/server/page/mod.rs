@@ -22,7 +22,7 @@ use tonic::metadata::MetadataMap;
 
 use super::driver::Driver;
 use super::environment::{Doctor, DoctorRequest};
-use super::middleware::access::restricted_prefix;
+use super::middleware::access::{MONITOR, restricted_prefix};
 use crate::overview::{self, Domain, Machine, Member, Overview, Selection};
 
 /// Path, content type and content.
@@ -126,12 +126,14 @@ async fn status(State(driver): State<Arc<Driver>>, uri: Uri, headers: HeaderMap)
     }
 }
 
-/// Removes what names a key outside the prefix of a restricted client.
+/// Removes what names a key outside the prefix of a restricted client, or any key for a monitor.
 fn hide_foreign_keys(overview: &mut Overview, headers: HeaderMap) {
+    let is_monitor = headers.contains_key(MONITOR);
     let prefix = restricted_prefix(&MetadataMap::from_headers(headers)).unwrap_or_default();
     let prefix = escape::show(&prefix);
-    overview.hot_spots.retain(|spot| spot.key.starts_with(&prefix));
-    overview.problem_requests.retain(|row| row.key.starts_with(&prefix));
+    let is_own = |key: &str| !is_monitor && key.starts_with(&prefix);
+    overview.hot_spots.retain(|spot| is_own(&spot.key));
+    overview.problem_requests.retain(|row| is_own(&row.key));
 }
 
 fn machine(view: MachineView) -> Machine {
@@ -207,5 +209,7 @@ mod tests {
         headers.insert("flotilla-restricted-to", hex::encode("shop/").parse().unwrap());
         hide_foreign_keys(&mut overview, headers);
         assert_eq!(overview, naming(&["shop/a"]));
+        hide_foreign_keys(&mut overview, HeaderMap::from_iter([(MONITOR, 1.into())]));
+        assert_eq!(overview, naming(&[]));
     }
 }

@@ -3,7 +3,8 @@
 //!
 //! A row has the names of its calls, and then:
 //! 1. the part of a node that serves them ([`Target`]);
-//! 2. the lowest role that may make them ([`security::Role`]), where `Restricted` means anybody;
+//! 2. the lowest role that may make them ([`security::Role`]). `Restricted` means any program.
+//!    `Monitor` is only for calls that return no value, change nothing and start no gateway;
 //! 3. where they are passed on to ([`Forwarding`]);
 //! 4. their [`Mark`]s, if they have any.
 //!
@@ -90,15 +91,15 @@ calls! {
         "flotilla.Deadlock" { Detect => (STORE, Server, Never), }
         "flotilla.Locks" { CountLocks => (STORE, Client, Never), }
         "flotilla.Diagnostics" {
-            StoreStatus => (STORE, Restricted, Never),
+            StoreStatus => (STORE, Monitor, Never),
             CheckConsistency => (STORE, Admin, Never),
         }
         "flotilla.Compaction" { Compact => (STORE, Admin, Never), }
         "flotilla.StoreInventory" { Inventory => (STORE, Admin, Never), }
         "flotilla.MajorityRecovery" { Report | Fence | Execute => (STORE, Admin, Never), }
         "grpc.health.v1.Health" {
-            Check => (STORE, Restricted, Never, Probe),
-            Watch => (STORE, Restricted, Never),
+            Check => (STORE, Monitor, Never, Probe),
+            Watch => (STORE, Monitor, Never),
         }
         "grpc.reflection.v1.ServerReflection" {
             ServerReflectionInfo => (STORE, Restricted, Never),
@@ -108,12 +109,14 @@ calls! {
         }
 
         "pdpb.PD" {
-            GetMembers => (SCHEDULER, Restricted, AnyScheduler, Addresses),
-            GetClusterInfo => (SCHEDULER, Restricted, AnyScheduler),
-            GetStore | GetAllStores => (SCHEDULER, Restricted, Leader, Addresses),
-            Tso | QueryRegion => (SCHEDULER, Restricted, LeaderStream),
+            GetMembers => (SCHEDULER, Monitor, AnyScheduler, Addresses),
+            GetClusterInfo => (SCHEDULER, Monitor, AnyScheduler),
+            GetStore | GetAllStores => (SCHEDULER, Monitor, Leader, Addresses),
+            // `doctor` checks that timestamps are served.
+            Tso | QueryRegion => (SCHEDULER, Monitor, LeaderStream),
             GetRegion | GetPrevRegion | GetRegionByID | ScanRegions | BatchScanRegions | GetOperator
-            | GetMinTS | AllocID | IsBootstrapped
+                => (SCHEDULER, Monitor, Leader),
+            GetMinTS | AllocID | IsBootstrapped
             | GetGCSafePoint | GetGCState | GetAllKeyspacesGCStates
                 => (SCHEDULER, Restricted, Leader),
             ScatterRegion | SplitRegions => (SCHEDULER, Client, Leader),
@@ -128,9 +131,9 @@ calls! {
         }
         "keyspacepb.Keyspace" { LoadKeyspace => (SCHEDULER, Restricted, Leader), }
         "flotilla.Operations" {
-            ListRegions | ListStores | ListOperators => (SCHEDULER, Restricted, Leader),
+            ListRegions | ListStores | ListOperators => (SCHEDULER, Monitor, Leader),
             // A request that changes something needs a higher role.
-            Balance | Config | Gc | History => (SCHEDULER, Restricted, Leader),
+            Balance | Config | Gc | History => (SCHEDULER, Monitor, Leader),
             AddOperator | CancelOperator | ChangeStore | RemoveMember | RecoverScheduler
                 => (SCHEDULER, Admin, Leader),
         }
@@ -144,13 +147,13 @@ calls! {
         }
         "internalpb.Placement" { ReportRegions => (SCHEDULER, Server, LeaderStream), }
         "internalpb.Nodes" {
-            List => (SCHEDULER, Restricted, Leader),
+            List => (SCHEDULER, Monitor, Leader),
             Remove | Opening => (SCHEDULER, Admin, Leader),
             Report => (SCHEDULER, Server, Leader),
         }
         "internalpb.Certificates" { Revoke => (SCHEDULER, Admin, Leader), }
         "internalpb.Upgrade" {
-            Status => (SCHEDULER, Restricted, Leader),
+            Status => (SCHEDULER, Monitor, Leader),
             Finish => (SCHEDULER, Admin, Leader),
         }
 
@@ -200,10 +203,10 @@ calls! {
     }
 
     paths {
-        "/livez" => (Target::Liveness, Restricted, Never, Probe, Unguarded),
-        "/readyz" => (Target::Readiness, Restricted, Never, Probe, Unguarded),
-        "/health" => (Target::EtcdHealth, Restricted, Never, Probe, Unguarded),
-        "/metrics" => (Target::Metrics, Restricted, Never, Unguarded),
+        "/livez" => (Target::Liveness, Monitor, Never, Probe, Unguarded),
+        "/readyz" => (Target::Readiness, Monitor, Never, Probe, Unguarded),
+        "/health" => (Target::EtcdHealth, Monitor, Never, Probe, Unguarded),
+        "/metrics" => (Target::Metrics, Monitor, Never, Unguarded),
 
         "/config" => (STORE, Restricted, Never),
         "/v1/read" | "/v1/commit" => (STORE, Restricted, ByLibrary, Data),
@@ -211,9 +214,9 @@ calls! {
 
         "/" | "/page.css" | "/page.js" | "/requests.js" | "/icon.svg" | "/api/v1/findings"
         | "/api/v1/store-addresses" | "/pd/api/v1/members"
-            => (SCHEDULER, Restricted, AnyScheduler),
-        "/api/v1/status" | "/pd/api/v1/health" => (SCHEDULER, Restricted, LeaderPreferred),
-        "/pd/api/v1/regions" | "/pd/api/v1/stores" => (SCHEDULER, Restricted, Leader),
+            => (SCHEDULER, Monitor, AnyScheduler),
+        "/api/v1/status" | "/pd/api/v1/health" => (SCHEDULER, Monitor, LeaderPreferred),
+        "/pd/api/v1/regions" | "/pd/api/v1/stores" => (SCHEDULER, Monitor, Leader),
 
         "/version" => (GATEWAY, Restricted, Never, Unguarded),
         "/v3/lease/keepalive" => (GATEWAY, Restricted, Never, Renewal),
@@ -225,8 +228,8 @@ calls! {
     }
 
     prefixes {
-        "/livez/" => (Target::Liveness, Restricted, Never),
-        "/readyz/" => (Target::Readiness, Restricted, Never),
+        "/livez/" => (Target::Liveness, Monitor, Never),
+        "/readyz/" => (Target::Readiness, Monitor, Never),
         "/flotilla/roll/" => (SCHEDULER, Server, Never),
         "/v3/" | "/v3beta/" => (GATEWAY, Restricted, Never),
     }
@@ -280,6 +283,17 @@ mod tests {
     fn only_an_admin_finishes_an_upgrade() {
         let right = |path| declaration(path).unwrap().right;
         assert_eq!(right("/internalpb.Upgrade/Finish"), Role::Admin);
-        assert_eq!(right("/internalpb.Upgrade/Status"), Role::Restricted);
+        assert_eq!(right("/internalpb.Upgrade/Status"), Role::Monitor);
+    }
+
+    #[test]
+    fn a_monitor_reaches_neither_data_nor_the_gateway() {
+        for path in METHOD_PATHS.iter().chain(ROUTE_PATHS) {
+            let declared = declaration(path).unwrap();
+            let is_of_etcd = [GATEWAY, Target::EtcdRange].contains(&declared.target);
+            if declared.has(Mark::Data) || is_of_etcd {
+                assert!(declared.right > Role::Monitor, "{path}");
+            }
+        }
     }
 }

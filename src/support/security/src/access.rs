@@ -9,6 +9,8 @@ use serde::Deserialize;
 /// Each role may do all that the lower ones may.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
+    /// Reads metrics and status. It reads no data, and changes nothing.
+    Monitor,
     /// A client that is read-only, or bound to a key prefix.
     Restricted,
     /// Reads and writes all data.
@@ -29,7 +31,7 @@ pub struct Rights {
 
 impl Rights {
     pub fn of(role: Role) -> Rights {
-        Rights { role, read_only: false, prefix: String::new() }
+        Rights { role, read_only: role == Role::Monitor, prefix: String::new() }
     }
 
     /// The rights of a client, which is restricted if it is read-only or has a prefix.
@@ -101,6 +103,7 @@ pub struct AccessRules {
     admins: Vec<String>,
     /// Clients without restrictions, unless `clients` has some for them.
     read_write: Vec<String>,
+    monitors: Vec<String>,
     clients: BTreeMap<String, ClientRule>,
     pub(crate) limits: BTreeMap<String, CallerLimits>,
 }
@@ -122,6 +125,11 @@ impl AccessRules {
         if rules == AccessRules::default() {
             return Err("it names no servers, admins or clients".to_owned());
         }
+        let others = rules.servers.iter().chain(&rules.admins).chain(&rules.read_write);
+        let mut others = others.chain(rules.clients.keys());
+        if let Some(name) = others.find(|name| rules.monitors.contains(name)) {
+            return Err(format!("{name:?} is a monitor, and also has another role"));
+        }
         let mut privileged = rules.servers.iter().chain(&rules.admins);
         match privileged.find(|name| rules.clients.contains_key(*name)) {
             Some(name) => Err(format!("{name:?} is a client, and also a server or admin")),
@@ -138,6 +146,7 @@ impl AccessRules {
             (&self.servers, Role::Server),
             (&self.admins, Role::Admin),
             (&self.read_write, Role::Client),
+            (&self.monitors, Role::Monitor),
         ];
         let listed = lists.into_iter().find(|(names, _)| names.iter().any(|own| own == name));
         listed.map(|(_, role)| Rights::of(role))
@@ -157,6 +166,7 @@ mod tests {
             ("servers = ['a']", Some(Role::Server)),
             ("admins = ['a']", Some(Role::Admin)),
             ("default = 'none'\nadmins = ['a']", Some(Role::Admin)),
+            ("monitors = ['a']", Some(Role::Monitor)),
             ("[clients.a]", Some(Role::Client)),
             ("read_write = ['a']", Some(Role::Client)),
             ("clients.a.read_only = true", Some(Role::Restricted)),
@@ -176,6 +186,8 @@ mod tests {
             ("[limits.a]\ncalls_max = 0", "line 2: invalid value"),
             ("[clients.a]\nreadonly = true", "line 2: unknown field `readonly`"),
             ("admins = ['a']\n[clients.a]", "also a server or admin"),
+            ("monitors = ['a']\n[clients.a]", "is a monitor, and also"),
+            ("monitors = ['a']\nread_write = ['a']", "is a monitor, and also"),
         ] {
             let error = AccessRules::parse(file.as_bytes()).unwrap_err();
             assert!(error.contains(expected), "{error}");

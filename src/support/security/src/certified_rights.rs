@@ -17,6 +17,7 @@ impl Rights {
         match self.role {
             Role::Server => "server",
             Role::Admin => "admin",
+            Role::Monitor => "monitor",
             Role::Client | Role::Restricted if self.read_only => "read-only",
             Role::Client | Role::Restricted => "read-write",
         }
@@ -38,6 +39,7 @@ impl Rights {
         match role {
             "read-only" => Some(Rights::of_client(true, prefix)),
             "read-write" => Some(Rights::of_client(false, prefix)),
+            "monitor" if prefix.is_empty() => Some(Rights::of(Role::Monitor)),
             "admin" if prefix.is_empty() => Some(Rights::of(Role::Admin)),
             "server" if prefix.is_empty() => Some(Rights::of(Role::Server)),
             _ => None,
@@ -49,9 +51,12 @@ impl CertificateInfo {
     /// What is left of the rights that a server gives to the holder, within the restrictions that
     /// the certificate states.
     pub(crate) fn restrict(&self, given: Rights) -> Result<Rights, String> {
-        let Some(stated) = self.rights.as_ref().filter(|own| own.role == Role::Restricted) else {
+        let Some(stated) = self.rights.as_ref().filter(|own| own.role <= Role::Restricted) else {
             return Ok(given);
         };
+        if stated.role.min(given.role) == Role::Monitor {
+            return Ok(Rights::of(Role::Monitor));
+        }
         let prefix = if stated.prefix.starts_with(&given.prefix) {
             stated.prefix.clone()
         } else if given.prefix.starts_with(&stated.prefix) {
@@ -94,7 +99,7 @@ mod tests {
 
     #[test]
     fn rights_are_read_as_they_were_written_and_unknown_ones_are_refused() {
-        let roles = [Role::Client, Role::Admin, Role::Server].map(Rights::of);
+        let roles = [Role::Monitor, Role::Client, Role::Admin, Role::Server].map(Rights::of);
         for rights in roles.into_iter().chain([client(true, ""), client(false, "ä;prefix=\0")]) {
             assert_eq!(Rights::from_uri(&rights.to_uri()), Some(rights));
         }
@@ -107,12 +112,17 @@ mod tests {
     #[test]
     fn the_restrictions_of_the_certificate_and_of_the_server_both_hold() {
         let admin = Rights::of(Role::Admin);
+        let monitor = Rights::of(Role::Monitor);
         for (stated, given, expected) in [
             (client(true, ""), admin.clone(), client(true, "")),
             (client(true, ""), client(false, "a"), client(true, "a")),
             (client(false, "ab"), client(true, "a"), client(true, "ab")),
             (client(false, ""), admin.clone(), admin.clone()),
             (admin.clone(), client(true, ""), client(true, "")),
+            (monitor.clone(), admin.clone(), monitor.clone()),
+            (monitor.clone(), client(true, "a"), monitor.clone()),
+            (client(true, "a"), monitor.clone(), monitor.clone()),
+            (admin.clone(), monitor.clone(), monitor.clone()),
         ] {
             let certificate = CertificateInfo { rights: Some(stated), ..Default::default() };
             assert_eq!(certificate.restrict(given), Ok(expected), "{certificate:?}");

@@ -187,7 +187,7 @@ impl Credentials {
     ) -> Result<Rights, String> {
         let listed = self.rules.as_ref().and_then(|rules| rules.rights(&certificate.name));
         let given = listed.map_or_else(|| certificate.rights_without_rules(), Ok)?;
-        let is_restricted = given.role == Role::Restricted;
+        let is_restricted = given.role <= Role::Restricted;
         certificate.restrict(if is_restricted { given } else { Rights::of(Role::Admin) })
     }
 

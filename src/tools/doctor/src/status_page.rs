@@ -153,7 +153,7 @@ impl Examination {
 
     fn json(&self, request: &DoctorRequest) -> Result<Value, String> {
         let [unrestricted, restricted] = self.reports.as_ref().map_err(String::clone)?;
-        let report = if request.role == Role::Restricted { restricted } else { unrestricted };
+        let report = if request.role <= Role::Restricted { restricted } else { unrestricted };
         let mut json = report.json(&format!(" --endpoints={}", quoted(&request.used_address)));
         let refresh = self.valid_until.saturating_sub(SystemClock.now());
         json["time_ms"] = report.time_ms.into();

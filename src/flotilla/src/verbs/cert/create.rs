@@ -43,7 +43,9 @@ pub(crate) struct Args {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum ClientRole {
-    /// Read data, and see the status page
+    /// Read metrics and status, and no data
+    Monitor,
+    /// Also read data
     ReadOnly,
     /// Also write and delete data
     ReadWrite,
@@ -58,6 +60,13 @@ impl Args {
 
     /// The `earlier` rights, with what the options change. So no renewal lifts a restriction.
     fn rights(&self, context: &Context, earlier: Rights) -> Result<Rights, Failure> {
+        if self.role.map_or(earlier.role == Role::Monitor, |role| role == ClientRole::Monitor) {
+            let refusal = "a monitor reads no keys, so it has no prefix";
+            return match self.prefix {
+                None => Ok(Rights::of(Role::Monitor)),
+                Some(_) => Err(Failure::Usage(refusal.to_owned())),
+            };
+        }
         let prefix = match &self.prefix {
             None => earlier.prefix,
             Some(typed) => {

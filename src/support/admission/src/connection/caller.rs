@@ -117,7 +117,7 @@ impl Caller {
             (Some(principal), _) => principal.clone(),
             (None, Some(CertificateInfo { name, for_server, rights: stated, .. })) => {
                 // The restrictions of this server's access file hold at the target too.
-                let restricted = Some(self.rights()).filter(|own| own.role == Role::Restricted);
+                let restricted = Some(self.rights()).filter(|own| own.role <= Role::Restricted);
                 let rights = restricted.or(stated.as_ref()).cloned();
                 Principal::Certified { name: name.clone(), for_server: *for_server, rights }
             }
@@ -177,7 +177,8 @@ impl Caller {
         let reason = match role {
             Role::Server => "it needs the certificate of a store or scheduler",
             Role::Admin => "it needs the certificate of an admin",
-            Role::Client | Role::Restricted => "it needs a client without restrictions",
+            Role::Client => "it needs a client without restrictions",
+            Role::Restricted | Role::Monitor => "a monitor only reads metrics and status",
         };
         Err(Status::permission_denied(self.refuse(what, reason)))
     }
