@@ -172,7 +172,7 @@ fn key(path: &Path) -> Result<KeyPair, Error> {
         let invalid = |_| Error::Failed(format!("{}: not a PKCS #8 key in PEM", path.display()));
         return KeyPair::from_pem(&pem).map_err(invalid);
     }
-    let key = KeyPair::generate()?;
+    let key = security::create_key()?;
     write(path, &key.serialize_pem(), 0o600)?;
     Ok(key)
 }

@@ -25,11 +25,12 @@ impl Certificates {
         certs
     }
 
-    /// Runs `openssl` in the directory.
-    pub(crate) fn openssl(&self, args: &str) {
+    /// Runs `openssl` in the directory, and returns its output.
+    pub(crate) fn openssl(&self, args: &str) -> Vec<u8> {
         let output = Command::new("openssl").args(args.split(' ')).current_dir(&self.0).output();
         let output = output.expect("openssl is installed");
         assert!(output.status.success(), "{args}: {output:?}");
+        output.stdout
     }
 
     pub(crate) fn create_authority(&self, name: &str) {

@@ -1,6 +1,7 @@
 //! What the operator types: the start of a server, `token create`, `cert create` and `page`.
 
 use client::Security;
+use security::CertificateInfo;
 
 use super::{Closed, new_token};
 use crate::harness::background::Background;
@@ -113,6 +114,32 @@ fn a_renewal_keeps_the_rights_and_no_directory_mixes_clusters() {
     closed.run("cert create own").ends(0);
     closed.token = new_token(&closed);
     closed.run("cert create own --client shop").ends(2).says("an authority of its own");
+}
+
+#[test]
+fn new_keys_are_p256_and_a_renewal_keeps_a_key_of_p384() {
+    const P256_BYTES: usize = 65;
+    const P384_BYTES: usize = 97;
+    let closed = Closed::of_nodes(1);
+    let address = &closed.cluster.endpoints[0];
+    let read = |file: &str| std::fs::read(closed.certs.0.join(file)).unwrap();
+    let key_bytes = |pem: &[u8]| CertificateInfo::from_pem(pem).unwrap()[0].public_key.len();
+    closed.run("cert create certs --client new").ends(0);
+    assert_eq!(key_bytes(&read("new.pem")), P256_BYTES);
+
+    closed.certs.openssl("genpkey -algorithm ec -pkeyopt ec_paramgen_curve:P-384 -out old.key");
+    let old_key = read("old.key");
+    closed.run("cert create certs --client old").ends(0);
+    assert_eq!((read("old.key"), key_bytes(&read("old.pem"))), (old_key, P384_BYTES));
+    assert_eq!(closed.certs.run("old", address, "get k").0, 0);
+
+    let handshake = format!("s_client -connect {address} -cert new.pem -key new.key");
+    assert_eq!(key_bytes(&closed.certs.openssl(&handshake)), P256_BYTES);
+
+    closed.cluster.run(&format!("cert create {}/own", closed.certs.0.display())).ends(0);
+    for file in ["own/ca.pem", "own/store.pem"] {
+        assert_eq!(key_bytes(&read(file)), P256_BYTES, "{file}");
+    }
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, Error, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, SanType,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
 };
 
 use crate::access::Rights;
@@ -14,6 +14,12 @@ use crate::certified_rights::AUTHORITY_NAME;
 /// Every certificate of a server is valid for these hosts, so forwarded ports work.
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 const DAY: Duration = Duration::from_secs(86_400);
+
+/// A new key for a token, an authority or a certificate. It is on the curve P-256, because ring
+/// has no fast code for P-384, which is the default of rcgen.
+pub fn create_key() -> Result<KeyPair, Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
+}
 
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,

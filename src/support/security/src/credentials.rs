@@ -33,7 +33,7 @@ use crate::verifier::{VERSION_3_REMEDY, Verifier};
 /// The size of a public key on the curve P-521, which ring lacks.
 const P521_KEY_BYTES: usize = 133;
 const KEY_REMEDY: &str = "keys must be RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or \
-                          Ed25519, as from `openssl ecparam -genkey -noout -name secp384r1`";
+                          Ed25519, as from `openssl ecparam -genkey -noout -name prime256v1`";
 /// Beyond this number, all verified certificates are forgotten. Self-issued ones never recur.
 const TRUSTED_MAX: usize = 1024;
 

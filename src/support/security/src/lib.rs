@@ -42,7 +42,7 @@ mod verifier;
 
 pub use self::access::{AccessRules, CallerLimits, Rights, Role};
 pub use self::address::{Address, AddressError, is_unspecified};
-pub use self::authority::{Authority, Subject, Validity};
+pub use self::authority::{Authority, Subject, Validity, create_key};
 pub use self::certificate::CertificateInfo;
 pub use self::certified_rights::{AUTHORITY_NAME, HOLDERS};
 pub use self::config::{SecurityConfig, SecurityError, TlsMode};

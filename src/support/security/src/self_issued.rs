@@ -17,7 +17,7 @@ use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::{CertifiedKey, SigningKey};
 
 use crate::access::{Rights, Role};
-use crate::authority::{Authority, Subject, Validity};
+use crate::authority::{Authority, Subject, Validity, create_key};
 use crate::holder::Holder;
 
 /// A wrong clock must not cut a server off. Apple's systems refuse more than 825 days in all.
@@ -43,7 +43,7 @@ impl SelfIssued {
             rights: Some(Rights::of(role)),
             validity: VALIDITY,
         };
-        let key = KeyPair::generate().map_err(|error| error.to_string())?;
+        let key = create_key().map_err(|error| error.to_string())?;
         let signing_key = any_ecdsa_type(&PrivateKeyDer::Pkcs8(key.serialized_der().into()));
         let signing_key = signing_key.map_err(|error| error.to_string())?;
         Ok(SelfIssued { authority, subject, key, signing_key })

@@ -15,7 +15,7 @@ use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 
-use crate::authority::Authority;
+use crate::authority::{Authority, create_key};
 
 /// The environment variable with the token. It is no setting, because settings are also flags, and
 /// pages show them.
@@ -44,7 +44,7 @@ impl fmt::Debug for TokenText {
 
 /// Returns a new token.
 pub fn create_token() -> Result<String, rcgen::Error> {
-    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+    let key = create_key()?;
     Ok(format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(key.serialized_der())))
 }
 
