@@ -1,12 +1,10 @@
 //! Builds the configurations of rustls from the configured files, and checks the own certificate.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::client::{ResolvesClientCert, WantsClientCert, verify_server_name};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
@@ -34,8 +32,6 @@ use crate::verifier::{VERSION_3_REMEDY, Verifier};
 const P521_KEY_BYTES: usize = 133;
 const KEY_REMEDY: &str = "keys must be RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or \
                           Ed25519, as from `openssl ecparam -genkey -noout -name prime256v1`";
-/// Beyond this number, all verified certificates are forgotten. Self-issued ones never recur.
-const TRUSTED_MAX: usize = 1024;
 
 /// The own certificate and its key.
 enum Identity {
@@ -127,8 +123,6 @@ pub(crate) struct Credentials {
     pub(crate) client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
     pub(crate) verifier: Option<Arc<Verifier>>,
-    /// The certificates of callers that `trusts` has verified. Many connections share one.
-    trusted: Mutex<BTreeSet<Vec<u8>>>,
     identity: Identity,
     pub(crate) own: CertificateInfo,
     /// `None` without an access file.
@@ -151,8 +145,7 @@ impl Credentials {
         let rules = access.as_ref().map(|file| file.parse(AccessRules::parse)).transpose()?;
         let client = client.into();
         let server = server.into();
-        let trusted = Mutex::default();
-        Ok(Credentials { files, client, server, verifier, trusted, identity, own, rules })
+        Ok(Credentials { files, client, server, verifier, identity, own, rules })
     }
 
     /// The configuration for a connection that has arrived at the address `local`.
@@ -224,22 +217,14 @@ impl Credentials {
     pub(crate) fn trusts(&self, chain: &[CertificateDer<'_>]) -> bool {
         let Some(verifier) = &self.verifier else { return true };
         let Some((own, intermediates)) = chain.split_first() else { return false };
-        if self.trusted.lock().contains(&own[..]) {
+        if verifier.has_verified(own) {
             return true;
         }
         let ends = chain.iter().filter_map(|der| CertificateInfo::from_der(der).ok());
         let ends = ends.filter_map(|info| u64::try_from(info.not_after).ok());
         let at = Duration::from_secs(ends.fold(UnixTime::now().as_secs(), u64::min));
         let verify = |at| verifier.verify_client_cert(own, intermediates, at).is_ok();
-        let is_trusted = verify(UnixTime::now()) || verify(UnixTime::since_unix_epoch(at));
-        if is_trusted {
-            let mut trusted = self.trusted.lock();
-            if trusted.len() >= TRUSTED_MAX {
-                trusted.clear();
-            }
-            trusted.insert(own.to_vec());
-        }
-        is_trusted
+        verify(UnixTime::now()) || verify(UnixTime::since_unix_epoch(at))
     }
 
     /// Checks that callers would accept the own certificate from a server at `host:port`.

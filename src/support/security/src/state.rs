@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use proto::channel::Channel;
 use tokio_rustls::rustls::ClientConfig;
+use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::access::{CallerLimits, Rights, Role};
@@ -288,6 +289,17 @@ impl Security {
     pub fn acceptor(&self, local: IpAddr) -> Option<TlsAcceptor> {
         let tls = self.tls.as_ref()?;
         Some(tls.current.read().server(&tls.advertised.read(), local).into())
+    }
+
+    /// What the certificate of a caller says, given the chain that its handshake has verified.
+    #[doc(hidden)]
+    pub fn caller(&self, chain: Vec<CertificateDer<'static>>) -> Result<CertificateInfo, String> {
+        // A server without authorities asks for no certificate, and its callers have an empty one.
+        let Some(der) = chain.first() else { return Ok(CertificateInfo::default()) };
+        let remembered = |tls: &Tls| tls.current.read().verifier.as_ref()?.verified(der);
+        let known = self.tls.as_deref().and_then(remembered);
+        let described = known.map_or_else(|| CertificateInfo::from_der(der), Ok)?;
+        Ok(CertificateInfo { chain, ..described })
     }
 
     /// The rights of a verified certificate, or why its name may not connect.

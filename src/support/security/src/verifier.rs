@@ -11,8 +11,10 @@
 //!
 //! All signatures are checked by the algorithms of rustls.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
@@ -39,6 +41,9 @@ use x509_parser::x509::X509Version;
 use crate::certificate::CertificateInfo;
 use crate::revocation::Revocations;
 
+/// Beyond this number, all verified certificates are forgotten.
+const VERIFIED_MAX: usize = 1024;
+
 #[derive(Debug)]
 pub(crate) struct Verifier {
     authorities: Vec<CertificateDer<'static>>,
@@ -48,6 +53,9 @@ pub(crate) struct Verifier {
     subjects: Vec<DistinguishedName>,
     /// It is `None` if all trusted certificates are merely pinned.
     chains: Option<Chains>,
+    /// The certificates of callers that have passed, so that each is parsed only once. A handshake
+    /// never relies on this.
+    verified: Mutex<BTreeMap<Vec<u8>, CertificateInfo>>,
 }
 
 /// The verifiers of rustls, for the certificates that authorities have issued.
@@ -86,7 +94,32 @@ impl Verifier {
         }
         let algorithms = provider.signature_verification_algorithms;
         let chains = (!issuers.is_empty()).then(|| Chains::new(issuers, provider)).transpose()?;
-        Ok(Verifier { authorities, revocations, algorithms, subjects: all.subjects(), chains })
+        let subjects = all.subjects();
+        let verified = Mutex::default();
+        Ok(Verifier { authorities, revocations, algorithms, subjects, chains, verified })
+    }
+
+    /// Whether a caller's certificate has passed, and is still remembered.
+    pub(crate) fn has_verified(&self, der: &[u8]) -> bool {
+        self.verified.lock().contains_key(der)
+    }
+
+    /// What such a certificate says.
+    pub(crate) fn verified(&self, der: &[u8]) -> Option<CertificateInfo> {
+        self.verified.lock().get(der).cloned()
+    }
+
+    fn remember(&self, der: &[u8]) {
+        if self.has_verified(der) {
+            return;
+        }
+        // The acceptor refuses a certificate that cannot be read.
+        let Ok(described) = CertificateInfo::from_der(der) else { return };
+        let mut verified = self.verified.lock();
+        if verified.len() >= VERIFIED_MAX {
+            verified.clear();
+        }
+        verified.insert(der.to_vec(), described);
     }
 
     /// The common names of the trusted authorities.
@@ -142,6 +175,10 @@ fn may_issue(trusted: &X509Certificate<'_>) -> bool {
 }
 
 fn parse_version_1(der: &[u8]) -> Option<X509Certificate<'_>> {
+    // The parser of rustls takes only version 3, and is much faster.
+    if ParsedCertificate::try_from(&CertificateDer::from(der)).is_ok() {
+        return None;
+    }
     parse(der).ok().filter(|it| it.version() == X509Version::V1 && it.extensions().is_empty())
 }
 
@@ -214,8 +251,9 @@ impl ClientCertVerifier for Verifier {
                 ))
             })?;
         } else {
-            return self.chains()?.of_clients.verify_client_cert(own, intermediates, now);
+            self.chains()?.of_clients.verify_client_cert(own, intermediates, now)?;
         }
+        self.remember(own);
         Ok(ClientCertVerified::assertion())
     }
 

@@ -34,11 +34,9 @@ pub(super) async fn secure(
         }
     };
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-    // A server without authorities asks for no certificate, and its callers have an empty one.
-    let certificate = (chain.first())
-        .map_or(Ok(CertificateInfo::default()), |der| CertificateInfo::from_der(der))
-        .map_err(|reason| io::Error::new(io::ErrorKind::InvalidData, reason))?;
-    Ok((Socket::Tls(Box::new(stream)), Some(CertificateInfo { chain, ..certificate })))
+    let certificate = security.caller(chain);
+    let certificate = certificate.map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))?;
+    Ok((Socket::Tls(Box::new(stream)), Some(certificate)))
 }
 
 /// What a connection claims to be.
