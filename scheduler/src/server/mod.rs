@@ -130,6 +130,7 @@ async fn run(
     let configured = config.members(&address.to_string())?;
     security.advertise(&configured.own().client_url);
     security.advertise(&configured.own().peer_address);
+    config.forwarded_hosts.iter().for_each(|host| security.advertise_host(host));
     tokio::pin!(shutdown);
     let identified = identify(configured, security, engine.as_ref(), &logger);
     let members = tokio::select! {

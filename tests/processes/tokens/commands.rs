@@ -156,15 +156,21 @@ fn a_server_is_valid_for_any_name_and_for_its_addresses() {
     verify(&closed, "-servername db.example -verify_hostname db.example");
     verify(&closed, "-verify_ip 127.0.0.1");
 
-    // A router may translate the advertised address.
-    let advertised = format!("127.0.0.9:{}", free_ports(1)[0]);
-    let node = &mut closed.cluster.stores[0];
-    node.kill();
-    node.set_flag("peers", "");
-    node.set_flag("advertise-addr", &advertised);
-    node.start();
-    wait_for("the node", || node.log().contains(&advertised).then_some(()));
-    verify(&closed, "-verify_ip 127.0.0.9");
+    // A router may translate the advertised address, and a caller need not name its host.
+    let by_name = "-noservername -verify_hostname";
+    for (host, check) in [("127.0.0.9", "-verify_ip"), ("db1.localhost", by_name)] {
+        let advertised = format!("{host}:{}", free_ports(1)[0]);
+        let node = &mut closed.cluster.stores[0];
+        node.kill();
+        node.set_flag("peers", "");
+        node.set_flag("advertise-addr", &advertised);
+        node.set_flag("forwarded-hosts", "*,Balancer.,bälancer,[::2]");
+        node.start();
+        wait_for("the node", || node.log().contains(&advertised).then_some(()));
+        verify(&closed, &format!("{check} {host}"));
+    }
+    verify(&closed, &format!("{by_name} balancer"));
+    verify(&closed, "-verify_ip ::2");
 }
 
 #[test]

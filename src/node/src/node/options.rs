@@ -186,6 +186,10 @@ impl Options {
         self.name = identity::name(&self.node, derived, is_used)?;
 
         self.store.security.advertise(&own.to_string());
+        // The node takes the calls for these hosts also while it runs no scheduler.
+        for host in &self.scheduler.forwarded_hosts {
+            self.store.security.advertise_host(host);
+        }
         self.store.advertise_addr = own.to_string();
         self.store.schedulers = known;
         self.gateway.advertise_addr = own.to_string();

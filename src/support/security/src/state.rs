@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use proto::channel::Channel;
 use tokio_rustls::rustls::ClientConfig;
-use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::access::{CallerLimits, Rights, Role};
@@ -55,7 +55,7 @@ struct Tls {
     protocols: Protocols,
     revocation_path: Option<PathBuf>,
     peers: RwLock<Peers>,
-    /// The hosts that [`Security::advertise`] has got.
+    /// The hosts that [`Security::advertise_host`] has got.
     advertised: RwLock<Vec<String>>,
     current: RwLock<Credentials>,
     /// The files as [`Security::reload_if_stable`] has last read them.
@@ -260,13 +260,23 @@ impl Security {
     }
 
     /// Makes the certificates from a token valid for the host of an address or URL, if it has one.
-    /// That matters where a router translates the address.
     #[doc(hidden)]
     pub fn advertise(&self, address: &str) {
-        let (Some(tls), Ok(address)) = (&self.tls, Address::parse_url(address)) else { return };
+        if let Ok(address) = Address::parse_url(address) {
+            self.advertise_host(&address.host);
+        }
+    }
+
+    /// Makes the certificates from a token valid for a host, also if a handshake does not name it.
+    /// No caller names an IP address, and Java names no host without a dot. What is neither a DNS
+    /// name nor an address, such as `*`, is left out: no caller can verify it.
+    #[doc(hidden)]
+    pub fn advertise_host(&self, host: &str) {
+        let Some(tls) = &self.tls else { return };
+        let host = host.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
         let mut advertised = tls.advertised.write();
-        if address.ip().is_some() && !advertised.contains(&address.host) {
-            advertised.push(address.host);
+        if ServerName::try_from(host.as_str()).is_ok() && !advertised.contains(&host) {
+            advertised.push(host);
         }
     }
 
