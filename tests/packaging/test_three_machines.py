@@ -82,7 +82,7 @@ class ThreeMachines(TestCase):
         export, *lines, self.init, create = [line for line, _ in documented("README.md", "Run it on three machines")]
         lines += re.findall(r"`(flotilla node .* --replace .*)`", (CHECKOUT / "docs/operate/nodes.md").read_text())
         self.enterContext(mock.patch.dict(os.environ, PATH=f"{binary().parent}:{os.environ['PATH']}"))
-        os.environ["FLOTILLA_TOKEN"] = run("bash", "-c", f"{export}\necho $FLOTILLA_TOKEN")
+        os.environ["FLOTILLA_TOKEN"] = run("bash", "-c", export)
         self.certs = temporary_directory() / "certs"
         run("bash", "-c", create, cwd=self.certs.parent)
         self.cleanup = ExitStack()

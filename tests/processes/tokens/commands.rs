@@ -84,6 +84,55 @@ fn a_token_is_never_shown_and_a_mistyped_one_is_named() {
 }
 
 #[test]
+fn nodes_with_different_tokens_say_so() {
+    for (flag, count) in [("--join", 2), ("--peers", 3)] {
+        let closed = Closed::with_new_token(without_servers());
+        let addresses: Vec<_> =
+            free_ports(count).iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        let start = |index: usize, token: &str| {
+            let mut node = closed.command();
+            node.args(["node", "--addr", &addresses[index], flag, &addresses.join(",")]);
+            node.arg(format!("--data-dir=node-{index}")).env("FLOTILLA_TOKEN", token);
+            Background::spawn(node)
+        };
+        let mut other = start(1, &new_token(&closed));
+        other.prints("TLS is on", 1);
+        let mut nodes = [start(0, &closed.token), other];
+        for node in &mut nodes {
+            node.prints("wrong token: the caller has another token", 1);
+        }
+        let cause = format!("{}: wrong token: the server has another token", addresses[1]);
+        nodes[0].prints(&cause, 1);
+        closed.run(&format!("init -e {}", addresses[0])).ends(1).says(&cause);
+        closed.run(&format!("init -e {}", addresses[1])).ends(4).says(&cause);
+    }
+}
+
+#[test]
+fn a_caller_with_another_token_and_the_log_say_so() {
+    let mut closed = Closed::of_nodes(1);
+    let address = closed.cluster.endpoints[0].clone();
+    closed.run("cert create right").ends(0);
+    closed.token = new_token(&closed);
+    for line in ["status", "get k"] {
+        closed.run(&format!("{line} --timeout 5s")).ends(4).says("wrong token");
+    }
+
+    closed.run("cert create certs --client app").ends(0);
+    let is_told = |text: &str| {
+        wait_for(text, || {
+            closed.certs.run("app", &address, "get k").1.contains(text).then_some(())
+        });
+    };
+    is_told("that file may be from another token");
+    let right_authority = closed.cluster.dir.path().join("right/ca.pem");
+    std::fs::copy(right_authority, closed.certs.0.join("ca.pem")).unwrap();
+    is_told("which is from another token");
+    let logged = "wrong token: the caller's certificate is from another token";
+    wait_for(logged, || closed.cluster.logs().contains(logged).then_some(()));
+}
+
+#[test]
 fn a_renewal_keeps_the_rights_and_no_directory_mixes_clusters() {
     let mut closed = Closed::with_new_token(without_servers());
     for (options, role, prefix) in [

@@ -18,6 +18,7 @@ use proto::internalpb::node_description::Stage;
 use slog::{Logger, info, warn};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
+use tonic::Status;
 
 use super::shared::{Node, Phase};
 use super::state::{Founding, Origin, Purpose};
@@ -98,7 +99,10 @@ pub(super) async fn wait(
 
 /// Returns the number of nodes with which the cluster would begin.
 async fn may_found(node: &Node) -> Result<u32, InitRefusal> {
-    let (listed, nodes) = ask_list(node).await;
+    let Answers { listed, nodes, refusal } = ask_list(node).await;
+    if let Some(refusal) = refusal {
+        return Err(InitRefusal::Final(refusal));
+    }
     let is_called = node.is_called();
     if node.options.contacts() == Contacts::Peers {
         let awaited = check_peers(&listed, is_called).err();
@@ -112,14 +116,23 @@ async fn may_found(node: &Node) -> Result<u32, InitRefusal> {
     check_init(&listed).map(|()| nodes)
 }
 
-/// Asks the nodes of the command line. Also returns the number of those that have answered, with
-/// this node, whose call to itself may have failed.
-async fn ask_list(node: &Node) -> (Vec<(String, Listed)>, u32) {
+/// What the nodes of the command line have answered.
+struct Answers {
+    listed: Vec<(String, Listed)>,
+    /// The number of those that have answered, with this node, whose call to itself may have
+    /// failed.
+    nodes: u32,
+    /// Names the silent nodes that run, but have another token or other settings for TLS.
+    refusal: Option<String>,
+}
+
+async fn ask_list(node: &Node) -> Answers {
     let addresses = node.options.listed();
     let ask = async |address| Control { address, security: node.security() }.describe().await;
     let answers = join_all(addresses.iter().map(String::as_str).map(ask)).await;
     let processes = answers.iter().flatten().flatten().map(|answer| answer.process_id);
     let nodes = processes.chain([node.process_id]).collect::<BTreeSet<u64>>().len() as u32;
+    let refusal = refusal(node, &addresses, &answers).await;
     let mut listed = Vec::new();
     for (address, answer) in addresses.into_iter().zip(answers) {
         let answer = match answer {
@@ -136,7 +149,27 @@ async fn ask_list(node: &Node) -> (Vec<(String, Listed)>, u32) {
         };
         listed.push((address, answer));
     }
-    (listed, nodes)
+    Answers { listed, nodes, refusal }
+}
+
+/// Says which other nodes have failed to answer because of TLS, and why.
+async fn refusal<T>(
+    node: &Node,
+    addresses: &[String],
+    answers: &[Result<T, Status>],
+) -> Option<String> {
+    let own = node.options.address();
+    let mut diagnoses = Vec::new();
+    for (address, answer) in addresses.iter().zip(answers) {
+        if let Err(failed) = answer
+            && address != own
+        {
+            let diagnosis = node.security().diagnose(address, failed);
+            diagnoses.push(async move { Some(format!("{address}: {}", diagnosis.await?)) });
+        }
+    }
+    let reasons: Vec<String> = join_all(diagnoses).await.into_iter().flatten().collect();
+    (!reasons.is_empty()).then(|| format!("the node at {own} cannot call {}", reasons.join("; ")))
 }
 
 async fn search(node: &Node, log: &Logger) -> Arrival {
@@ -145,11 +178,13 @@ async fn search(node: &Node, log: &Logger) -> Arrival {
     loop {
         let (awaited, looks_for_cluster) = match node.options.contacts() {
             Contacts::Peers => {
-                let (listed, _) = ask_list(node).await;
+                let Answers { listed, refusal, .. } = ask_list(node).await;
                 let is_called = node.is_called();
                 match check_peers(&listed, is_called) {
                     Ok(()) => return Arrival::FoundsWithPeers,
-                    Err(awaited) => (awaited, may_join_peers(&listed, is_called)),
+                    Err(awaited) => {
+                        (refusal.unwrap_or(awaited), may_join_peers(&listed, is_called))
+                    }
                 }
             }
             Contacts::Join | Contacts::None => (awaited_by_joiner(node).to_owned(), true),

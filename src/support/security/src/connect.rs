@@ -17,7 +17,6 @@ use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
-use tokio_rustls::rustls::{self, CertificateError};
 use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint, Error, Uri};
 
@@ -150,7 +149,7 @@ impl Security {
     ) -> io::Result<Box<dyn Stream>> {
         let Some(connector) = self.connector() else { return Ok(Box::new(stream)) };
         let stream = connector.connect(server_name(address)?, stream).await;
-        Ok(Box::new(stream.map_err(|error| explain(&error).unwrap_or(error))?))
+        Ok(Box::new(stream.map_err(|error| self.explain(&error).unwrap_or(error))?))
     }
 }
 
@@ -179,23 +178,6 @@ pub async fn interface_to(servers: &[String], any: IpAddr) -> Option<IpAddr> {
 /// `http://host:port/` or `https://host:port/` as host:port.
 pub fn host_port(url: &str) -> String {
     url.split_once("://").map_or(url, |(_, rest)| rest).trim_end_matches('/').to_owned()
-}
-
-/// Rewrites an error of TLS for the user.
-pub(crate) fn explain(error: &io::Error) -> Option<io::Error> {
-    let reason = match error.get_ref()?.downcast_ref()? {
-        rustls::Error::InvalidMessage(_) => "the server does not use TLS".to_owned(),
-        rustls::Error::AlertReceived(alert) => {
-            format!("the server refuses the certificate in cert_path, or the token: {alert:?}")
-        }
-        rustls::Error::InvalidCertificate(
-            CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        ) => "the certificate of the server is not from an authority in ca_path, or the cluster \
-              has another token"
-            .to_owned(),
-        other => format!("TLS: {other}"),
-    };
-    Some(io::Error::new(io::ErrorKind::PermissionDenied, reason))
 }
 
 #[derive(Clone)]

@@ -8,6 +8,7 @@
 //!   [`revocation`] lists withdraw certificates, and [`revoked_names`] all those of a name.
 //! - [`peer_secret`]: what a member shows in place of a certificate.
 //! - [`connect`]: outgoing connections. Incoming ones are in `admission`. [`pages`] reads by HTTP.
+//! - [`tls_errors`]: why a handshake has failed.
 //! - [`own_node`]: how a node calls itself without a connection.
 //! - [`address`]: where a server is. [`preamble`]: how a connection passes through another server.
 //!
@@ -37,6 +38,7 @@ mod revocation;
 mod revoked_names;
 mod self_issued;
 mod state;
+mod tls_errors;
 mod token;
 mod verifier;
 

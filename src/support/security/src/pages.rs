@@ -15,7 +15,7 @@ use tonic::Status;
 use tonic::codegen::StdError;
 use tonic::metadata::MetadataValue;
 
-use crate::connect::{Stream, explain, host_port};
+use crate::connect::{Stream, host_port};
 use crate::state::Security;
 
 /// Time limit of [`Security::get`].
@@ -40,9 +40,13 @@ impl Security {
         if !may_be_refusal(failed) {
             return None;
         }
+        let is_denial = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
+        if let Some(explained) = io_causes(failed).find(|cause| is_denial(cause)) {
+            return Some(explained.to_string());
+        }
         // Any page but a probe needs a certificate, also one that does not exist.
         let error = self.get(address, "/diagnose").await.err()?;
-        (error.kind() == io::ErrorKind::PermissionDenied).then(|| error.to_string())
+        is_denial(&error).then(|| error.to_string())
     }
 
     /// Reads an HTTP page of a server. The future is boxed, so that it is compiled once.
@@ -71,7 +75,11 @@ impl Security {
     ) -> BoxFuture<'a, io::Result<Response<Bytes>>> {
         Box::pin(async move {
             let host = host_port(address);
-            exchange(self.open(&host).await?, &host, path, bytes_max).await
+            let page = exchange(self.open(&host).await?, &host, path, bytes_max).await;
+            page.map_err(|error| {
+                let explained = io_causes(&*error).find_map(|cause| self.explain(cause));
+                explained.unwrap_or_else(|| io::Error::other(error))
+            })
         })
     }
 }
@@ -81,25 +89,18 @@ async fn exchange(
     host: &str,
     path: &str,
     bytes_max: usize,
-) -> io::Result<Response<Bytes>> {
+) -> Result<Response<Bytes>, StdError> {
     let request = Request::get(path).header(HOST, host).header(CONNECTION, "close");
-    let request = request.body(String::new()).map_err(io_error)?;
-    let (mut sender, connection) =
-        http1::handshake(TokioIo::new(stream)).await.map_err(io_error)?;
+    let request = request.body(String::new())?;
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let response = sender.send_request(request);
     let reading = async {
-        let (head, body) = response.await.map_err(io_error)?.into_parts();
-        let body = Limited::new(body, bytes_max).collect().await.map_err(io_error)?;
+        let (head, body) = response.await?.into_parts();
+        let body = Limited::new(body, bytes_max).collect().await?;
         Ok(Response::from_parts(head, body.to_bytes()))
     };
     // An error of the connection also ends the response.
     join(reading, connection).await.0
-}
-
-fn io_error(error: impl Into<StdError>) -> io::Error {
-    let error = error.into();
-    let explained = io_causes(&*error).find_map(explain);
-    explained.unwrap_or_else(|| io::Error::other(error))
 }
 
 fn io_causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a io::Error> {

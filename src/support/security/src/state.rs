@@ -388,7 +388,7 @@ impl Security {
         Some(tls.current.read().client.clone().into())
     }
 
-    fn config(&self) -> Option<&SecurityConfig> {
+    pub(crate) fn config(&self) -> Option<&SecurityConfig> {
         self.tls.as_ref().map(|tls| &tls.config)
     }
 

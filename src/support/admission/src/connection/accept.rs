@@ -253,7 +253,8 @@ impl Acceptor {
             Ok(secured) => secured,
             Err(error) => {
                 if error.kind() == io::ErrorKind::InvalidData {
-                    self.refusals.add(&address, "TLS handshake", &error.to_string());
+                    let reason = self.security.explain_handshake(&error);
+                    self.refusals.add(&address, "TLS handshake", &reason);
                 }
                 return None;
             }
