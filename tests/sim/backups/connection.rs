@@ -278,6 +278,14 @@ impl Cluster for Connection {
         }
     }
 
+    async fn revoke(&self, names: Vec<String>) -> std::result::Result<(), admin::Error> {
+        panic!("a backup lists {names:?}, but simulated clusters revoke no names")
+    }
+
+    async fn await_revocations(&self, count: u64) -> std::result::Result<(), admin::Error> {
+        panic!("a restore awaits {count} names, but simulated clusters revoke none")
+    }
+
     /// The size decides only into how many tasks a copy is divided.
     async fn approximate_bytes(&self, _: &Bytes) -> std::result::Result<u64, admin::Error> {
         // A slow answer lets a whole recovery pass while a base is being planned.

@@ -80,6 +80,7 @@ impl Scheduler {
             registrations: Some(draft.registrations),
             cluster_version: self.cluster_version().active.to_string(),
             revoked_names: self.settings_record.revoked_names.clone(),
+            authorities: Vec::new(),
             timestamp_ms: self.timestamps.time_ms(now_ms),
             wall_ms: now_ms,
         };

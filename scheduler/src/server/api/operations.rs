@@ -210,6 +210,7 @@ impl Operations for Service {
         let header = request.header;
         let mut response = self.respond(header.as_ref(), self.history_for(caller, request)).await?;
         previous_release::add_to_history(&mut response);
+        response.get_mut().authorities = self.driver.replica.security.authorities();
         if let Some(prefix) = prefix {
             restrict_history(response.get_mut(), &prefix);
         }

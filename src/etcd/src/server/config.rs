@@ -161,7 +161,7 @@ impl Config {
     }
 
     /// Reads the files for TLS with etcd's clients.
-    pub(super) fn client_security(&self) -> Result<Security, SecurityError> {
+    pub fn client_security(&self) -> Result<Security, SecurityError> {
         let protocols = self.protocols()?;
         let files = SecurityConfig::new(&self.trusted_ca_file, &self.cert_file, &self.key_file);
         if files == SecurityConfig::default() && self.crl_file.as_os_str().is_empty() {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use admin::nodes::control::Control;
 use admin::{Admin, CALL_TIMEOUT, Deadline};
-use proto::internalpb::{Opening, RevokeRequest};
+use proto::internalpb::Opening;
 use security::{Security, host_port};
 use serde_json::json;
 
@@ -40,7 +40,7 @@ pub(super) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     match (first_data, opening) {
         (None, Opening::Open) => {}
         (Some(first_data), Opening::AwaitsRestore) => {
-            let restored = Box::pin(restore(context, &admin, first_data)).await;
+            let restored = Box::pin(first_data.restore(context)).await;
             let closed = "the cluster serves no data until `init --from` has succeeded";
             restored.inspect_err(|_| note(closed))?;
             admin.opening(true).await?;
@@ -69,16 +69,6 @@ pub(super) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
         nodes => format!("founded cluster {id} of {}", counted(nodes as usize, "node")),
     };
     context.output.value(&json!({ "cluster_id": id.to_string(), "founded": nodes > 0 }), &text)
-}
-
-/// The new cluster may have the token of the old one, so it must refuse the same names.
-async fn restore(context: &Context, admin: &Admin, first_data: FirstData) -> Result<(), Failure> {
-    let names = first_data.restore(context).await?;
-    if !names.is_empty() {
-        let revoked = admin.call(RevokeRequest { header: None, names }).await?;
-        note(&format!("revoked {} again", counted(revoked.names.len(), "name")));
-    }
-    Ok(())
 }
 
 /// Waits until the cluster has its first regions, unless it cannot get any by itself.

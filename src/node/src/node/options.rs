@@ -79,6 +79,9 @@ impl Options {
         let gateway = etcd::server::Config::from_table(table)?;
         let security = security.and_then(|security| security.with_protocols(gateway.protocols()?));
         let security = security.and_then(|security| security.with_revocations(&node.crl_path));
+        // Revoked names are refused at the ports for etcd's clients too.
+        let security =
+            security.and_then(|main| Ok(main.with_authorities_of(&gateway.client_security()?)));
         let security = security.map_err(|error| error.to_string())?;
         // One half is the store's, with the calls of all clients. The other half is for the calls
         // that the relay and the gateway make, for the gateway's cache and log, and the scheduler.

@@ -25,6 +25,10 @@ impl RevokedNames {
         });
     }
 
+    pub fn count(&self) -> usize {
+        self.0.borrow().len()
+    }
+
     pub(crate) fn contains(&self, name: &str) -> bool {
         self.0.borrow().contains(name)
     }

@@ -38,6 +38,8 @@ pub struct Security {
     /// The certificates with these names may not connect, unless they are those of servers.
     #[doc(hidden)]
     pub revoked_names: RevokedNames,
+    /// Fingerprints of the authorities that only other ports of this process trust.
+    further_authorities: Option<Arc<[String]>>,
     /// Whether connections to stores say that they are those of a restore.
     pub(crate) is_of_restore: bool,
 }
@@ -336,6 +338,20 @@ impl Security {
     /// Whether a certificate that a handshake has verified still leads to one of the authorities.
     pub fn trusts(&self, certificate: &CertificateInfo) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.current.read().trusts(&certificate.chain))
+    }
+
+    /// The fingerprints of the authorities that this process trusts.
+    #[doc(hidden)]
+    pub fn authorities(&self) -> Vec<String> {
+        let verifier = self.tls.as_ref().and_then(|tls| tls.current.read().verifier.clone());
+        let own = verifier.iter().flat_map(|verifier| &verifier.fingerprints);
+        own.chain(self.further_authorities.as_deref().unwrap_or_default()).cloned().collect()
+    }
+
+    /// The same credentials, but [`Security::authorities`] also lists those of another port.
+    #[doc(hidden)]
+    pub fn with_authorities_of(self, other_port: &Security) -> Security {
+        Security { further_authorities: Some(other_port.authorities().into()), ..self }
     }
 
     /// Whether every certificate of the authorities may connect, for lack of an access file.

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use ring::digest::{SHA256, digest};
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
@@ -51,6 +52,8 @@ pub(crate) struct Verifier {
     revocations: Revocations,
     algorithms: WebPkiSupportedAlgorithms,
     subjects: Vec<DistinguishedName>,
+    /// One for each authority, from its public key.
+    pub(crate) fingerprints: Vec<String>,
     /// It is `None` if all trusted certificates are merely pinned.
     chains: Option<Chains>,
     /// The certificates of callers that have passed, so that each is parsed only once. A handshake
@@ -86,9 +89,12 @@ impl Verifier {
     ) -> Result<Verifier, Error> {
         let mut all = RootCertStore::empty();
         let mut issuers = RootCertStore::empty();
+        let mut fingerprints = Vec::new();
         for authority in &authorities {
             all.add(authority.clone())?;
-            if may_issue(&parse(authority)?) {
+            let parsed = parse(authority)?;
+            fingerprints.push(fingerprint(&parsed));
+            if may_issue(&parsed) {
                 issuers.add(authority.clone())?;
             }
         }
@@ -96,7 +102,15 @@ impl Verifier {
         let chains = (!issuers.is_empty()).then(|| Chains::new(issuers, provider)).transpose()?;
         let subjects = all.subjects();
         let verified = Mutex::default();
-        Ok(Verifier { authorities, revocations, algorithms, subjects, chains, verified })
+        Ok(Verifier {
+            authorities,
+            revocations,
+            algorithms,
+            subjects,
+            fingerprints,
+            chains,
+            verified,
+        })
     }
 
     /// Whether a caller's certificate has passed, and is still remembered.
@@ -162,6 +176,12 @@ fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Error> {
         Ok(([], certificate)) => Ok(certificate),
         _ => Err(CertificateError::BadEncoding.into()),
     }
+}
+
+/// The first 16 bytes of the SHA-256 of the public key, in hex digits. Backups store it.
+fn fingerprint(authority: &X509Certificate<'_>) -> String {
+    let key = &authority.public_key().subject_public_key.data;
+    hex::encode(&digest(&SHA256, key).as_ref()[..16])
 }
 
 /// rustls takes every trusted certificate for an authority. One that does not say what it is counts

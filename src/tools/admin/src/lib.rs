@@ -7,6 +7,7 @@
 //! - [`nodes`] founds a cluster of nodes, lists its machines, and removes one.
 //! - [`operators`] and [`safe_to_stop`] wait for a change of regions, and until a store may stop.
 //! - [`placement`] prepares the regions for a restore or a load.
+//! - [`revocation`] revokes names, and waits until the stores refuse them.
 //! - [`upgrade`] shows and finishes an upgrade.
 //! - [`barriers`] reads the marks of restores at the scheduler.
 //! - [`text`] formats numbers, times and keys for messages.
@@ -23,6 +24,7 @@ pub mod nodes;
 pub mod operators;
 pub mod placement;
 pub mod recover;
+pub mod revocation;
 pub mod safe_to_stop;
 mod schedulers;
 pub mod text;

@@ -32,6 +32,12 @@ pub trait Cluster {
     /// Snapshots and watches do not look at breaks: their callers do.
     async fn history(&self, request: HistoryRequest) -> Result<HistoryResponse, admin::Error>;
 
+    /// Revokes the names of certificates for good. Only an admin may do that.
+    async fn revoke(&self, names: Vec<String>) -> Result<(), admin::Error>;
+
+    /// Waits until the stores have learned at least `count` revoked names.
+    async fn await_revocations(&self, count: u64) -> Result<(), admin::Error>;
+
     /// The size of the regions with keys of this prefix, old versions included.
     async fn approximate_bytes(&self, prefix: &Bytes) -> Result<u64, admin::Error>;
 

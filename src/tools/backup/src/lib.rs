@@ -16,6 +16,7 @@
 //! 5. A command reads the record of breaks behind its last read or write (`breaks.rs`).
 //! 6. The moment of a time has no write that began after that time (`later_writes.rs`).
 //! 7. Raw and transactional data are of one timestamp (`raw_feed/cut.rs`).
+//! 8. A backup's revoked names are refused before its first write (`restore/revocations.rs`).
 //!
 //! Tests: `tests/sim/backups` under faults, and `tests/processes/backup` with real processes.
 

@@ -51,6 +51,10 @@ pub enum Notice<'a> {
     InterruptedMomentUsed(&'a str),
     /// The target's newest timestamp is this one, which is below that of the backup.
     TargetIsBehind(u64),
+    /// A restore has revoked these names of its backup.
+    RevokedAgain(&'a str),
+    /// A restore revokes no names, because the cluster trusts no authority of the backup.
+    OtherAuthority,
     /// A restore continues after this many keys.
     RestoreResumed(u64),
     /// A restore starts from the beginning, for this reason.
@@ -135,7 +139,12 @@ impl fmt::Display for Notice<'_> {
             ),
             Notice::CatalogueLost => f.write_str(
                 "warning: the catalogue is missing or damaged, so wall times are those of the \
-                 timestamps, and nothing tells of earlier losses",
+                 timestamps, and nothing tells of earlier losses or of revoked names",
+            ),
+            Notice::RevokedAgain(names) => write!(f, "revoked again: {names}"),
+            Notice::OtherAuthority => f.write_str(
+                "the backup's revoked names are not revoked here, because this cluster has another \
+                 token or authority",
             ),
             Notice::ChainRemoved(first) => {
                 write!(f, "warning: all files of the chain from {first} on are gone")

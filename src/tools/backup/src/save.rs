@@ -23,7 +23,7 @@ use crate::cluster::{Cluster, Snapshot};
 use crate::error::{Error, Result};
 use crate::files::Kind;
 use crate::format::{
-    BLOCK_BYTES, BLOCK_ENTRIES, Header, ReadError, Reader, Section, Summary, Writer,
+    BLOCK_BYTES, BLOCK_ENTRIES, Header, ReadError, Reader, Revocations, Section, Summary, Writer,
 };
 use crate::host::{Host, Progress};
 use crate::notice::Notice;
@@ -133,9 +133,8 @@ impl Save<'_> {
         let estimated_bytes = self.cluster.approximate_bytes(&scope.prefix).await?;
         let (header, snapshot) =
             self.find_moment(&mut spool, &scope, None, estimated_bytes).await?;
-        let revoked_names = breaks::read(self.cluster).await?.revoked_names;
-        let mut writer =
-            Writer::start(&mut *stream, header, revoked_names).map_err(Error::Stream)?;
+        let revocations = Revocations::of(&breaks::read(self.cluster).await?);
+        let mut writer = Writer::start(&mut *stream, header, revocations).map_err(Error::Stream)?;
         self.copy(&spool, snapshot, &mut writer, &Error::Stream, estimated_bytes).await?;
         let summary = writer.summary;
         stream.flush().map_err(Error::Stream)?;
@@ -227,8 +226,8 @@ impl Save<'_> {
             let mut writer = match saved {
                 Some(saved) => Writer::resume(partial.truncate(saved.file_bytes())?, saved),
                 None => {
-                    let revoked_names = breaks::read(self.cluster).await?.revoked_names;
-                    Writer::start(partial.truncate(0)?, header, revoked_names)
+                    let revocations = Revocations::of(&breaks::read(self.cluster).await?);
+                    Writer::start(partial.truncate(0)?, header, revocations)
                         .map_err(&write_error)?
                 }
             };

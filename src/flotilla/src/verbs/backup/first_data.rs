@@ -58,8 +58,8 @@ impl FirstData {
     }
 
     /// Restores the backup, or goes on with that. Watchers of etcd's API may know later revisions
-    /// than it has, so their revision is raised. Returns the names that its cluster had revoked.
-    pub(crate) async fn restore(self, context: &Context) -> Result<Vec<String>, Failure> {
+    /// than it has, so their revision is raised.
+    pub(crate) async fn restore(self, context: &Context) -> Result<(), Failure> {
         let context = &mut context.for_restore().await?;
         let cluster = &connect(context).await?;
         let selection = selection(context, self.backup)?;
@@ -72,6 +72,6 @@ impl FirstData {
             let revision = etcd::admin::raise_revision(&client, &prefix, None).await?;
             note(&format!("etcd's API continues at revision {revision}"));
         }
-        Ok(restored.backup.summary.revoked_names)
+        Ok(())
     }
 }

@@ -131,14 +131,6 @@ async fn restore(context: &mut Context, host: &Host, args: RestoreArgs) -> Resul
         note(&format!("keys that the backup lacks were deleted: {deleted}"));
     }
     note(&format!("restored into cluster {}", cluster.id()));
-    // A revocation cannot be undone, and a cluster with another token may use the same names.
-    if !backup.summary.revoked_names.is_empty() && backup.summary.header.cluster_id != cluster.id()
-    {
-        note(
-            "warning: the backup lists revoked names. If this cluster has the same token, revoke \
-             them here too, with `flotilla cert revoke`",
-        );
-    }
     report::print_verified(&context.output, &backup)
 }
 

@@ -103,8 +103,9 @@ fn describe(path: &Path, summary: &Summary, wall_ms: u64) -> (Vec<(&'static str,
         ("as of", format!("{time} ({})", header.timestamp)),
     ];
     fields.extend((!header.prefix.is_empty()).then(|| ("prefix", show(&header.prefix))));
-    if !summary.revoked_names.is_empty() {
-        fields.push(("revoked", text::line(&summary.revoked_names.join(", "))));
+    let revoked = Vec::from_iter(summary.revocations.names.iter().map(String::as_str));
+    if !revoked.is_empty() {
+        fields.push(("revoked", text::line(&revoked.join(", "))));
     }
     let mut json = json!({
         "file": path.to_string_lossy(),
@@ -113,7 +114,7 @@ fn describe(path: &Path, summary: &Summary, wall_ms: u64) -> (Vec<(&'static str,
         "timestamp": header.timestamp.to_string(),
         "time": time,
         "prefix": show(&header.prefix),
-        "revoked": summary.revoked_names,
+        "revoked": revoked,
     });
     for (section, totals) in Section::ALL.into_iter().zip(summary.totals) {
         let checksum = format!("{:08x}", totals.checksum);

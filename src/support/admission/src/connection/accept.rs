@@ -163,6 +163,8 @@ impl Acceptor {
             ),
         ];
         metrics.extend(self.accounts.metrics());
+        let help = "Revoked names that this server has learned.";
+        metrics.push(gauge("revoked_names", help, self.security.revoked_names.count() as u64));
         if self.security.peer_secret().is_some() {
             let is_closed = self.peer_guard.access() == PeerAccess::Closed;
             let help = "1 if the peer port serves only members, because passwords are enabled.";

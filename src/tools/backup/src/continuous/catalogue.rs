@@ -8,13 +8,11 @@
 //! backup process that finds no catalogue writes a new one, and removes nothing for a whole period
 //! of `--keep`.
 
-use std::collections::BTreeSet;
-
 use client::core::txn::physical_ms;
 use serde::{Deserialize, Serialize};
 
 use super::wall_times::WallTimes;
-use crate::format::{Gap, GapCause, KeyRange, crc};
+use crate::format::{Gap, GapCause, KeyRange, Revocations, crc};
 
 /// The format of the catalogue that this release writes and reads.
 pub const CATALOGUE_FORMAT: u32 = 1;
@@ -34,8 +32,8 @@ pub(crate) struct Catalogue {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     destroyed: Vec<Destroyed>,
     /// They hold for every moment, because the restore of an earlier one must not admit them again.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) revoked_names: BTreeSet<String>,
+    #[serde(flatten)]
+    pub(crate) revocations: Revocations,
 }
 
 /// Keys that were destroyed while a base or a backlog was copied, which may therefore lack them.

@@ -17,7 +17,8 @@ use super::pieces::{Pieces, PiecesReader};
 use crate::error::{Error, Result};
 use crate::files::{Cursor, File, Files};
 use crate::format::{
-    BLOCK_BYTES, BLOCK_ENTRIES, Block, Header, Period, Piece, Place, Reader, Summary, Version,
+    BLOCK_BYTES, BLOCK_ENTRIES, Block, Header, Period, Piece, Place, Reader, Revocations, Summary,
+    Version,
 };
 
 /// The open files of a moment. A single save is a moment without changes.
@@ -28,7 +29,7 @@ pub(crate) struct Moment {
     /// The size of all its files.
     pub(crate) file_bytes: u64,
     /// Those of a single save. A continuous backup has them in its catalogue.
-    pub(crate) revoked_names: Vec<String>,
+    pub(crate) revocations: Revocations,
     base: Arc<dyn File>,
     base_path: PathBuf,
     base_header: Header,
@@ -47,7 +48,7 @@ impl Moment {
         let mut reader =
             Reader::start(Cursor::new(&base)).map_err(Error::unreadable(&base_path))?;
         let listed = reader.read_pieces().map_err(Error::unreadable(&base_path))?;
-        let Summary { header: base_header, revoked_names, .. } = reader.summary;
+        let Summary { header: base_header, revocations, .. } = reader.summary;
         let owner = Part::base(base_header.created, base_header.timestamp);
         let base_pieces = listed.map(|listed| Pieces::new(files, &base_path, owner, &listed));
         let own_bytes = base.size().map_err(Error::io(&base_path))?;
@@ -57,7 +58,7 @@ impl Moment {
         Ok(Moment {
             header,
             file_bytes,
-            revoked_names,
+            revocations,
             base,
             base_path,
             base_header,
@@ -298,7 +299,10 @@ mod tests {
         let file = LocalFiles.temporary().unwrap();
         let save = |created| {
             let header = Header { created, ..Header::default() };
-            Writer::start(Cursor::new(&file), header, Vec::new()).unwrap().finish().unwrap();
+            Writer::start(Cursor::new(&file), header, Revocations::default())
+                .unwrap()
+                .finish()
+                .unwrap();
         };
         save(1);
         let moment =

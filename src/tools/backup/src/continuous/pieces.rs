@@ -16,7 +16,7 @@ use super::names::{Name, Part};
 use crate::error::{Error, Result};
 use crate::files::{Cursor, Files, Output};
 use crate::format::{
-    ChangesReader, ChangesWriter, Header, Piece, Section, Totals, Version, Writer,
+    ChangesReader, ChangesWriter, Header, Piece, Revocations, Section, Totals, Version, Writer,
 };
 use crate::partial_file::PartialFile;
 
@@ -203,8 +203,8 @@ impl Pieces {
             let value = value.expect("a base has no deletes");
             entries.entry(section).or_default().push(Entry { key, value, expires_at_ms });
         }
-        let mut writer =
-            Writer::start(output.cursor(), header.clone(), Vec::new()).map_err(output.error())?;
+        let mut writer = Writer::start(output.cursor(), header.clone(), Revocations::default())
+            .map_err(output.error())?;
         for (section, entries) in entries {
             writer.append(section, &entries).map_err(output.error())?;
         }

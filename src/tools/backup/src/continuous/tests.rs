@@ -20,8 +20,8 @@ use super::records::Head;
 use super::wall_times::Reading;
 use crate::error::Result;
 use crate::format::{
-    Block, ClearedRange, Gap, GapCause, Header, KeyRange, Outline, Period, RawState, Section,
-    Version, Writer,
+    Block, ClearedRange, Gap, GapCause, Header, KeyRange, Outline, Period, RawState, Revocations,
+    Section, Version, Writer,
 };
 use crate::system::LocalFiles;
 use crate::verify::{self, Selection, Source, Verified};
@@ -93,7 +93,8 @@ impl Backup {
         directory.change_catalogue(|catalogue| catalogue.chains.push(entry)).unwrap();
         let save = directory.write(Part::base(START, START), |output| {
             let header = Header { created: START, timestamp: START, ..Header::default() };
-            let mut writer = Writer::start(output.cursor(), header, Vec::new()).unwrap();
+            let mut writer =
+                Writer::start(output.cursor(), header, Revocations::default()).unwrap();
             for ((section, _), entry) in base.clone() {
                 writer.append(section, &[entry]).unwrap();
             }
@@ -435,7 +436,7 @@ async fn the_moment_of_a_time_has_no_record_that_was_made_later() {
     let entries: Vec<Entry> = read(&open(150).await.unwrap()).into_values().take(2).collect();
     let write = directory.write(base, |output| {
         let header = Header { created: START, timestamp: base.up_to, ..Header::default() };
-        let mut writer = Writer::start(output.cursor(), header, Vec::new()).unwrap();
+        let mut writer = Writer::start(output.cursor(), header, Revocations::default()).unwrap();
         writer.append(Section::Transactional, &entries).unwrap();
         writer.finish().map_err(output.error())
     });

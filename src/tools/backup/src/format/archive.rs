@@ -11,8 +11,8 @@
 //! - **The header** has the kind `H`. It holds the format version (4), the cluster id (8), the
 //!   timestamps of the raw data (8) and of the transactional data (8), and then the prefix.
 //! - **The revoked names** follow the header only in format 3. A save has that format if its
-//!   cluster has revoked the name of any certificate. The frame has the kind `R`, and each name is
-//!   its length (4) and its UTF-8.
+//!   cluster has revoked the name of any certificate. The frame has the kind `R`, and
+//!   `revocations.rs` has its layout.
 //! - **A block** has the kind 0 for transactional data, or 1 to 3 for the raw column families
 //!   `default`, `lock` and `write`. It is a zlib stream of at most 1,024 entries and 8 MiB. An
 //!   entry has the key's length (4), the key, the value's length (4), the value, and the expiry
@@ -35,6 +35,7 @@ use super::frames::{
     put_field, take_field,
 };
 use super::pieces::{PIECE_FRAME, Piece};
+use super::revocations::Revocations;
 
 /// The latest format of a backup, which is that of a save with revoked names.
 pub const ARCHIVE_FORMAT: u32 = 3;
@@ -164,7 +165,7 @@ pub struct Summary {
     /// The totals of each [`Section`].
     pub totals: [Totals; 4],
     /// The names of certificates that the cluster had revoked.
-    pub revoked_names: Vec<String>,
+    pub revocations: Revocations,
     last_key: Option<(Section, Bytes)>,
     file: Frames,
 }
@@ -243,19 +244,14 @@ impl<W: Write> Writer<W> {
     pub(crate) fn start(
         mut output: W,
         header: Header,
-        revoked_names: Vec<String>,
+        revocations: Revocations,
     ) -> io::Result<Writer<W>> {
-        let file_type = if revoked_names.is_empty() { FILE_TYPE } else { WITH_REVOKED_NAMES };
+        let file_type = if revocations.names.is_empty() { FILE_TYPE } else { WITH_REVOKED_NAMES };
         let mut file = Frames::write_start(&mut output, file_type, &header.fields())?;
-        if !revoked_names.is_empty() {
-            let mut payload = Vec::new();
-            revoked_names.iter().for_each(|name| put_field(&mut payload, name.as_bytes()));
-            file.write(&mut output, REVOKED_FRAME, &payload)?;
+        if !revocations.names.is_empty() {
+            file.write(&mut output, REVOKED_FRAME, &revocations.to_payload())?;
         }
-        Ok(Writer {
-            output,
-            summary: Summary { header, revoked_names, file, ..Summary::default() },
-        })
+        Ok(Writer { output, summary: Summary { header, revocations, file, ..Summary::default() } })
     }
 
     /// Continues a file; `output` is positioned after the part that `summary` describes.
@@ -322,12 +318,12 @@ impl<R: Read> Reader<R> {
             Frames::read_start(&mut input, WITH_REVOKED_NAMES)?;
         let [cluster_id, created, timestamp] = numbers;
         let header = Header { cluster_id, created, timestamp, prefix: rest };
-        let mut revoked_names = Vec::new();
+        let mut revocations = Revocations::default();
         if format == WITH_REVOKED_NAMES.format {
             let invalid = ReadError::Damaged(frames.bytes, "it is no list of revoked names");
-            revoked_names = names_of(frames.read(&mut input)?).ok_or(invalid)?;
+            revocations = revocations_in(frames.read(&mut input)?).ok_or(invalid)?;
         }
-        let summary = Summary { header, revoked_names, file: frames, ..Summary::default() };
+        let summary = Summary { header, revocations, file: frames, ..Summary::default() };
         Ok(Reader { input, format, summary })
     }
 
@@ -376,12 +372,8 @@ impl<R: Read> Reader<R> {
     }
 }
 
-fn names_of((kind, mut payload): (u8, Bytes)) -> Option<Vec<String>> {
-    let mut names = Vec::new();
-    while !payload.is_empty() {
-        names.push(String::from_utf8(take_field(&mut payload)?.into()).ok()?);
-    }
-    (kind == REVOKED_FRAME).then_some(names)
+fn revocations_in((kind, payload): (u8, Bytes)) -> Option<Revocations> {
+    Revocations::from_payload(payload).filter(|_| kind == REVOKED_FRAME)
 }
 
 #[cfg(test)]
@@ -404,7 +396,9 @@ mod tests {
 
     fn writer() -> Writer<Vec<u8>> {
         let header = Header { cluster_id: 1, created: 3, timestamp: 2, prefix: "k".into() };
-        Writer::start(Vec::new(), header, vec!["shop".into(), "käse".into()]).unwrap()
+        let mut revocations = Revocations::default();
+        revocations.names.extend(["shop".into(), "käse".into()]);
+        Writer::start(Vec::new(), header, revocations).unwrap()
     }
 
     /// A file with a block in each section, and the offsets of the blocks.

@@ -10,6 +10,7 @@ mod frames;
 mod keys;
 mod outline;
 mod pieces;
+mod revocations;
 
 pub use archive::{ARCHIVE_FORMAT, Block, Header, Section, Summary, Totals};
 pub(crate) use archive::{BLOCK_ENTRIES, Reader, Writer, write_manifest};
@@ -22,3 +23,4 @@ pub(crate) use outline::{ClearedRange, Outline, RawState, STEP_MAX};
 pub use outline::{Gap, GapCause};
 pub use pieces::PIECE_FORMAT;
 pub(crate) use pieces::Piece;
+pub use revocations::Revocations;

@@ -6,11 +6,13 @@
 //! `checks` reads the target before anything is written, and `mark` records the progress in it.
 //! `parts` has the regions placed before they are filled. To replace the cluster's keys, `surplus`
 //! then deletes those that the backup lacks, and `gateways` tells etcd's API of that.
+//! `revocations` shuts out the names that the backup lists as revoked.
 
 mod checks;
 mod gateways;
 mod mark;
 mod parts;
+mod revocations;
 mod surplus;
 
 use std::collections::BTreeSet;
@@ -107,6 +109,7 @@ impl<'a> Restore<'a> {
         let began = self.cluster.timestamp().await?;
         let affected = gateways::affected(self.cluster, &backup, options.existing).await?;
         let (id, skipped) = self.check_target(&backup, &affected, began, options).await?;
+        self.revoke_again(&backup.summary.revocations).await?;
         let mut mark = OwnMark::take(self.cluster, &backup, &affected, id, skipped).await?;
         if replaces {
             gateways::record_replacement(self.cluster, &affected).await?;

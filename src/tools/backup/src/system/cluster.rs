@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use admin::Admin;
 use admin::placement::{self, Divider};
+use admin::{Admin, Deadline, SystemClock, revocation};
 use async_trait::async_trait;
 use bytes::Bytes;
 use client::{
@@ -57,6 +57,15 @@ impl Cluster for Connection {
 
     async fn history(&self, request: HistoryRequest) -> Result<HistoryResponse, admin::Error> {
         self.admin.history(request).await
+    }
+
+    async fn revoke(&self, names: Vec<String>) -> Result<(), admin::Error> {
+        revocation::revoke(&self.admin, names).await
+    }
+
+    async fn await_revocations(&self, count: u64) -> Result<(), admin::Error> {
+        let deadline = Deadline::after(&SystemClock, self.time_limit);
+        revocation::await_stores(&self.admin, count, deadline).await
     }
 
     async fn approximate_bytes(&self, prefix: &Bytes) -> Result<u64, admin::Error> {

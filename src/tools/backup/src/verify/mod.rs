@@ -251,9 +251,9 @@ impl Check {
     ) -> Result<Verified> {
         let progress = host.observer.progress("verifying", blocks.moment.file_bytes);
         let mut summary = Summary::new(blocks.moment.header.clone(), blocks.moment.file_bytes);
-        summary.revoked_names = match &blocks.directory {
-            Some(directory) => Vec::from_iter(directory.catalogue.revoked_names.iter().cloned()),
-            None => blocks.moment.revoked_names.clone(),
+        summary.revocations = match &blocks.directory {
+            Some(directory) => directory.catalogue.revocations.clone(),
+            None => blocks.moment.revocations.clone(),
         };
         let mut gateway_prefixes = BTreeSet::new();
         let mut gateway_logs = BTreeSet::new();

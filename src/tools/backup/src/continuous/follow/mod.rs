@@ -300,7 +300,7 @@ impl<'a> Follower<'a> {
 
         if period.after < period.up_to {
             // 3. Write the catalogue and the file.
-            self.write_file(period, &checked, &history.revoked_names)?;
+            self.write_file(period, &checked, &history)?;
 
             // 4. Write the head, and report the file.
             if self.copy.is_none() {
@@ -364,12 +364,12 @@ impl<'a> Follower<'a> {
         &mut self,
         period: Period,
         checked: &Checked,
-        revoked_names: &[String],
+        history: &HistoryResponse,
     ) -> Result {
         // The timekeeper must stay unchanged if the catalogue cannot be written.
         let mut timekeeper = self.timekeeper;
         self.directory.change_catalogue(|catalogue| {
-            catalogue.revoked_names.extend(revoked_names.iter().cloned());
+            catalogue.revocations.add(history);
             timekeeper.record_wall_time(catalogue);
             let now = self.host.clock.now();
             match self.copy {
