@@ -76,9 +76,10 @@ pub async fn run(
     logger: Logger,
     stop: BoxFuture<'static, ()>,
 ) -> Result<(), Error> {
-    let Options { config, protection } = options;
-    if !config.has_only_client_port() {
-        protection.check_gateway(&config.listen, &config.security, &config.schedulers)?;
+    let Options { mut config, protection } = options;
+    config.serves_everybody = protection.opens_gateway(&config.security, &config.schedulers);
+    if !config.serves_everybody && !config.has_only_client_port() {
+        protection.check_address(&config.listen, &config.security)?;
     }
     config.security.advertise(&config.advertise_addr);
     let opened = listen(&config.listen, Wildcard::Literal);

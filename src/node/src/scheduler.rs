@@ -68,7 +68,7 @@ pub async fn run(
     stop: BoxFuture<'static, ()>,
 ) -> Result<(), Error> {
     let Options { process, config, restarts, protection } = options;
-    let stop = protection.check(&process.addr, &config.security, &process.data_dir, stop)?;
+    protection.check(&process.addr, &config.security, &process.data_dir, &logger)?;
     let opened = listen(&process.addr, Wildcard::Literal);
     let (listener, bound) =
         opened.map_err(Error::io(format!("cannot listen on {}", process.addr)))?;

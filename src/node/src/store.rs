@@ -54,7 +54,7 @@ pub async fn run(
     stop: BoxFuture<'static, ()>,
 ) -> Result<(), Error> {
     let Options { config, standalone, protection } = options;
-    let stop = protection.check(&config.addr, &config.security, &config.data_dir, stop)?;
+    protection.check(&config.addr, &config.security, &config.data_dir, &logger)?;
     config.security.advertise(&config.advertise_addr);
     if standalone {
         return server::run_standalone(config, stop, logger).await.map_err(Error::failed);

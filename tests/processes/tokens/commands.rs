@@ -33,6 +33,13 @@ fn only_a_choice_of_the_operator_opens_a_new_server_to_the_network() {
         let refusal = Outcome::of(&mut on_host(1, line));
         refusal.ends(2).says("flotilla token create").says("--insecure");
     }
+    cluster.ok(&["cert", "create", home.join("own").to_str().expect("text")]);
+    let files = "--cert-path own/store.pem --key-path own/store.key";
+    for flags in ["--verify-peers false", "--ca-path own/ca.pem --tls-mode prefer"] {
+        let line = format!("node --addr 10.0.0.1:2379 {files} {flags}");
+        let mut refused = Background::spawn(on_host(1, &line));
+        refused.prints("--insecure", 1);
+    }
     let token = new_token(&cluster);
     let read_from_afar = |token: &str| {
         let mut get = on_host(2, "get k -e 10.0.0.1:2379 --timeout 1s");

@@ -1,10 +1,11 @@
-//! Clusters that one token protects: who gets in (`callers`, `monitors`), and what operators do
-//! (`commands`, `changes`, `restores`).
+//! Clusters that one token protects: who gets in (`callers`, `monitors`, `ports`), and what
+//! operators do (`commands`, `changes`, `restores`).
 
 mod callers;
 mod changes;
 mod commands;
 mod monitors;
+mod ports;
 mod restores;
 
 use std::path::PathBuf;

@@ -150,10 +150,17 @@ pub enum AuthError {
     RoleNotGranted,
     #[error("etcdserver: permission is not granted to the role")]
     PermissionNotGranted,
+    /// etcd has no such error. It serves everybody while authentication is disabled.
+    #[error(
+        "this port serves other machines only with a password or a certificate, and passwords are \
+         off. An admin switches them on with `etcdctl auth enable`, on loopback or at the server's \
+         main port; or start the server with --trusted-ca-file and an https URL, or with --insecure"
+    )]
+    PasswordsOff,
 }
 
 impl AuthError {
-    pub(crate) const ALL: [AuthError; 17] = [
+    pub(crate) const ALL: [AuthError; 18] = [
         AuthError::NoUser,
         AuthError::NoRole,
         AuthError::NoPermission,
@@ -171,6 +178,7 @@ impl AuthError {
         AuthError::RoleNotFound,
         AuthError::RoleNotGranted,
         AuthError::PermissionNotGranted,
+        AuthError::PasswordsOff,
     ];
 }
 
@@ -223,7 +231,9 @@ impl Error {
                 Code::ResourceExhausted
             }
             Error::LeaseNotFound | Error::Member(MemberError::NotFound) => Code::NotFound,
-            Error::PermissionDenied => Code::PermissionDenied,
+            Error::PermissionDenied | Error::Auth(AuthError::PasswordsOff) => {
+                Code::PermissionDenied
+            }
             Error::Auth(AuthError::InvalidToken) => Code::Unauthenticated,
             Error::NoLeader
             | Error::Timeout

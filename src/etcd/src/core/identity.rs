@@ -25,7 +25,7 @@ impl Identity {
 
 impl Login {
     pub fn of(user: &str, proof: Proof) -> Login {
-        Login { user: user.to_owned(), proof: Some(proof) }
+        Login { user: user.to_owned(), proof: Some(proof), is_required: false }
     }
 
     pub fn with_invalid_token() -> Login {

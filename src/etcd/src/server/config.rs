@@ -53,7 +53,8 @@ settings::declare! {
         listen_client_urls: Vec<String> = Vec::new();
         /// URLs that etcd's clients find in the list of members; empty: those listened on.
         advertise_client_urls: Vec<String> = Vec::new();
-        /// Further ports that serve only metrics and probes, as URLs.
+        /// Further ports that serve only metrics and probes, as URLs; beyond loopback the metrics
+        /// need a certificate or `insecure`.
         listen_metrics_urls: Vec<String> = Vec::new();
         /// Name in etcd's list of members; empty: the advertised address.
         member_name: String = String::new();
@@ -63,7 +64,8 @@ settings::declare! {
         cert_file: PathBuf = PathBuf::new();
         /// Private key of `cert_file`, PEM.
         key_file: PathBuf = PathBuf::new();
-        /// Authorities from which those clients need a certificate, PEM; empty: they need none.
+        /// Authorities from which those clients need a certificate, PEM; empty: they need a
+        /// password, except on loopback or with `insecure`.
         trusted_ca_file: PathBuf = PathBuf::new();
         /// Revocation list for the certificates of those clients, PEM or DER; empty: none.
         crl_file: PathBuf = PathBuf::new();
@@ -86,6 +88,9 @@ settings::declare! {
     }
     internal {
         security: Security = Security::default();
+        /// Whether the ports for etcd's clients and for metrics serve other machines that show
+        /// neither a certificate nor a password, as those of etcd do.
+        serves_everybody: bool = false;
         /// It is set in a node that has got etcd's flags.
         initial_cluster: Option<InitialCluster> = None;
         /// Where a snapshot is sorted.

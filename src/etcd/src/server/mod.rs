@@ -4,11 +4,13 @@
 //! `encoding` the frames of watches. The `heartbeat` registers the gateway, `members` changes the
 //! roster, and `auth` checks passwords. Without a majority, a `snapshot` reads the node's own
 //! `replicas`. The other modules translate the calls of one service for the core.
+//! `credentials` decides whom the further ports serve.
 
 mod auth;
 mod call_metrics;
 mod cluster;
 mod config;
+mod credentials;
 mod elections;
 mod encoding;
 mod first_start;

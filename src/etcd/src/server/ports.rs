@@ -5,6 +5,7 @@
 
 use std::future::ready;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 
 use admission::{
@@ -15,8 +16,10 @@ use futures::future::{BoxFuture, join_all, pending, try_join_all};
 use futures::{FutureExt, StreamExt};
 use security::{Security, host_port};
 use slog::{Logger, info};
+use tonic::service::Routes;
 
 use super::config::{Config, is_https};
+use super::credentials::Audience;
 use super::link::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 use super::pages::{self, MetricsSource, Probes};
 use super::router::Router;
@@ -53,6 +56,8 @@ pub(super) struct Ports {
     /// The main port, if it is that of a node.
     node: Option<SharedPort>,
     startup: Arc<StartupProbe>,
+    /// The acceptor of the main port, whose metrics `doctor` reads.
+    main_acceptor: Arc<Acceptor>,
     /// An empty loan from each pool that the gateway's budget pays for. The pool of a node's port
     /// belongs to its store.
     pub(super) loans: Vec<Reservation>,
@@ -79,8 +84,10 @@ impl Ports {
         };
         let startup = config.startup_probe.clone();
         let loans = Vec::from_iter(node.is_none().then(|| acceptor.loan()));
-        let main = ServedPort::waiting(port, kind, MetricsSource::Gateway(acceptor));
-        let mut ports = Ports { address, main_kind: kind, all: vec![main], node, startup, loans };
+        let metrics = MetricsSource::Gateway(Arc::clone(&acceptor));
+        let all = vec![ServedPort::waiting(port, kind, config, metrics)];
+        let mut ports =
+            Ports { address, main_kind: kind, all, node, startup, main_acceptor: acceptor, loans };
         ports.open_further(config, &Security::default(), memory, log)?;
         if for_clients.is_enabled() {
             ports.open_further(config, &for_clients, memory, log)?;
@@ -107,8 +114,10 @@ impl Ports {
             let failed = |error| format!("cannot listen on {url}: {error}");
             let (listener, address) = listen(&host_port(url), wildcard).map_err(failed)?;
             info!(log, "a further port is open"; "address" => %address, "for" => ?kind);
-            if kind == PortKind::Clients && !address.ip().is_loopback() {
+            let is_open = config.serves_everybody && !security.has_authorities();
+            if is_open && kind == PortKind::Clients && !address.ip().is_loopback() {
                 most_exposed = address;
+                self.main_acceptor.has_open_client_port.store(true, Ordering::Relaxed);
             }
             listeners.push((listener, kind));
         }
@@ -126,11 +135,11 @@ impl Ports {
             self.all.push(match self.node.clone().filter(|_| kind == PortKind::Metrics) {
                 Some(node) => {
                     let pages = pages::while_starting(node, self.startup.clone());
-                    let router = Router::with_first_pages(pages);
+                    let router = Router::new(Audience::of(kind, config), Routes::from(pages));
                     let stage = Stage::Serving(serve_own(listener, router.clone()));
                     ServedPort { stage, router, kind, metrics: metrics.clone() }
                 }
-                None => ServedPort::waiting(Port::Own(listener), kind, metrics.clone()),
+                None => ServedPort::waiting(Port::Own(listener), kind, config, metrics.clone()),
             });
         }
         Ok(())
@@ -164,8 +173,14 @@ impl Ports {
 }
 
 impl ServedPort {
-    fn waiting(port: Port<Listener>, kind: PortKind, metrics: MetricsSource) -> ServedPort {
-        ServedPort { stage: Stage::Waiting(port), router: Router::default(), kind, metrics }
+    fn waiting(
+        port: Port<Listener>,
+        kind: PortKind,
+        config: &Config,
+        metrics: MetricsSource,
+    ) -> ServedPort {
+        let router = Router::new(Audience::of(kind, config), Routes::default());
+        ServedPort { stage: Stage::Waiting(port), router, kind, metrics }
     }
 
     /// The further ports of a node also show its metrics, because its other roles run already.
@@ -178,7 +193,9 @@ impl ServedPort {
             }
             (Stage::Waiting(Port::Own(listener)), MetricsSource::Node(node)) => loop {
                 let scrape = listener.next_scrape().await;
-                tokio::spawn(pages::answer_while_starting(scrape, node.clone()));
+                if self.router.audience().refuse_scrape(&scrape.request()).is_none() {
+                    tokio::spawn(pages::answer_while_starting(scrape, node.clone()));
+                }
             },
             (Stage::Waiting(port), _) => port.while_starting(pending()).await,
         }

@@ -13,6 +13,7 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tower::ServiceExt;
 
+use super::credentials::Audience;
 use super::json;
 use super::pages::{self, MetricsSource, Probes};
 use super::service::{PortKind, Service};
@@ -29,11 +30,11 @@ use crate::api::watch_server::WatchServer;
 /// Characters of a path that a refusal repeats.
 const PATH_CHARS_MAX: usize = 100;
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct Router(Arc<Stages>);
 
-#[derive(Default)]
 struct Stages {
+    audience: Audience,
     /// They serve a port that takes requests before the gateway has started.
     first_pages: Routes,
     started: SetOnce<Targets>,
@@ -46,8 +47,12 @@ struct Targets {
 }
 
 impl Router {
-    pub(super) fn with_first_pages(pages: axum::Router) -> Router {
-        Router(Arc::new(Stages { first_pages: Routes::from(pages), started: SetOnce::new() }))
+    pub(super) fn new(audience: Audience, first_pages: Routes) -> Router {
+        Router(Arc::new(Stages { audience, first_pages, started: SetOnce::new() }))
+    }
+
+    pub(super) fn audience(&self) -> Audience {
+        self.0.audience
     }
 
     pub(super) fn readiness(&self) -> Readiness {
@@ -160,6 +165,9 @@ impl tower::Service<Request<Body>> for Router {
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let stages = Arc::clone(&self.0);
         Box::pin(async move {
+            if let Some(refusal) = stages.audience.refuse_scrape(&request) {
+                return Ok(refusal);
+            }
             match stages.started.get() {
                 Some(targets) => Ok(targets.answer(request).await),
                 None => stages.first_pages.clone().oneshot(request).await,

@@ -18,6 +18,7 @@ use super::auth::passwords::Passwords;
 use super::auth::web_tokens::WebTokens;
 use super::call_metrics::CallMetrics;
 use super::config::Config;
+use super::credentials::Audience;
 use super::heartbeat::Known;
 use super::json::FromJson;
 use super::members::Members;
@@ -26,7 +27,7 @@ use super::replicas::OpenReplicas;
 use crate::api::link::Login;
 use crate::api::link::login::Proof;
 use crate::api::{Empty, Header};
-use crate::core::{Error, Gateway, Identity, Result, Tokens};
+use crate::core::{AuthError, Error, Gateway, Identity, Result, Tokens};
 
 /// Each snapshot takes up to 64 MiB, and temporary files for its keys and small values.
 const SNAPSHOTS_MAX: usize = 2;
@@ -160,6 +161,8 @@ impl Call {
                 _ => "its roles do not allow the request",
             };
             self.caller.refuse(self.method, reason);
+        } else if *error == Error::Auth(AuthError::PasswordsOff) {
+            self.caller.refuse(self.method, "it has no certificate, and passwords are off");
         }
         Status::new(error.code(), error.to_string())
     }
@@ -228,8 +231,12 @@ impl Service {
         if requires_leader && self.gateway.is_cut_off() {
             return Err(call.status(&Error::NoLeader));
         }
+        let is_required = !Audience::of(self.port, &self.config).includes(&call.caller);
+        if is_required {
+            self.require_passwords().await.map_err(|error| call.status(&error))?;
+        }
         let login = self.identify(&call.caller, &metadata, extensions.remove()).await;
-        call.identity.login = login.map_err(|error| call.status(&error))?;
+        call.identity.login = Login { is_required, ..login.map_err(|error| call.status(&error))? };
         Ok((call, message))
     }
 

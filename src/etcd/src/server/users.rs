@@ -76,7 +76,10 @@ impl Auth for Service {
 
     async fn auth_enable(&self, request: Request<Empty>) -> Answered {
         let (call, _) = self.admit("AuthEnable", request).await?;
-        self.require_port_for_passwords(&call).map_err(|error| call.status(&error))?;
+        // Client URLs that wait for passwords may have no caller who could switch them on.
+        if self.config.serves_everybody || self.config.listen_client_urls.is_empty() {
+            self.require_port_for_passwords(&call).map_err(|error| call.status(&error))?;
+        }
         let enabled = self.change_accounts(&call, Change::Enable(secret())).await?;
         let security = &self.config.security;
         let admits_anybody = security.accepts_plaintext() || security.admits_every_name();
@@ -156,8 +159,8 @@ impl Auth for Service {
     async fn auth_status(&self, request: Request<Empty>) -> Answered<AuthStatusResponse> {
         let (call, _) = self.admit("AuthStatus", request).await?;
         let mut response = self.finish(&call, self.gateway.auth_status().await)?;
-        // Anybody may ask, but a client learns here too that its token has ended.
-        if call.identity.login.proof.is_some() {
+        // Most callers need no login to ask, but a client learns here too that its token has ended.
+        if call.identity.login.proof.is_some() || call.identity.login.is_required {
             self.gateway.require_known_user(&call.identity).map_err(|error| call.status(&error))?;
         }
         self.sign(&mut response.header);

@@ -77,9 +77,6 @@ pub(super) fn translate(
     let is_alone = placement.first_members.is_alone() && placement.new_members.len() <= 1;
     let verifies_peers =
         peer_url.has_tls && translate_peers(translation, &mut automatic, is_alone)?;
-    if !peer_url.has_tls && flags.given.contains_key("listen-peer-urls") {
-        translation.set("insecure", true, "listen-peer-urls");
-    }
     let has_token = translation.settings.origin("token_file").is_some()
         || !TokenText::from_environment().is_empty();
     if !verifies_peers && !has_token && !peer_url.address.is_loopback() {

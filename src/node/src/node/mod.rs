@@ -83,7 +83,12 @@ pub async fn run(
     stop: BoxFuture<'static, ()>,
 ) -> Result<(), Error> {
     let NodeSettings { addr, data_dir, .. } = &options.node;
-    let stop = options.protection.check(addr, &options.store.security, data_dir, stop)?;
+    let security = &options.store.security;
+    match options.stands_in_for_etcd() {
+        true => options.protection.check_as_etcd(security, data_dir, &logger)?,
+        false => options.protection.check(addr, security, data_dir, &logger)?,
+    }
+    options.gateway.serves_everybody = options.protection.insecure || options.stands_in_for_etcd();
     // The scheduler opens its database before the store does.
     server::release_reserve_if_needed(&options.store, &logger);
     let stop = stop.shared();

@@ -290,6 +290,17 @@ impl Security {
         self.config().is_none_or(|config| config.tls_mode.unwrap_or_default() != TlsMode::Require)
     }
 
+    /// Whether it has a token or authorities, by which it verifies the certificates of callers.
+    #[doc(hidden)]
+    pub fn has_authorities(&self) -> bool {
+        self.config().is_some_and(SecurityConfig::has_authorities)
+    }
+
+    #[doc(hidden)]
+    pub fn has_token(&self) -> bool {
+        self.config().is_some_and(SecurityConfig::has_token)
+    }
+
     /// When the first of the own certificate and its authorities expires, in Unix seconds.
     /// Certificates that a process issues to itself have no such time.
     pub fn expires_at(&self) -> Option<i64> {

@@ -113,10 +113,14 @@ pub(crate) fn start_all(
             notify,
         )?;
     }
+    // Leaving out `--tls` is the user's choice to serve the data of an earlier run without it.
+    let drops_tls = !options.tls && data_dir.join(CERTIFICATES).exists();
+    let plaintext = drops_tls.then(|| ("insecure".to_owned(), "true".to_owned()));
     let start = |verb, name: String, address: String, given: Settings| {
         let holder = if verb == "node" { "store" } else { verb };
         let tls = certificates.iter().flat_map(|dir| tls_settings(dir, holder));
-        let args = args(verb, &name, &address, data_dir, tls.chain(given).collect());
+        let settings = tls.chain(plaintext.clone()).chain(given).collect();
+        let args = args(verb, &name, &address, data_dir, settings);
         ChildProcess::start(&options.binary, name, address, data_dir, args, notify)
     };
     let mut processes = Vec::new();

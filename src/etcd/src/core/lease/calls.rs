@@ -34,7 +34,7 @@ impl Gateway {
 
     async fn renew_in_memory(&self, id: i64, login: &Login) -> Option<Reply> {
         // The log decides about a renewal that seems forbidden, or whose keys cannot be read.
-        if self.requires_login() {
+        if login.is_required || self.requires_login() {
             Box::pin(authorize_lease(&self.tail.view(), login, id)).await.ok()?;
         }
         let now = self.tail.contact_time();

@@ -90,9 +90,11 @@ impl Accounts {
         Some(self.rights_of(name)?.fingerprint)
     }
 
-    /// Fails unless authentication is disabled, or the login is still valid.
+    /// Fails unless the login is still valid, or authentication is disabled and the caller's port
+    /// requires no login.
     pub(crate) fn admit(&self, login: &Login) -> Result<Permit<'_>> {
         if !self.stored.is_enabled {
+            require(!login.is_required, AuthError::PasswordsOff.into())?;
             return Ok(Permit::Everything);
         }
         let rights = self.rights_of(&login.user);
@@ -238,6 +240,14 @@ mod tests {
         for range in [("a", "c"), ("f", ""), ("e", "g\0"), ("g", "h"), ("b", "\0"), ("h", "a")] {
             assert!(!covers(range), "{range:?}");
         }
+    }
+
+    #[test]
+    fn a_required_login_is_refused_while_authentication_is_disabled() {
+        let accounts = Accounts::default();
+        assert!(accounts.admit(&Login::default()).is_ok());
+        let required = Login { is_required: true, ..Login::of(ROOT, Proof::Password(1)) };
+        assert_eq!(accounts.admit(&required).err(), Some(AuthError::PasswordsOff.into()));
     }
 
     #[test]

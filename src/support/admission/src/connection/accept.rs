@@ -42,6 +42,9 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// Accepts connections and identifies their callers. All network threads of a server share it.
 pub struct Acceptor {
     pub peer_guard: Arc<PeerGuard>,
+    /// Whether the process has a port for etcd's clients that other machines can use without a
+    /// certificate, and without a password while those are off.
+    pub has_open_client_port: AtomicBool,
     security: Security,
     /// Whether other machines can connect without a certificate.
     is_exposed: bool,
@@ -81,6 +84,7 @@ impl Acceptor {
         }
         let acceptor = Arc::new(Acceptor {
             peer_guard: PeerGuard::new(security),
+            has_open_client_port: false.into(),
             security: security.clone(),
             is_exposed,
             reload_failed: false.into(),
@@ -165,6 +169,10 @@ impl Acceptor {
         metrics.extend(self.accounts.metrics());
         let help = "Revoked names that this server has learned.";
         metrics.push(gauge("revoked_names", help, self.security.revoked_names.count() as u64));
+        if self.has_open_client_port.load(Ordering::Relaxed) {
+            let help = "1 if a port for etcd's clients serves everybody while passwords are off.";
+            metrics.push(gauge("client_port_open", help, 1));
+        }
         if self.security.peer_secret().is_some() {
             let is_closed = self.peer_guard.access() == PeerAccess::Closed;
             let help = "1 if the peer port serves only members, because passwords are enabled.";

@@ -64,8 +64,18 @@ impl Caller {
 
     /// Whether it is this process, or has shown a verified certificate or the secret of a member.
     pub(crate) fn is_member(&self) -> bool {
-        let is_verified = self.0.certificate.as_ref().is_some_and(|own| !own.chain.is_empty());
-        self.0.is_in_process || is_verified || self.0.peer_proof.is_recognized()
+        self.0.is_in_process || self.is_verified() || self.0.peer_proof.is_recognized()
+    }
+
+    /// Whether the connection has shown a certificate, and the port has verified it.
+    pub fn is_verified(&self) -> bool {
+        self.0.certificate.as_ref().is_some_and(|own| !own.chain.is_empty())
+    }
+
+    /// Whether both ends of the connection are on loopback. The proxy of a service mesh passes on
+    /// calls from a loopback address to that of the machine.
+    pub fn is_within_loopback(&self) -> bool {
+        self.is_local() && self.0.local_address.ip().to_canonical().is_loopback()
     }
 
     /// Whether a closed port ends this connection. When it closes, that ends the streams of all

@@ -35,6 +35,7 @@ pub(crate) fn notes(facts: &Facts) -> Vec<String> {
         notes.extend(backup_lags(cluster).iter().map(ToString::to_string));
         notes.extend(open_break_notes(cluster));
         notes.extend(bypassed_passwords(facts, cluster));
+        notes.extend(open_client_ports(facts, cluster));
     }
     notes.extend(facts.stores().filter_map(budget_note));
     notes.extend(plaintext(facts.gateways()));
@@ -62,6 +63,24 @@ fn plaintext<'a>(servers: impl Iterator<Item = &'a Server>) -> Option<String> {
         format!(
             "plaintext beyond loopback at {exposed}: whoever reaches them can read and delete all \
              data. To end it, {PLAINTEXT_REMEDY}"
+        )
+    })
+}
+
+/// Names the servers whose ports for etcd's clients ask for neither certificate nor password.
+fn open_client_ports(facts: &Facts, cluster: &Cluster) -> Option<String> {
+    let registered = cluster.history.registrations.iter().flat_map(|record| &record.gateways);
+    let unprotected =
+        registered.filter(|own| own.roster.iter().all(|roster| !roster.requires_login));
+    let running = Vec::from_iter(unprotected.flat_map(|own| &own.running));
+    let open = facts.stores().chain(facts.gateways()).filter(|server| {
+        server.metric("client_port_open") == Some(1) && running.contains(&&server.address)
+    });
+    let addresses = joined(open.map(|server| &server.address), ", ");
+    (!addresses.is_empty()).then(|| {
+        format!(
+            "whoever reaches the client URLs of {addresses} can read and change all data of \
+             etcd's API: switch passwords on, or require certificates with --trusted-ca-file"
         )
     })
 }

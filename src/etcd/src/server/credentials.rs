@@ -1,0 +1,68 @@
+//! Which callers a port for etcd's clients or for metrics serves.
+//!
+//! A caller on loopback or with a verified certificate needs nothing more. Any other needs a login
+//! for etcd's API, so it is refused while passwords are off, and it gets no metrics. The probes and
+//! `/version` are for everybody: clients read the version before they log in.
+//!
+//! Passwords can be switched off at any time, and a restore can lack them. So the port stays open,
+//! and each request is checked against the accounts of the view on which it is executed.
+//!
+//! [`Config::serves_everybody`] turns this off. Tests: `tests/processes/tokens/ports.rs`.
+
+use admission::Caller;
+use axum::http::{Request, Response, StatusCode};
+use axum::response::IntoResponse;
+use tonic::body::Body;
+
+use super::config::Config;
+use super::service::{PortKind, Service};
+use crate::core::{AuthError, Result};
+
+/// Whom a port serves without a password.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Audience {
+    /// Everybody who may connect.
+    Everybody,
+    /// Callers on loopback, and those with a verified certificate.
+    LocalOrVerified,
+}
+
+impl Audience {
+    pub(super) fn of(port: PortKind, config: &Config) -> Audience {
+        match port {
+            PortKind::Clients | PortKind::Metrics if !config.serves_everybody => {
+                Audience::LocalOrVerified
+            }
+            // The cluster's certificates protect a main port, and its server checks that at start.
+            _ => Audience::Everybody,
+        }
+    }
+
+    pub(super) fn includes(self, caller: &Caller) -> bool {
+        self == Audience::Everybody || caller.is_verified() || caller.is_within_loopback()
+    }
+
+    /// The refusal of a request for the metrics, if its caller may not read them.
+    pub(super) fn refuse_scrape(self, request: &Request<Body>) -> Option<Response<Body>> {
+        if request.uri().path() != "/metrics" {
+            return None;
+        }
+        let caller = request.extensions().get::<Caller>().filter(|own| !self.includes(own))?;
+        let reason = "other machines need a certificate: scrape the server's main port, or start \
+                      it with --insecure";
+        let text = caller.refuse("/metrics", reason) + "\n";
+        Some((StatusCode::FORBIDDEN, text).into_response().map(Body::new))
+    }
+}
+
+impl Service {
+    /// Fails unless passwords are on. This check also covers the calls that read no accounts, and
+    /// those that a writer of version 0.2.0 executes.
+    pub(super) async fn require_passwords(&self) -> Result {
+        if !self.gateway.requires_login() {
+            // They may just have been switched on at another gateway.
+            Box::pin(self.gateway.sync_unless_cut_off()).await?;
+        }
+        if self.gateway.requires_login() { Ok(()) } else { Err(AuthError::PasswordsOff.into()) }
+    }
+}
