@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use admission::FORWARD_KEY;
 use bytes::Bytes;
 use client::{Client, Security};
 use etcd::api::kv_client::KvClient;
@@ -9,6 +10,7 @@ use etcd::api::watch_client::WatchClient;
 use etcd::api::{PutRequest, RangeRequest, WatchCreate, WatchRequest, watch_request};
 use futures::channel::mpsc;
 use nix::sys::signal::{Signal, kill};
+use proto::errorpb;
 use proto::kvrpcpb::*;
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{GetAllStoresRequest, RequestHeader};
@@ -137,14 +139,48 @@ async fn only_a_client_behind_a_forwarded_port_is_sent_to_the_relay() {
 async fn a_call_for_an_unknown_store_does_not_end_a_shared_connection() {
     let cluster = Cluster::start(1).await;
     let (node, context) = only_region(&cluster.client(patient()).await).await;
-    let mut context = context.unwrap();
-    context.peer.as_mut().unwrap().store_id += 1_000;
-    for (address, is_shared) in [(forward(&node).await, true), (node, false)] {
-        let response = stub(&address).raw_put(put("\x01", Some(context.clone()))).await;
-        let error = response.unwrap().into_inner().region_error.unwrap();
-        assert_eq!(error.not_leader.is_some(), is_shared, "{error:?}");
-        assert_eq!(error.store_not_match.is_some(), !is_shared, "{error:?}");
+    let right = context.unwrap();
+    let mut unknown_store = right.clone();
+    unknown_store.peer.as_mut().unwrap().store_id += 1_000;
+    let other_cluster = Context { cluster_id: 1, ..right };
+    // A call that names an address is passed on to it unchecked, like one from a relay whose
+    // address of the store is outdated.
+    let forwarded = forward(&node).await;
+    for (address, passed_to) in [(&forwarded, ""), (&node, &*node), (&node, "")] {
+        let is_shared = *address != node || !passed_to.is_empty();
+        for context in [&unknown_store, &other_cluster] {
+            for error in region_errors(address, passed_to, context).await {
+                assert_eq!(error.not_leader.is_some(), is_shared, "{passed_to}: {error:?}");
+                assert_eq!(error.store_not_match.is_some(), !is_shared, "{passed_to}: {error:?}");
+            }
+        }
     }
+}
+
+/// The errors of a put in a call, of one on a stream, and of a split.
+async fn region_errors(address: &str, passed_to: &str, context: &Context) -> [errorpb::Error; 3] {
+    let name_address = |mut call: tonic::Request<()>| {
+        call.metadata_mut().insert(FORWARD_KEY, passed_to.parse().expect("it is ASCII"));
+        Ok(call)
+    };
+    let channel = channel(address, &Security::default());
+    let mut stub = TikvClient::with_interceptor(channel, name_address);
+    let context = Some(context.clone());
+    let put = put("\x01", context.clone());
+    let by_call = stub.raw_put(put.clone()).await.expect("a response").into_inner();
+
+    let requests = vec![Request { cmd: Some(request::Cmd::RawPut(put)) }];
+    let batch = BatchCommandsRequest { requests, request_ids: vec![1] };
+    let mut stream = stub.batch_commands(futures::stream::iter([batch])).await.expect("a stream");
+    let mut batch = stream.get_mut().message().await.expect("no status").expect("a response");
+    let Some(response::Cmd::RawPut(by_stream)) = batch.responses.remove(0).cmd else {
+        panic!("the response is of another kind");
+    };
+
+    let split = SplitRegionRequest { context, split_keys: vec!["m".into()], ..Default::default() };
+    let split = stub.split_region(split).await.expect("a response").into_inner();
+    [by_call.region_error, by_stream.region_error, split.region_error]
+        .map(|error| error.expect("a region error"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

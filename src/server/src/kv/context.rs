@@ -10,6 +10,7 @@ use bytes::Bytes;
 use proto::boundary::View;
 use proto::codec;
 use proto::kvrpcpb::{ApiVersion, Context, DiskFullOpt};
+use proto::metapb::Peer;
 use raftstore::RequestHeader;
 use tonic::Status;
 
@@ -22,14 +23,9 @@ pub(super) fn parse_context(
     let encoding = KeyEncoding::for_api_version(context.api_version)?;
     let mut header =
         RequestHeader::new(context.region_id.into(), context.region_epoch.unwrap_or_default());
-    // A replica read is served by the leader, so its peer is not checked: TiKV's client for Java
-    // keeps naming the follower.
-    if !context.replica_read
-        && let Some(peer) = context.peer
-    {
-        header.peer = (peer.id != 0).then(|| peer.id.into());
-        header.store = (peer.store_id != 0).then(|| peer.store_id.into());
-    }
+    let peer = named_peer(&context);
+    header.peer = (peer.id != 0).then(|| peer.id.into());
+    header.store = (peer.store_id != 0).then(|| peer.store_id.into());
     if context.term != 0 {
         header.term = Some(raft::Term(context.term));
     }
@@ -38,6 +34,12 @@ pub(super) fn parse_context(
         header.view = View::Rounded;
     }
     Ok((header, encoding))
+}
+
+/// The peer that must serve a request; an id of 0 means any. A replica read is served by the
+/// leader, so its peer does not count: TiKV's client for Java keeps naming the follower.
+pub(super) fn named_peer(context: &Context) -> Peer {
+    context.peer.filter(|_| !context.replica_read).unwrap_or_default()
 }
 
 /// Transactional keys are always stored encoded; a keyspace prefix is part of the key.

@@ -24,7 +24,7 @@ use raftstore::{ReadPermit, RegionError, Reply, RequestHeader};
 use tonic::Status;
 use transport::Identity;
 
-use super::context::KvRequest;
+use super::context::{KvRequest, named_peer};
 use super::gateway_rows::GatewayPrefixes;
 use super::long_reads::{Limits, LongReads};
 use super::origin::{ClientKind, Origin};
@@ -416,6 +416,25 @@ impl KvHandlers {
             }
             _ => Ok(()),
         }
+    }
+
+    /// On a shared connection, refuses a request for another store or cluster with `NotLeader`,
+    /// before any handler can answer `StoreNotMatch`. The client then tries another peer.
+    pub(super) fn refuse_misdirected<R: KvResponse>(
+        &self,
+        origin: &Origin,
+        context: Option<&Context>,
+    ) -> Option<R> {
+        let context = context.filter(|_| origin.shares_connection)?;
+        let own = self.identity?.store_id.get();
+        let message = match (self.check_cluster(Some(context)), named_peer(context).store_id) {
+            (Err(mismatch), _) => mismatch.to_string(),
+            (Ok(()), named) if named == 0 || named == own => return None,
+            (Ok(()), named) => format!("a request for store {named} has reached store {own}"),
+        };
+        self.counters.region_errors.increment();
+        let not_leader = Some(errorpb::NotLeader { region_id: context.region_id, leader: None });
+        Some(R::from_region_error(errorpb::Error { message, not_leader, ..Default::default() }))
     }
 
     /// Clients avoid slow stores. This store does not measure its speed and reports the best score.

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use proto::CLIENT_METADATA_KEY;
 use proto::pdpb::problem_requests::Kind;
 use raftstore::RegionError;
+use relay::SharedConnection;
 use security::Role;
 use tonic::metadata::MetadataMap;
 use txn::command::{Command, Outcome};
@@ -38,14 +39,20 @@ pub(crate) struct Origin {
     pub(crate) caller: Option<Caller>,
     /// Whether the support ids in its requests count.
     pub(crate) may_forward_support: bool,
+    /// Whether the client may reach other stores by the same connection ([`SharedConnection`]).
+    pub(crate) shares_connection: bool,
 }
 
 impl Origin {
     pub(crate) fn of<Q>(call: &tonic::Request<Q>) -> Origin {
+        let client = ClientKind::of(call.metadata());
         Origin {
-            client: ClientKind::of(call.metadata()),
+            client,
             caller: call.extensions().get().cloned(),
             may_forward_support: is_composed_by_server(call),
+            // This project's library opens a tunnel for each store.
+            shares_connection: client != ClientKind::Flotilla
+                && call.extensions().get::<SharedConnection>().is_some(),
         }
     }
 

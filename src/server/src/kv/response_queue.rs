@@ -211,7 +211,12 @@ mod tests {
     use crate::kv::origin::ClientKind;
 
     fn queue() -> ResponseQueue {
-        let origin = Origin { client: ClientKind::Tikv, caller: None, may_forward_support: false };
+        let origin = Origin {
+            client: ClientKind::Tikv,
+            caller: None,
+            may_forward_support: false,
+            shares_connection: false,
+        };
         ResponseQueue::new(origin, Reservation::in_new_pool(0), Arc::default())
     }
 

@@ -35,5 +35,5 @@ mod service;
 mod upstream;
 
 pub use self::plain::checksum::add_to_checksum;
-pub use self::service::{LocalStore, Relay};
+pub use self::service::{LocalStore, Relay, SharedConnection};
 pub use self::upstream::{Failure, Upstream};

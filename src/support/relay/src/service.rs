@@ -37,7 +37,19 @@ impl LocalStore {
         let used = uri.authority();
         used.is_none_or(|used| *used == self.address) || is_unspecified(&self.address)
     }
+
+    /// Whether the client of a call may use the same connection for other stores.
+    fn may_share_connection(&self, request: &Request<Body>) -> bool {
+        request.uri().authority().is_some_and(|used| *used != self.address)
+            || request.headers().contains_key(RELAYED)
+    }
 }
+
+/// This extension marks a call that has come through a forwarded port or another server. The store
+/// must not answer it with `StoreNotMatch`: TiKV's client for Go would close its connection, and
+/// so fail its calls to all other stores.
+#[derive(Clone, Copy)]
+pub struct SharedConnection;
 
 type CallFilter = dyn Fn(&Uri, &Caller) -> bool + Send + Sync;
 
@@ -304,7 +316,10 @@ impl Service<Request<Body>> for Relay {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        if self.local.as_ref().is_some_and(|own| own.may_share_connection(&request)) {
+            request.extensions_mut().insert(SharedConnection);
+        }
         let is_grpc = is_grpc(request.headers());
         let finish = move |outcome: Result<Response<Body>, Status>| {
             Ok(outcome.unwrap_or_else(|status| refusal(status, is_grpc)))

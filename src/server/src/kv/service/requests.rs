@@ -41,6 +41,7 @@ use crate::kv::KvHandlers;
 use crate::kv::access::{self, DataAccess};
 use crate::kv::context::{KvRequest, require_region};
 use crate::kv::inspection::Inspection;
+use crate::kv::origin::Origin;
 use crate::kv::raw::batch::{BatchDelete, BatchGet, BatchPut, DeleteRange};
 use crate::kv::raw::checksum::Checksum;
 use crate::kv::raw::compare_and_swap::{CompareAndSwap, RawSwap};
@@ -374,7 +375,12 @@ requests! {
             &self,
             request: Request<SplitRegionRequest>,
         ) -> RpcResult<SplitRegionResponse> {
-            self.check_region("SplitRegion", request.get_ref().context.as_ref())?;
+            let context = request.get_ref().context.as_ref();
+            self.check_region("SplitRegion", context)?;
+            let origin = Origin::of(&request);
+            if let Some(refusal) = self.handlers.refuse_misdirected(&origin, context) {
+                return Ok(Response::new(refusal));
+            }
             let _timer = self.handlers.counters.request_times.start::<SplitRegionResponse>();
             Ok(Response::new(self.handlers.split_region(request.into_inner()).await))
         }
@@ -496,8 +502,9 @@ impl Service {
     ) -> impl Future<Output = RpcResult<R::Message>> {
         let timer = self.handlers.counters.request_times.start::<R>();
         let counters = self.handlers.counters.clone();
-        let response =
-            sink::unary(call, counters, |request, sink| handler(&self.handlers, request, sink));
+        let response = sink::unary(call, counters, |request, sink| {
+            serve(&self.handlers, request, sink, handler);
+        });
         response.map(move |response| {
             drop(timer);
             R::into_unary(response?)
@@ -506,15 +513,28 @@ impl Service {
 }
 
 /// Passes a command of a stream to its handler, if the rights of its caller allow it.
-fn start<Q: DataAccess, R: KvResponse>(
+fn start<Q: DataAccess + KvRequest, R: KvResponse>(
     handlers: &KvHandlers,
     request: Q,
     sink: ResponseSink<R>,
     handler: impl FnOnce(&KvHandlers, Q, ResponseSink<R>),
 ) {
     match sink.origin().restricted().map_or(Ok(()), |caller| access::check(caller, &request)) {
-        Ok(()) => handler(handlers, request, sink),
+        Ok(()) => serve(handlers, request, sink, handler),
         Err(refusal) => sink.send(handlers.reject(refusal)),
+    }
+}
+
+/// Passes a permitted request to its handler, unless it is meant for another store.
+fn serve<Q: KvRequest, R: KvResponse>(
+    handlers: &KvHandlers,
+    request: Q,
+    sink: ResponseSink<R>,
+    handler: impl FnOnce(&KvHandlers, Q, ResponseSink<R>),
+) {
+    match handlers.refuse_misdirected(sink.origin(), request.context()) {
+        None => handler(handlers, request, sink),
+        Some(refusal) => sink.send(refusal),
     }
 }
 

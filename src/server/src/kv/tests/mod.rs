@@ -111,7 +111,7 @@ impl Store {
 }
 
 fn origin(client: ClientKind) -> Origin {
-    Origin { client, caller: None, may_forward_support: false }
+    Origin { client, caller: None, may_forward_support: false, shares_connection: false }
 }
 
 /// Decodes the body that replaces the response to a unary scan.
