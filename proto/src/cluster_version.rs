@@ -31,6 +31,9 @@ pub enum Feature {
     RevokedNames,
     /// Stores check guarded mutations, and their records may carry the identity of a commit.
     Guards,
+    /// Stores know the stand-ins that restricted clients get for the primaries of foreign locks. An
+    /// older store would take one for a real key, and report its transaction as rolled back.
+    HiddenPrimaries,
 }
 
 impl Feature {
@@ -40,6 +43,7 @@ impl Feature {
             Feature::PeerSecrets | Feature::RevokedNames | Feature::Guards => {
                 Version::new([0, 2, 0])
             }
+            Feature::HiddenPrimaries => Version::new([0, 3, 0]),
         }
     }
 }

@@ -20,6 +20,7 @@ mod database;
 mod disks;
 mod doctor;
 mod events;
+mod foreign_locks;
 mod gateway_guard;
 mod gateway_rows;
 mod gc;

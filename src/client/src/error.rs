@@ -47,7 +47,8 @@ pub enum Error {
     Locked {
         /// The locked key.
         key: Bytes,
-        /// Primary key of the transaction that holds the lock.
+        /// Primary key of the transaction that holds the lock, or a stand-in if that transaction
+        /// has keys which this client may not use.
         primary: Bytes,
         /// Start timestamp of that transaction.
         holder_ts: u64,

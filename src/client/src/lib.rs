@@ -47,6 +47,7 @@ mod history;
 mod key_range;
 mod key_value;
 mod link;
+mod lock_status;
 mod maintenance;
 #[cfg(test)]
 mod own_node_tests;
@@ -77,6 +78,8 @@ pub use database::Database;
 pub use entries::{Entry, EntryScanner};
 pub use error::{AbortCause, Class, Conflict, Error, ErrorKind, Result};
 pub use key_range::KeyRange;
+#[doc(hidden)]
+pub use lock_status::LockStatus;
 pub use proto::flotillapb::RawCf;
 pub use proto::kvrpcpb::DiskFullOpt;
 pub use raw_changes::RawChanges;

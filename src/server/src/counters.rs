@@ -1,6 +1,7 @@
 //! Counters of a store process. They are created once and passed down; there are no global ones.
 
 use std::sync::LazyLock;
+use std::sync::atomic::AtomicBool;
 
 use metrics::{Counter, Distribution, Exposition, Histogram};
 use parking_lot::Mutex;
@@ -69,6 +70,8 @@ metrics::counters! {
         pub(crate) request_times: RequestTimes,
         pub(crate) problem_table: ProblemTable,
         pub(crate) lock_holders: LockHolders,
+        /// Whether the cluster has [`proto::cluster_version::Feature::HiddenPrimaries`].
+        pub(crate) hides_primaries: AtomicBool,
         /// Jobs that the transaction worker finds when it takes work.
         pub(crate) txn_queue: Histogram,
         /// Lag of the followers of the regions led here, at each scrape.

@@ -111,6 +111,14 @@ pub(crate) trait ClusterOperations: Send + Sync + 'static {
     /// Resolves one page of the locks of transactions that have started `up_to` and have ended.
     fn resolve_locks(&self, from: Bytes, up_to: u64) -> ClusterFuture;
 
+    /// See [`client::Client::resolve_lock`].
+    fn resolve_lock(
+        &self,
+        key: Bytes,
+        start_ts: u64,
+        reader_ts: u64,
+    ) -> BoxFuture<'static, client::Result<client::LockStatus>>;
+
     /// Destroys a range; an empty `end` is unbounded. The future ends when the range is gone, or
     /// with the reason why a part is left.
     fn destroy(&self, start: Bytes, end: Bytes) -> ClusterFuture;

@@ -1,11 +1,13 @@
-//! Looks at each response before it is sent: names the holders of its locks, and records its
-//! request if that was slow, has waited or has conflicted. The table of requests says which fields
-//! of a response to look at.
+//! Looks at each response before it is sent: names the holders of its locks, hides the keys in them
+//! that the caller may not use, and records its request if that was slow, has waited or has
+//! conflicted. The table of requests says which fields of a response to look at.
 //!
 //! A request has at most one problem. A conflict ranks above a wait, and both above being slow. A
 //! response with a lock counts as a wait, because its client waits and then asks again.
 //!
 //! Tests: `kv/tests/txn/attribution.rs`.
+
+use std::sync::atomic::Ordering;
 
 use admission::Caller;
 use proto::flotillapb::{ChangesResponse, WriteResult, write_result};
@@ -14,6 +16,7 @@ use proto::kvrpcpb::{Assertion, KeyError, KvPair, LockInfo, MvccInfo};
 use proto::pdpb::problem_requests::Kind;
 use proto::problem_requests::SLOW_US;
 
+use super::foreign_locks::hide_foreign_keys;
 use super::origin::Origin;
 use super::subject::Subject;
 use crate::attribution::{CallerName, Problem, ShortKey};
@@ -39,6 +42,7 @@ impl<'a> Inspection<'a> {
     pub(super) fn errors<'e>(&mut self, errors: impl IntoIterator<Item = &'e mut KeyError>) {
         for error in errors {
             self.locks(&mut error.locked);
+            self.listed_locks(error.primary_mismatch.iter_mut().flat_map(|it| &mut it.lock_info));
             if let Some(conflict) = &error.conflict {
                 match conflict.reason() {
                     // The client repeats the request with a later timestamp, and does not fail.
@@ -69,6 +73,16 @@ impl<'a> Inspection<'a> {
             let holder = self.holder(lock.lock_version);
             lock.holder = holder.as_ref().map(CallerName::to_string).unwrap_or_default();
             self.note(Kind::Wait, &lock.key, holder);
+            self.listed_locks([lock]);
+        }
+    }
+
+    /// Takes locks for which the request does not wait.
+    pub(super) fn listed_locks<'l>(&self, locks: impl IntoIterator<Item = &'l mut LockInfo>) {
+        if let Some(caller) = self.origin.restricted()
+            && self.counters.hides_primaries.load(Ordering::Relaxed)
+        {
+            locks.into_iter().for_each(|lock| hide_foreign_keys(lock, caller.rights()));
         }
     }
 
@@ -90,7 +104,7 @@ impl<'a> Inspection<'a> {
     /// Only a transaction that validates its reads conflicts with changes. A watch asks for them.
     pub(super) fn changes(&mut self, page: &mut ChangesResponse) {
         if !self.subject.can_contend {
-            return;
+            return self.listed_locks(&mut page.locks);
         }
         if let Some(change) = page.changes.first() {
             self.note(Kind::Conflict, &change.key, None);

@@ -4,6 +4,7 @@
 //! - [`raw`]: one handler for each raw request. [`txn_requests`], [`txn_reads`],
 //!   [`region_rollback`], [`delete_range`]: transactional requests. [`split_region`]: splits.
 //! - [`access`], [`restricted_resolve`]: clients that are read-only or bound to a prefix.
+//!   [`foreign_locks`]: gets them past the locks of transactions that also have other keys.
 //! - [`gateway_rows`]: keeps programs away from the data of etcd's API.
 //! - [`context`]: the region that a request names, and the encoding of its keys.
 //! - [`handlers`]: what all requests have in common: limits, replies, errors, counters.
@@ -28,6 +29,7 @@ mod access;
 mod changed_ranges;
 mod context;
 pub(crate) mod delete_range;
+mod foreign_locks;
 mod gateway_rows;
 pub(crate) mod handlers;
 mod inspection;

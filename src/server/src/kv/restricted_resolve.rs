@@ -5,7 +5,8 @@
 //! It resolves one page of locks; the client asks again if it meets more.
 //!
 //! `CheckTxnStatus` and `Cleanup` could roll back a committed write: on a secondary key, or forced
-//! on an async commit. For a read-only client the store excludes both.
+//! on an async commit. For a read-only client the store excludes both. They also get a client past
+//! [foreign locks](super::foreign_locks).
 
 use proto::keys::successor;
 use proto::kvrpcpb::{
@@ -15,7 +16,8 @@ use proto::kvrpcpb::{
 use proto::limits::SCAN_LIMIT_MAX;
 use raftstore::RegionError;
 
-use super::handlers::KvHandlers;
+use super::foreign_locks::{is_foreign, locked_key};
+use super::handlers::{ClusterOperations, KvHandlers};
 use super::origin::{ClientKind, Origin};
 use super::sink::{KvResponse, ResponseSink, unary_reply};
 use crate::limits::InvalidRequest;
@@ -47,42 +49,61 @@ impl KvHandlers {
 
     pub(super) fn check_txn_status(
         &self,
-        mut request: CheckTxnStatusRequest,
+        request: CheckTxnStatusRequest,
         sink: ResponseSink<CheckTxnStatusResponse>,
     ) {
-        if sink.origin().read_only().is_none() {
+        let foreign = locked_key(sink.origin(), &request.primary_key, request.lock_ts);
+        if foreign.is_none() && sink.origin().restricted().is_none() {
             return self.command(request, sink);
         }
-        request.verify_is_primary = true;
-        if !request.force_sync_commit {
-            return self.command(request, sink);
-        }
-        // The store finds out itself whether the transaction fell back to two phases.
-        request.force_sync_commit = false;
-        let scan = ScanLockRequest {
-            context: request.context.clone(),
-            max_version: request.lock_ts,
-            start_key: request.primary_key.clone(),
-            end_key: successor(&request.primary_key),
-            limit: SCAN_LIMIT_MAX,
-        };
         let handlers = self.clone();
         let origin = sink.origin().clone();
         tokio::spawn(async move {
-            match handlers.resolve_from_first_lock(&origin, scan, &[request.lock_ts]).await {
-                ResolveLockResponse { region_error: None, error: None } => {
-                    let check = |sink| handlers.command(request, sink);
-                    sink.send(handlers.response_to(&origin, check).await);
-                }
-                ResolveLockResponse { region_error, error } => {
-                    sink.send(CheckTxnStatusResponse { region_error, error, ..Default::default() });
-                }
-            }
+            let response = match foreign {
+                Some(key) => handlers.resolve_foreign_lock(key, &request).await,
+                None => handlers.check_own_primary(&origin, request).await,
+            };
+            sink.send(response);
         });
     }
 
+    /// Checks a transaction whose primary lies within the rights of a restricted client.
+    async fn check_own_primary(
+        &self,
+        origin: &Origin,
+        mut request: CheckTxnStatusRequest,
+    ) -> CheckTxnStatusResponse {
+        let is_read_only = origin.read_only().is_some();
+        request.verify_is_primary |= is_read_only;
+        if is_read_only && request.force_sync_commit {
+            // The store finds out itself whether the transaction fell back to two phases.
+            request.force_sync_commit = false;
+            let scan = ScanLockRequest {
+                context: request.context.clone(),
+                max_version: request.lock_ts,
+                start_key: request.primary_key.clone(),
+                end_key: successor(&request.primary_key),
+                limit: SCAN_LIMIT_MAX,
+            };
+            let ResolveLockResponse { region_error, error } =
+                self.resolve_from_first_lock(origin, scan, &[request.lock_ts]).await;
+            if region_error.is_some() || error.is_some() {
+                return CheckTxnStatusResponse { region_error, error, ..Default::default() };
+            }
+        }
+        let status = self.response_to(origin, |sink| self.command(request.clone(), sink)).await;
+        match (&status.lock_info, origin.restricted()) {
+            // The client could not check the secondaries of this async commit.
+            (Some(lock), Some(caller)) if is_foreign(lock, caller.rights()) => {
+                self.resolve_foreign_lock(lock.key.clone(), &request).await
+            }
+            _ => status,
+        }
+    }
+
     pub(super) fn cleanup(&self, request: CleanupRequest, sink: ResponseSink<CleanupResponse>) {
-        if sink.origin().read_only().is_none() {
+        let foreign = locked_key(sink.origin(), &request.key, request.start_version);
+        if foreign.is_none() && sink.origin().read_only().is_none() {
             return self.command(request, sink);
         }
         let check = CheckTxnStatusRequest {
@@ -98,7 +119,7 @@ impl KvHandlers {
         let origin = sink.origin().clone();
         tokio::spawn(async move {
             let CheckTxnStatusResponse { region_error, error, commit_version, lock_info, .. } =
-                handlers.response_to(&origin, |sink| handlers.command(check, sink)).await;
+                handlers.response_to(&origin, |sink| handlers.check_txn_status(check, sink)).await;
             let alive = lock_info.map(|lock| KeyError { locked: Some(lock), ..Default::default() });
             sink.send(CleanupResponse { region_error, error: error.or(alive), commit_version });
         });
@@ -109,12 +130,17 @@ impl KvHandlers {
         origin: &Origin,
         start: impl FnOnce(ResponseSink<R>),
     ) -> R {
-        let (sink, response) = unary_reply(Origin { client: ClientKind::Tikv, ..origin.clone() });
+        let (sink, response) = unary_reply(origin.clone());
         start(sink);
         match response.await {
             Ok(response) => response.into_inner(),
             Err(_) => self.region_error(RegionError::StaleCommand),
         }
+    }
+
+    pub(super) fn cluster_for_locks(&self) -> Result<&dyn ClusterOperations, InvalidRequest> {
+        let what = "ResolveLock of a restricted client on a standalone store";
+        self.cluster.as_deref().ok_or(InvalidRequest::Unsupported { what })
     }
 
     /// Scans for the first lock of one of `txns`, and resolves a page of locks from there on.
@@ -124,10 +150,11 @@ impl KvHandlers {
         mut scan: ScanLockRequest,
         txns: &[u64],
     ) -> ResolveLockResponse {
-        let Some(cluster) = &self.cluster else {
-            let what = "ResolveLock of a restricted client on a standalone store";
-            return self.reject(InvalidRequest::Unsupported { what });
+        let cluster = match self.cluster_for_locks() {
+            Ok(cluster) => cluster,
+            Err(invalid) => return self.reject(invalid),
         };
+        let origin = &Origin { client: ClientKind::Tikv, ..origin.clone() };
         loop {
             let found = self.response_to(origin, |sink| self.txn_read(scan.clone(), sink)).await;
             if let Some(lock) = found.locks.iter().find(|lock| txns.contains(&lock.lock_version)) {

@@ -10,12 +10,13 @@
 //! names and the gateways' prefixes in the same way, and knows them after a restart without a
 //! scheduler.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use engine::Engine;
 use parking_lot::Mutex;
-use proto::cluster_version::{ClusterVersion, VersionReport};
+use proto::cluster_version::{ClusterVersion, Feature, VersionReport};
 use proto::flotillapb::store_inventory_server::{StoreInventory, StoreInventoryServer};
 use proto::flotillapb::{
     CheckpointReport, InventoryRequest, InventoryResponse, SchedulerCheckpoint, Settings,
@@ -27,6 +28,7 @@ use tonic::{Request, Response, Status};
 
 use super::RunError;
 use crate::config::Config;
+use crate::counters::Counters;
 use crate::disk_space::DiskSpace;
 use crate::kv::GatewayPrefixes;
 use crate::scheduler_client::{SchedulerClient, SchedulerError};
@@ -47,6 +49,7 @@ pub(super) struct Checkpoints {
     exchanging: tokio::sync::Mutex<()>,
     revoked_names: RevokedNames,
     pub(super) gateways: Arc<GatewayPrefixes>,
+    counters: Arc<Counters>,
     log: slog::Logger,
 }
 
@@ -56,6 +59,7 @@ impl Checkpoints {
         engine: &Arc<dyn Engine>,
         address: &str,
         disk_space: &Arc<DiskSpace>,
+        counters: &Arc<Counters>,
         log: &slog::Logger,
     ) -> Result<Arc<Checkpoints>, RunError> {
         let inventory = read_inventory(&**engine).map_err(|e| RunError::Refused(e.to_string()))?;
@@ -71,10 +75,18 @@ impl Checkpoints {
             report: Mutex::new((report, Instant::now())),
             exchanging: tokio::sync::Mutex::default(),
             revoked_names: config.security.revoked_names.clone(),
+            counters: counters.clone(),
             log: log.clone(),
         });
-        checkpoints.revoked_names.extend(&checkpoints.settings().revoked_names);
+        checkpoints.apply(&checkpoints.settings());
         Ok(checkpoints)
+    }
+
+    /// Passes the cluster's settings on to the parts of the store that serve calls.
+    fn apply(&self, settings: &Settings) {
+        self.revoked_names.extend(&settings.revoked_names);
+        let is_supported = ClusterVersion::recorded_in(settings).supports(Feature::HiddenPrimaries);
+        self.counters.hides_primaries.store(is_supported, Ordering::Relaxed);
     }
 
     fn report(&self) -> CheckpointReport {
@@ -104,7 +116,7 @@ impl Checkpoints {
         };
         current.registrations.iter().for_each(|record| self.gateways.update(record));
         let settings = current.cluster_settings();
-        self.revoked_names.extend(&settings.revoked_names);
+        self.apply(&settings);
         self.record_required_version(&settings, version).await;
         if report.checkpoint.as_ref() == Some(&current) {
             return Ok(());

@@ -94,7 +94,8 @@ pub(crate) async fn identify(
         return create_store(engine, scheduler, config, log).await;
     };
     let scheduler = scheduler.identified(identity.cluster_id, identity.store_id);
-    let checkpoints = Checkpoints::open(config, shared, &own.advertised, &Arc::default(), log)?;
+    let checkpoints =
+        Checkpoints::open(config, shared, &own.advertised, &Arc::default(), &Arc::default(), log)?;
     match contact_scheduler(&scheduler, &checkpoints, config, identity).await {
         Ok(()) => {
             check_directory(engine, &scheduler, log).await?;

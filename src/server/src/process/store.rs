@@ -289,7 +289,7 @@ impl Node {
         let info = process_info(identity, &advertised, &engine, &scheduler, &connections, &kv);
         let diagnostics = DiagnosticsService { info: Arc::new(info), store: Some(worker.router()) };
         let disk_space = connections.disk_space.clone();
-        let checkpoints = Checkpoints::open(config, &engine, &advertised, &disk_space, &log)?;
+        let checkpoints = Checkpoints::open(config, &engine, &advertised, &disk_space, &kv, &log)?;
         let (recovery, plans) = recovery::service(identity, &engine, worker.router());
         let slots = Slots::new(config.snapshot_receives_max);
         let rules = RulesSource::start(&checkpoints, &config.raftstore, worker.router());

@@ -323,13 +323,17 @@ requests! {
         KvCheckTxnStatus {
             unary: kv_check_txn_status(CheckTxnStatusRequest) -> CheckTxnStatusResponse,
             handler: KvHandlers::check_txn_status, class: Other, errors: key_error,
-            inspect: |response, found| found.locks(&mut response.lock_info),
+            inspect: |response, found| {
+                found.errors(&mut response.error);
+                found.locks(&mut response.lock_info);
+            },
             stream: CheckTxnStatus,
         }
         KvCheckSecondaryLocks {
             unary: kv_check_secondary_locks(CheckSecondaryLocksRequest)
                 -> CheckSecondaryLocksResponse,
             handler: KvHandlers::command, class: Other, errors: key_error,
+            inspect: |response, found| found.listed_locks(&mut response.locks),
             stream: CheckSecondaryLocks,
         }
         KvTxnHeartBeat {
@@ -338,7 +342,12 @@ requests! {
         }
         KvScanLock {
             unary: kv_scan_lock(ScanLockRequest) -> ScanLockResponse,
-            handler: KvHandlers::read_range, class: Other, errors: key_error, stream: ScanLock,
+            handler: KvHandlers::read_range, class: Other, errors: key_error,
+            inspect: |response, found| {
+                found.errors(&mut response.error);
+                found.listed_locks(&mut response.locks);
+            },
+            stream: ScanLock,
         }
         KvResolveLock {
             unary: kv_resolve_lock(ResolveLockRequest) -> ResolveLockResponse,

@@ -179,6 +179,18 @@ impl ClusterOperations for Arc<ClusterClient> {
         })
     }
 
+    fn resolve_lock(
+        &self,
+        key: Bytes,
+        start_ts: u64,
+        reader_ts: u64,
+    ) -> BoxFuture<'static, client::Result<client::LockStatus>> {
+        let cluster = self.clone();
+        Box::pin(
+            async move { cluster.client().await?.resolve_lock(key, start_ts, reader_ts).await },
+        )
+    }
+
     fn report_break(&self, request: HistoryRequest) -> ClusterFuture {
         let scheduler = self.scheduler.clone();
         Box::pin(
