@@ -13,6 +13,7 @@ use crate::txn::node::TxnEvent;
 use crate::txn::wire::{RequestBody, TxnRequest};
 use bytes::Bytes;
 use engine::{Cf, Engine};
+use proto::boundary::View;
 use proto::metapb;
 use raftstore::{DiskUsage, StoreMsg, keys};
 
@@ -113,6 +114,13 @@ impl Cluster {
     pub fn request_scripted_timestamp(&mut self) {
         let attempt = self.begin_scripted();
         self.call_scheduler(attempt, self.scheduler_leader(), SchedulerCall::Timestamps(1));
+    }
+
+    /// Asks the scheduler for the first region. The reply goes to `scripted_request`.
+    pub fn request_scripted_region(&mut self) {
+        let attempt = self.begin_scripted();
+        let call = SchedulerCall::FindRegion(Bytes::new(), View::Exact);
+        self.call_scheduler(attempt, self.scheduler_leader(), call);
     }
 
     pub(super) fn begin_scripted(&mut self) -> u64 {

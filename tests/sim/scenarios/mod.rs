@@ -16,6 +16,7 @@ mod leases;
 mod log;
 mod membership;
 mod pauses;
+mod reports;
 mod script;
 mod scripted_txn;
 mod transactions;
@@ -38,6 +39,7 @@ pub fn all() -> impl Iterator<Item = &'static Scenario> {
         transactions::ALL,
         transfers::ALL,
         clocks::ALL,
+        reports::ALL,
     ]
     .into_iter()
     .flatten()

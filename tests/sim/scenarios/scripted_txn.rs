@@ -29,7 +29,7 @@ fn unexpected<T>(reply: impl std::fmt::Debug) -> Result<T> {
 }
 
 impl Run {
-    fn await_reply(&mut self) -> Result<Option<ClientReply>> {
+    pub(super) fn await_reply(&mut self) -> Result<Option<ClientReply>> {
         self.until("a reply", |cluster| matches!(cluster.scripted_request, Some((_, Some(_)))))?;
         Ok(self.cluster.scripted_request.take().and_then(|(_, reply)| reply))
     }

@@ -64,6 +64,16 @@ pub enum SchedulerCall {
 }
 
 impl SchedulerCall {
+    /// Whether the call only looks a region up.
+    pub fn is_lookup(&self) -> bool {
+        matches!(self, Self::RegionOwner(..) | Self::FindRegion(..) | Self::FindPreviousRegion(..))
+    }
+
+    /// Whether the call is the report of a region.
+    pub fn is_report(&self) -> bool {
+        matches!(self, Self::RegionHeartbeat(_))
+    }
+
     /// Whether the call is served before the stores have reported their checkpoints.
     pub fn is_early(&self) -> bool {
         matches!(

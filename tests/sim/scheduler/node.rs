@@ -1,5 +1,6 @@
 //! A simulated scheduler node: the real [`Leadership`] with a queue of requests. At most one change
-//! is being committed; all other requests wait.
+//! is being committed. As in the server, look-ups are answered meanwhile, and any other request
+//! waits for at most one of the queued reports of each store.
 
 use super::{AdminReply, Requester, SchedulerCall, SchedulerReply, SchedulerRequest};
 use crate::request::ClientReply;
@@ -17,7 +18,7 @@ use scheduler::journal::Page;
 use scheduler::leadership::{Decision, Leadership, Refusal, Task};
 use std::collections::VecDeque;
 
-/// Longest queue of requests; further ones are dropped, and their senders retry.
+/// A request that would wait behind this many others is dropped, and its sender retries.
 const QUEUE_MAX: usize = 1024;
 
 /// A reply that is sent when the change it depends on is committed.
@@ -150,9 +151,25 @@ impl SchedulerNode {
 
     /// Adds a request to the queue.
     pub fn enqueue(&mut self, request: SchedulerRequest) {
-        if self.queue.len() < QUEUE_MAX {
-            self.queue.push_back(request);
+        let index = if request.call.is_report() { self.queue.len() } else { self.backlog_start() };
+        if index < QUEUE_MAX {
+            self.queue.insert(index, request);
         }
+    }
+
+    /// The position of the first report that waits for another one of its store. The server reads
+    /// a store's next report from its stream only when the last one is done.
+    fn backlog_start(&self) -> usize {
+        let mut senders = Vec::new();
+        for (index, request) in self.queue.iter().enumerate() {
+            if request.call.is_report() {
+                if senders.contains(&request.from) {
+                    return index;
+                }
+                senders.push(request.from);
+            }
+        }
+        self.queue.len()
     }
 
     /// Takes the outcome of a commit; returns the replies that may be sent now.
@@ -192,7 +209,8 @@ impl SchedulerNode {
                 self.queue.pop_front();
                 leadership.serving().map_or(Step::Idle, |term| Step::Reply(term, Vec::new()))
             }
-            Err(Refusal::NotServing(_) | Refusal::Busy | Refusal::Core(_)) => Step::Idle,
+            Err(Refusal::Busy) => self.next_lookup(now_ms).unwrap_or(Step::Idle),
+            Err(Refusal::NotServing(_) | Refusal::Core(_)) => Step::Idle,
             Ok(Decision { term, task, answer }) => {
                 // A request for timestamps that finds the window used up stays in the queue until
                 // there is a new one; a checkpoint, until it is merged.
@@ -208,6 +226,17 @@ impl SchedulerNode {
                 }
             }
         }
+    }
+
+    /// Serves the first look-up from the committed records, while a change is being committed.
+    fn next_lookup(&mut self, now_ms: u64) -> Option<Step> {
+        let leadership = self.leadership.as_mut()?;
+        let index = self.queue.iter().position(|request| request.call.is_lookup())?;
+        let request = self.queue.remove(index)?;
+        let time = leadership.time_for_stores();
+        let (term, (_, replies)) =
+            leadership.with_core(|core| decide(core, request, now_ms, time)).ok()?;
+        Some(Step::Reply(term, replies))
     }
 
     /// Serves the first request for timestamps. The others wait until all regions are loaded.
