@@ -16,7 +16,7 @@ use crate::flotillapb::Settings;
 use crate::version::Version;
 
 /// The oldest release beside which this one runs.
-pub const PREVIOUS_RELEASE: Version = Version::new([0, 1, 5]);
+pub const PREVIOUS_RELEASE: Version = Version::new([0, 2, 0]);
 
 /// The version of a server that reports none, and of data that record none.
 pub const UNREPORTED: Version = Version::new([0, 1, 4]);

@@ -36,7 +36,7 @@ async fn a_new_cluster_has_the_newest_version_and_refuses_old_servers() {
     let header = client.scheduler().header();
     let address = "127.0.0.1:1".to_owned();
     let store =
-        Store { id: 9, address: address.clone(), version: "0.1.5".into(), ..Store::default() };
+        Store { id: 9, address: address.clone(), version: "0.2.0".into(), ..Store::default() };
     let request = PutStoreRequest { header, store: Some(store) };
     let answer = PdClient::new(channel.clone()).put_store(request).await.unwrap().into_inner();
     let of_store = answer.header.unwrap().error.unwrap().message;
@@ -49,7 +49,7 @@ async fn a_new_cluster_has_the_newest_version_and_refuses_old_servers() {
     }
 }
 
-/// Plays the leading scheduler of a cluster of version 0.1.4. Without a status, it lacks that call.
+/// Plays the leading scheduler of an old cluster. Without a status, it lacks that call.
 /// Returns its address.
 async fn old_scheduler(status: Option<UpgradeStatus>) -> String {
     let (listener, address) = listen().await;
@@ -88,14 +88,14 @@ fn answer(call: Call, response: impl prost::Message + Clone + 'static) -> Reply 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_kind_of_server_ends_in_a_cluster_before_the_previous_release() {
     let scheduler =
-        ServerVersion { name: "a".into(), version: "0.1.5".into(), ..ServerVersion::default() };
+        ServerVersion { name: "a".into(), version: "0.2.0".into(), ..ServerVersion::default() };
     let unfinished = UpgradeStatus {
-        cluster_version: "0.1.4".into(),
+        cluster_version: "0.1.5".into(),
         servers: vec![scheduler],
         ..UpgradeStatus::default()
     };
     let old = old_scheduler(Some(unfinished)).await;
-    all_servers_end(&old, "this cluster has version 0.1.4, and scheduler a runs 0.1.5. Upgrade");
+    all_servers_end(&old, "this cluster has version 0.1.5, and scheduler a runs 0.2.0. Upgrade");
     all_servers_end(&old_scheduler(None).await, "is older than that. Upgrade");
 }
 

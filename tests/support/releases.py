@@ -26,6 +26,7 @@ class Release:
 
 # The newest release comes first.
 RELEASES = [
+    Release("0.2.0", "838bd10bf96c2386e5559d1e54a17f706dcf70b4"),
     Release("0.1.5", "f4f47cc8a1deae3b7c0fe45ed3c2882814e8e111"),
     Release("0.1.4", "854d62920a614627ca1ee0390d20403181c1873d"),
     Release("0.1.3", "65d9761f54f156bc7710e54abc12b9662504e588"),

@@ -4,6 +4,7 @@ import contextlib
 import http.client
 import json
 import os
+import ssl
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,6 +18,8 @@ LOG_CHARACTERS_SHOWN = 2000
 # These errors mean that a server is away, or has refused a request.
 HTTP_ERRORS = (OSError, http.client.HTTPException)
 UNUSED_PORTS = free_ports(100)
+# The certificate with which requests go to each server that has a token.
+TLS_BY_ADDRESS: dict[str, ssl.SSLContext] = {}
 
 
 def new_binary() -> Path:
@@ -29,14 +32,19 @@ def new_address() -> str:
 
 @contextlib.contextmanager
 def request(
-    address: str, path: str, body: object = None, seconds: float = STEP_SECONDS_MAX
+    address: str, path: str, body: object = None, seconds: float = STEP_SECONDS_MAX, tls: ssl.SSLContext | None = None
 ) -> Iterator[http.client.HTTPResponse]:
     """Gets a page, or posts a body as JSON. Any status but 200 raises `OSError`."""
-    with contextlib.closing(http.client.HTTPConnection(address, timeout=seconds)) as connection:
+    connection: http.client.HTTPConnection
+    if context := tls or TLS_BY_ADDRESS.get(address):
+        connection = http.client.HTTPSConnection(address, timeout=seconds, context=context)
+    else:
+        connection = http.client.HTTPConnection(address, timeout=seconds)
+    with contextlib.closing(connection):
         if body is None:
             connection.request("GET", path)
         else:
-            connection.request("POST", path, json.dumps(body))
+            connection.request("POST", path, json.dumps(body), {"Content-Type": "application/json"})
         with connection.getresponse() as response:
             if response.status != 200:
                 raise OSError(f"{address}{path}: {response.status} {response.read()!r}")
@@ -55,6 +63,8 @@ class Server:
         self.address = address
         self.options = options
         self.directory = cluster.directory / f"{role}-{address.split(':')[1]}"
+        if cluster.tls:
+            TLS_BY_ADDRESS[address] = cluster.tls
 
     def __repr__(self) -> str:
         return f"{self.role} at {self.address}"
@@ -100,6 +110,8 @@ class Cluster:
         self.servers: list[Server] = []
         self.services: list[Process] = []
         self.endpoints = ""
+        self.environment = {**clean_environment(), "FLOTILLA_RESERVE_DISK_BYTES": "0", "FLOTILLA_TIMEOUT": "1m"}
+        self.tls: ssl.SSLContext | None = None
         self.directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="flotilla-upgrade-")))
         stack.push(self.show_logs)
 
@@ -109,9 +121,20 @@ class Cluster:
             if failure and service.child.returncode:
                 print(f"\n{service.name}:\n{service.stderr()[-LOG_CHARACTERS_SHOWN:]}", flush=True)
 
+    def use_new_token(self, binary: Path) -> None:
+        """Gives a token to all later servers and commands, and a program's certificate to all requests."""
+        self.environment["FLOTILLA_TOKEN"] = self.spawn(binary, "token", "create").ends().strip()
+        self.tls = self.certificate("program", binary)
+
+    def certificate(self, name: str, binary: Path) -> ssl.SSLContext:
+        files = self.directory / "certs"
+        self.spawn(binary, "cert", "create", str(files), f"--client={name}").ends()
+        context = ssl.create_default_context(cafile=files / "ca.pem")
+        context.load_cert_chain(files / f"{name}.pem", files / f"{name}.key")
+        return context
+
     def spawn(self, binary: Path, *args: str) -> Process:
-        environment = {**clean_environment(), "FLOTILLA_RESERVE_DISK_BYTES": "0", "FLOTILLA_TIMEOUT": "1m"}
-        return Process([str(binary), *args], environment, self.directory)
+        return Process([str(binary), *args], self.environment, self.directory)
 
     def start_service(self, binary: Path, *args: str) -> Process:
         service = self.spawn(binary, *args)

@@ -1,4 +1,4 @@
-"""The checked load: three kinds of writes, leases, a watch and a continuous backup.
+"""The checked load: four kinds of writes, leases, a watch and a continuous backup.
 
 A request may fail while its server restarts. What the cluster has acknowledged must hold, and every client must succeed
 again after each step.
@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import etcd_api
+import keys_api
 from commands import Process
 from harness import HTTP_ERRORS, Cluster, new_address, request, stop
 from polling import wait_until
@@ -111,6 +112,26 @@ class TransactionWriter(Writer):
         left = scan(cluster, "left/", "--txn")
         assert left == scan(cluster, "right/", "--txn"), "a transaction has taken effect in part"
         return left
+
+
+class ApiWriter(Writer):
+    """Each commit has an id, and is sent to two servers, which may have different versions."""
+
+    def __init__(self, cluster: Cluster, binary: Path, stopping: threading.Event) -> None:
+        super().__init__(cluster, binary, stopping)
+        self.servers = itertools.cycle([server.address for server in cluster.with_role("node", "scheduler")])
+
+    def write(self, key: str, value: str) -> None:
+        server = next(self.servers)
+        commit = keys_api.commit_request(server, {"put": {"key": f"api/{key}", "value": value}})
+        version = keys_api.call(server, "commit", commit)["version"]
+        # The write is acknowledged, even if the second server is away.
+        with contextlib.suppress(*HTTP_ERRORS):
+            repeated = keys_api.call(next(self.servers), "commit", commit)["version"]
+            assert repeated == version, f"the commit of {key} has taken effect twice"
+
+    def read(self, cluster: Cluster) -> dict[str, str]:
+        return scan(cluster, "api/", "--txn")
 
 
 class EtcdWriter(Writer):
@@ -226,6 +247,7 @@ class Load:
         self.writers = [
             RawWriter(cluster, binary, self.stop_writers),
             TransactionWriter(cluster, binary, self.stop_writers),
+            ApiWriter(cluster, binary, self.stop_writers),
             EtcdWriter(cluster, binary, self.stop_writers),
         ]
         self.holder = LeaseHolder(cluster, binary, self.stop_others)

@@ -1,19 +1,22 @@
 """Writes small data directories with the binary of a release, and opens those of all releases with the current one.
 
 The folder `data` has an archive for each release, with one folder for each cluster. That holds `data`, the directory of
-a playground or a node, and `expected.json`, which is what the release itself has read from it.
+a playground or a node, and `expected.json`, which is what the release itself has read from it. No archive has a
+token, because the data do not depend on it.
 """
 
 import json
 import shutil
 import tarfile
 import tempfile
+import time
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 from unittest import TestCase
 
 import etcd_api
+import keys_api
 from harness import Cluster, new_address, new_binary, stop
 from previous import binary_of, version_of
 from releases import RELEASES, Release
@@ -21,6 +24,8 @@ from releases import RELEASES, Release
 ARCHIVES = Path(__file__).resolve().parent / "data"
 VERSIONS_WITHOUT_ARCHIVE = ["0.1.1", "0.1.2", "0.1.3"]
 CENTURY_SECONDS = 100 * 365 * 86_400
+# This is the longest time for which old versions can be kept.
+DECADE_SECONDS = CENTURY_SECONDS // 10
 # Without this option, a gateway would compact the old revisions by their age.
 KEEP_HISTORY = "--history-ms=0"
 EXPORTS = {"raw": ["export"], "transactional": ["export", "--txn"]}
@@ -72,6 +77,24 @@ def write_node(cluster: Cluster, data: Path) -> dict[str, Any]:
     return expected
 
 
+def write_node_with_token(cluster: Cluster, data: Path) -> dict[str, Any]:
+    cluster.use_new_token(cluster.client)
+    node = cluster.add("node", new_address())
+    node.directory = data
+    cluster.start(cluster.client)
+    cluster.run("cert", "revoke", "former")
+    cluster.run("config", "set", f"gc_life_ms={DECADE_SECONDS * 1000}")
+    kept_until = int(time.time()) + DECADE_SECONDS - 86_400
+    commits = []
+    for number, value in enumerate(["short", "long" * 500, ""]):
+        put = {"put": {"key": f"orders/{number}", "value": value}}
+        commit = keys_api.commit_request(node.address, put, {"add": {"key": "orders/count", "amount": 1}})
+        commits.append({"request": commit, "version": keys_api.call(node.address, "commit", commit)["version"]})
+    rows = keys_api.rows(node.address, "orders/")
+    node.stop()
+    return {"revoked": ["former"], "orders": rows, "commits": commits, "commits_kept_until": kept_until}
+
+
 def portable(entry: tarfile.TarInfo) -> tarfile.TarInfo | None:
     """Leaves out owners, times, and the logs for people, which name the paths of a machine."""
     path = Path(entry.name)
@@ -89,7 +112,8 @@ def pack(clusters: Path, release: Release) -> None:
 def write_archive(release: Release) -> None:
     assert not archive_of(release).exists(), f"release {release.name} has its data already"
     with tempfile.TemporaryDirectory() as clusters, ExitStack() as stack:
-        for name, write in {"playground": write_playground, "node": write_node}.items():
+        writers = {"playground": write_playground, "node": write_node, "token": write_node_with_token}
+        for name, write in writers.items():
             folder = Path(clusters, name)
             expected = write(Cluster(stack, binary_of(release)), folder / "data")
             (folder / "expected.json").write_text(json.dumps(expected))
@@ -124,6 +148,8 @@ class StoredData(TestCase):
 
     def open_and_finish(self, cluster: Cluster, folder: Path) -> None:
         expected = json.loads((folder / "expected.json").read_text())
+        if "revoked" in expected:
+            cluster.use_new_token(cluster.client)
         start_on(cluster, folder / "data", has_gateway="etcd" in expected)
         self.compare(cluster, expected)
 
@@ -144,3 +170,16 @@ class StoredData(TestCase):
             self.assertTrue(lasting == expected[kind], f"the {kind} data differ from expected.json")
         for revision, pairs in expected.get("etcd", {}).items():
             self.assertEqual(etcd_api.read_all(cluster.gateways()[0], int(revision)), pairs, f"revision {revision}")
+        if "orders" in expected:
+            self.compare_api(cluster, expected)
+
+    def compare_api(self, cluster: Cluster, expected: dict[str, Any]) -> None:
+        node = cluster.servers[0].address
+        self.assertEqual(keys_api.rows(node, "orders/"), expected["orders"])
+        # A repeated commit is recognized by its stored id, until garbage collection removes that.
+        if time.time() < expected["commits_kept_until"]:
+            for commit in expected["commits"]:
+                self.assertEqual(keys_api.call(node, "commit", commit["request"])["version"], commit["version"])
+        self.assertTrue(keys_api.admits(node, cluster.certificate("other", cluster.client)))
+        for name in expected["revoked"]:
+            self.assertFalse(keys_api.admits(node, cluster.certificate(name, cluster.client)), name)

@@ -1,14 +1,18 @@
 """Clusters go from the previous release to this one and back. After the finish, the previous release is refused."""
 
 import hashlib
+import itertools
 import os
 import shutil
+import ssl
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from unittest import TestCase
 
+import keys_api
 from commands import STEP_SECONDS_MAX
 from harness import Cluster, Server, new_address, new_binary
 from load import Load
@@ -39,9 +43,17 @@ class Upgrades(TestCase):
         self.new = new_binary()
         self.old = binary_of(release_before(self.new))
         self.began = time.monotonic()
+        self.revoked: list[ssl.SSLContext] = []
 
     def test_nodes_under_load(self) -> None:
         self.go_up_back_and_up(Cluster.add_nodes)
+
+    def test_nodes_with_a_token_under_load(self) -> None:
+        def add_servers(cluster: Cluster) -> None:
+            cluster.use_new_token(self.old)
+            cluster.add_nodes()
+
+        self.go_up_back_and_up(add_servers)
 
     def test_separate_processes_under_load(self) -> None:
         self.go_up_back_and_up(Cluster.add_separate_processes)
@@ -158,9 +170,29 @@ class Upgrades(TestCase):
                 self.kill(load, server)
                 self.kill(load, same_role[-1])
                 load.holder.grant()
+                if cluster.tls:
+                    self.revoke_a_name(cluster, binary)
             if binary == self.new and server is not order[-1]:
                 self.check_finish_is_refused(cluster)
+        self.check_revoked(cluster)
         load.backup.restart(binary)
+
+    def revoke_a_name(self, cluster: Cluster, binary: Path) -> None:
+        """Servers of both versions first admit a certificate from `binary`, and then refuse it."""
+        name = f"former-{len(self.revoked)}"
+        tls = cluster.certificate(name, binary)
+        for server in cluster.servers:
+            wait_until(f"the {server} admits {name}", partial(keys_api.admits, server.address, tls))
+        cluster.attempt("cert", "revoke", name, binary=binary).ends()
+        self.revoked.append(tls)
+        wait_until(
+            f"all servers refuse {name}",
+            lambda: not any(keys_api.admits(server.address, tls) for server in cluster.servers),
+        )
+
+    def check_revoked(self, cluster: Cluster) -> None:
+        for server, tls in itertools.product(cluster.servers, self.revoked):
+            self.assertFalse(keys_api.admits(server.address, tls), f"the {server} admits a revoked name")
 
     def kill(self, load: Load, server: Server) -> None:
         self.report(f"kill -9 of the {server}, at {version_of(server.binary)}")

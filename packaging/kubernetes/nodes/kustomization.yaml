@@ -7,4 +7,4 @@ images:
   # There is no published image: name the one that you have built and pushed.
   - name: flotilla
     newName: registry.example/flotilla
-    newTag: 0.2.0
+    newTag: 0.3.0

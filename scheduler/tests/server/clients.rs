@@ -248,7 +248,7 @@ async fn calls_that_nothing_serves_are_named() {
 async fn client_java_takes_the_stores_for_recent_ones() {
     let mut fixture = Fixture::bootstrapped().await;
     let header = fixture.header();
-    let version = "0.1.5".to_owned();
+    let version = "0.2.0".to_owned();
     let store =
         metapb::Store { id: 1, address: "127.0.0.1:20161".into(), version, ..Default::default() };
     let put = pdpb::PutStoreRequest { header, store: Some(store) };
@@ -263,8 +263,8 @@ async fn client_java_takes_the_stores_for_recent_ones() {
         let numbers: Vec<u32> = parts.map(|part| part.parse().unwrap()).collect();
         assert!(numbers >= vec![6, 1, 0], "{}", store.version);
     }
-    assert_eq!(one.own_version().map(|version| version.numbers()), Some([0, 1, 5]));
-    assert!(one.version.ends_with("-0.1.5"), "{}", one.version);
+    assert_eq!(one.own_version().map(|version| version.numbers()), Some([0, 2, 0]));
+    assert!(one.version.ends_with("-0.2.0"), "{}", one.version);
     fixture.stop().await;
 }
 

@@ -89,8 +89,8 @@ fn premature_commands_name_the_old_and_the_silent_servers() {
     leader.hear_gateway(OLD);
     assert_eq!(leader.hear(0, &[NEW, NEW, OLD]), Stage::Mixed);
 
-    let names = "store 2 at s2:1 runs 0.1.5, store 3 at s3:1 does not report, \
-                 the gateway at g:1 runs 0.1.5";
+    let names = "store 2 at s2:1 runs 0.2.0, store 3 at s3:1 does not report, \
+                 the gateway at g:1 runs 0.2.0";
     assert!(leader.refusal().contains(names), "{}", leader.refusal());
     let premature = leader.core.require(Feature::PeerSecrets, NOW).unwrap_err();
     assert!(premature.to_string().ends_with(names), "{premature}");
@@ -127,7 +127,7 @@ fn a_store_that_goes_back_at_the_last_moment_keeps_the_gate_closed() {
     leader.finish();
     assert_eq!(leader.core.cluster_version().due_in_directory(NEW), Some(Version::CURRENT));
     let refusal = leader.core.put_store(store(3, PREVIOUS_RELEASE), NOW).unwrap_err();
-    assert!(refusal.to_string().starts_with("store 3 of version 0.1.5 is too old"), "{refusal}");
+    assert!(refusal.to_string().starts_with("store 3 of version 0.2.0 is too old"), "{refusal}");
     for last in [NEW, OLD, NEW] {
         assert_eq!(leader.hear(100, &[RECORDED, RECORDED, RECORDED, last]), Stage::Finishing);
         assert_eq!(leader.core.cluster_version().active, PREVIOUS_RELEASE);
@@ -223,6 +223,6 @@ fn an_older_cluster_reaches_the_previous_release_once_all_its_servers_are_new() 
 #[test]
 fn a_store_before_the_previous_release_is_refused() {
     let mut leader = Leader::with_stores();
-    let refusal = leader.core.put_store(store(1, Version::new([0, 1, 4])), NOW).unwrap_err();
-    assert!(refusal.to_string().ends_with("needs Flotilla 0.1.5 or later"), "{refusal}");
+    let refusal = leader.core.put_store(store(1, Version::new([0, 1, 5])), NOW).unwrap_err();
+    assert!(refusal.to_string().ends_with("needs Flotilla 0.2.0 or later"), "{refusal}");
 }
