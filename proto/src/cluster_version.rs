@@ -25,12 +25,6 @@ pub const UNREPORTED: Version = Version::new([0, 1, 4]);
 /// variant is deleted together with the code for its absence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
-    /// Members with etcd's flags show a secret, so their peer port may refuse callers without one.
-    PeerSecrets,
-    /// The record of the settings has revoked names, and all servers refuse them.
-    RevokedNames,
-    /// Stores check guarded mutations, and their records may carry the identity of a commit.
-    Guards,
     /// Stores know the stand-ins that restricted clients get for the primaries of foreign locks. An
     /// older store would take one for a real key, and report its transaction as rolled back.
     HiddenPrimaries,
@@ -40,9 +34,6 @@ impl Feature {
     /// The first version that has the feature.
     pub const fn since(self) -> Version {
         match self {
-            Feature::PeerSecrets | Feature::RevokedNames | Feature::Guards => {
-                Version::new([0, 2, 0])
-            }
             Feature::HiddenPrimaries => Version::new([0, 3, 0]),
         }
     }
@@ -109,7 +100,6 @@ mod requests {
     use crate::flotillapb::{
         ExchangeCheckpointRequest, HistoryRequest, JoinRequest, MemberView, ReportedVersion,
     };
-    use crate::previous_release;
 
     /// A request that has a field for the version of its sender.
     pub trait Reporting {
@@ -132,8 +122,7 @@ mod requests {
     impl VersionReport {
         /// Takes the report out of a request.
         pub fn take_from(request: &mut Request<impl Reporting>) -> VersionReport {
-            let field = request.get_mut().version().take();
-            let sent = field.unwrap_or_else(|| previous_release::read_version(request.metadata()));
+            let sent = request.get_mut().version().take().unwrap_or_default();
             VersionReport {
                 version: Version::parse(&sent.binary).unwrap_or(UNREPORTED),
                 directory: Version::parse(&sent.directory),
@@ -141,13 +130,11 @@ mod requests {
         }
 
         /// A request that carries this report.
-        pub fn attach_to<T: Reporting>(self, message: T) -> Request<T> {
+        pub fn attach_to<T: Reporting>(self, mut message: T) -> Request<T> {
             let directory = self.directory.map(|version| version.to_string()).unwrap_or_default();
-            let sent = ReportedVersion { binary: self.version.to_string(), directory };
-            let mut request = Request::new(message);
-            previous_release::add_version(request.metadata_mut(), &sent);
-            *request.get_mut().version() = Some(sent);
-            request
+            *message.version() =
+                Some(ReportedVersion { binary: self.version.to_string(), directory });
+            Request::new(message)
         }
     }
 }

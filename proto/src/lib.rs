@@ -13,7 +13,7 @@
 //!   [`cursor`] (a moment as text), [`gateway_rows`] (the keys that hold the data of etcd's API)
 //!   and [`version`] (the version of a release).
 //! - **Shared by servers and tools**: [`cluster_version`] (the gate for new formats), [`upgrade`]
-//!   (the stages of an upgrade), [`previous_release`] (the forms that it sends and stores),
+//!   (the stages of an upgrade), [`old_records`] (what earlier releases have stored),
 //!   [`coverage`] (the stores' answers about changed ranges), [`support_ids`] (forwarded support),
 //!   [`key_set`] (sets of ranges), [`cluster_id`] (which of two clusters is the earlier one), and
 //!   with `grpc` the modules `channel` and `scheduler_calls`.
@@ -47,7 +47,7 @@ mod ip_address;
 pub mod key_set;
 pub mod keys;
 pub mod limits;
-pub mod previous_release;
+pub mod old_records;
 pub mod problem_requests;
 pub mod quorum;
 #[cfg(feature = "grpc")]
@@ -73,7 +73,7 @@ pub const USER_AGENT: &str = "flotilla";
 pub const TIKV_RUST_AGENT: &str = "tonic/0.10.";
 
 /// gRPC metadata key with which `GetRegionByID` asks for the range that the region had at a
-/// version. The value is a decimal number. A scheduler of release 0.1.5 ignores it.
+/// version. The value is a decimal number.
 pub const REGION_VERSION_KEY: &str = "flotilla-region-version";
 
 /// In the metadata of the scheduler's answer about garbage collection: the last safe point that an

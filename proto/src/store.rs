@@ -7,7 +7,6 @@
 //! back into an empty one.
 
 use crate::metapb::{Impairment, Store};
-use crate::version::Version;
 
 /// A valid address; connections to port 0 are refused at once.
 const NOWHERE: &str = "0.0.0.0:0";
@@ -39,11 +38,6 @@ impl Store {
     pub fn with_tikv_version(mut self) -> Store {
         self.version = format!("{TIKV_VERSION}{OWN_VERSION_MARK}{}", self.version);
         self
-    }
-
-    /// The version of the store's binary, in a record for clients.
-    pub fn own_version(&self) -> Option<Version> {
-        Version::parse(self.version.split_once(OWN_VERSION_MARK)?.1)
     }
 }
 

@@ -95,7 +95,7 @@ async fn every_kind_of_server_ends_in_a_cluster_before_the_previous_release() {
         ..UpgradeStatus::default()
     };
     let old = old_scheduler(Some(unfinished)).await;
-    all_servers_end(&old, "this cluster has version 0.1.5, and scheduler a runs 0.2.0. Upgrade");
+    all_servers_end(&old, "this cluster has version 0.1.5, and scheduler a is an older server");
     all_servers_end(&old_scheduler(None).await, "is older than that. Upgrade");
 }
 

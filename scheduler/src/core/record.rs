@@ -9,7 +9,7 @@ use engine::{Cf, WriteBatch};
 use prost::Message;
 use proto::ids::{RegionId, StoreId};
 use proto::internalpb::NodeRecords;
-use proto::{flotillapb, metapb, previous_release};
+use proto::{flotillapb, metapb, old_records};
 
 /// The format of the records; data with a later one are rejected. Formats 1 to 3 have the same
 /// layout, and only tell which releases may lead.
@@ -145,11 +145,7 @@ impl Record {
             | Self::TimestampWindow(value)
             | Self::SafePoint(value) => Bytes::copy_from_slice(&value.to_be_bytes()),
             Self::Plan(plan) => plan.encode_to_vec().into(),
-            Self::Settings(settings) => {
-                let mut settings = settings.clone();
-                previous_release::add_to_settings(&mut settings);
-                settings.encode_to_vec().into()
-            }
+            Self::Settings(settings) => settings.encode_to_vec().into(),
             Self::Pauses(pauses) => pauses.encode_to_vec().into(),
             Self::Barriers(barriers) => barriers.encode_to_vec().into(),
             Self::GcProgress(progress) => progress.encode_to_vec().into(),
@@ -172,7 +168,7 @@ impl Record {
             Some(0x05) => Self::Plan(message(key, value)?),
             Some(0x06) => {
                 let mut settings = message(key, value)?;
-                previous_release::read_settings(&mut settings);
+                old_records::read_settings(&mut settings);
                 Self::Settings(settings)
             }
             Some(0x07) => Self::Pauses(message(key, value)?),

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use proto::cluster_version::Feature;
 use proto::flotillapb::Settings;
 use proto::internalpb::RevokeResponse;
 use security::IRREVOCABLE_NAMES;
@@ -18,7 +17,7 @@ const NAME_BYTES_MAX: usize = 64;
 
 impl Scheduler {
     /// Revokes all of these names or none, and returns all that are revoked.
-    pub fn revoke(&self, names: &[String], now_ms: u64) -> Result<(Change, RevokeResponse), Error> {
+    pub fn revoke(&self, names: &[String]) -> Result<(Change, RevokeResponse), Error> {
         for name in names {
             check_length("name", name, 1..=NAME_BYTES_MAX)?;
             if IRREVOCABLE_NAMES.contains(&name.as_str()) {
@@ -31,7 +30,6 @@ impl Scheduler {
         let all = Vec::from_iter(BTreeSet::from_iter(known.iter().chain(names).cloned()));
         let mut change = Change::default();
         if all != *known {
-            self.require(Feature::RevokedNames, now_ms)?;
             if all.len() > NAMES_MAX {
                 return refused(format!(
                     "at most {NAMES_MAX} names can be revoked: change the token instead"
@@ -53,7 +51,7 @@ mod tests {
 
     fn revoke(leader: &mut Leader, names: &[&str]) -> Vec<String> {
         let names = Vec::from_iter(names.iter().map(|name| (*name).to_owned()));
-        leader.decide(|core, now_ms| core.revoke(&names, now_ms)).names
+        leader.decide(|core, _| core.revoke(&names)).names
     }
 
     #[test]
@@ -73,7 +71,7 @@ mod tests {
     #[test]
     fn what_would_shut_out_the_operator_or_be_ignored_is_refused() {
         let refusal = |leader: &Leader, names: Vec<String>| {
-            leader.core.revoke(&names, NOW).unwrap_err().to_string()
+            leader.core.revoke(&names).unwrap_err().to_string()
         };
         let leader = Leader::of_current_version();
         for (names, expected) in [
@@ -84,7 +82,5 @@ mod tests {
             let refusal = refusal(&leader, names);
             assert!(refusal.contains(expected), "{refusal}");
         }
-        let premature = refusal(&Leader::with_stores(), vec!["a".to_owned()]);
-        assert!(premature.contains("upgrade finish"), "{premature}");
     }
 }

@@ -28,12 +28,7 @@ impl Scheduler {
         }
         let now_ms = self.time.at(unix_ms);
         let time_ms = |store: &StoreInfo| {
-            let stats = store.stats.as_ref()?;
-            let sent_ms = match stats.wall_ms {
-                // The previous release cuts its time to seconds.
-                0 => stats.interval?.end_timestamp.saturating_mul(1000).saturating_add(500),
-                wall_ms => wall_ms,
-            };
+            let sent_ms = Some(store.stats.as_ref()?.wall_ms).filter(|ms| *ms > 0)?;
             let is_usable =
                 sent_ms <= TIME_MS_MAX && !store.is_disconnected(&self.settings, now_ms);
             is_usable.then(|| sent_ms + store.heartbeat_age_ms(now_ms))

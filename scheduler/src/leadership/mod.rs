@@ -34,7 +34,6 @@
 //!
 //! The crate's `tests/` and the simulator run it over real stores.
 
-use proto::cluster_version::Feature;
 use proto::flotillapb::HistoryBreaks;
 use proto::ids::RegionId;
 use proto::pdpb::ClusterTime;
@@ -338,9 +337,9 @@ impl Leadership {
         Some(core.breaks())
     }
 
-    /// Whether the cluster may use a feature. It is false while this member does not serve.
-    pub fn supports(&self, feature: Feature) -> bool {
-        matches!(&self.phase, Phase::Serving { core, .. } if core.cluster_version().supports(feature))
+    /// Whether the cluster has its first regions. It is false while this member does not serve.
+    pub fn is_bootstrapped(&self) -> bool {
+        matches!(&self.phase, Phase::Serving { core, .. } if core.is_bootstrapped())
     }
 
     /// Decides on a longer window of timestamps, even while regions are missing.

@@ -263,7 +263,6 @@ async fn client_java_takes_the_stores_for_recent_ones() {
         let numbers: Vec<u32> = parts.map(|part| part.parse().unwrap()).collect();
         assert!(numbers >= vec![6, 1, 0], "{}", store.version);
     }
-    assert_eq!(one.own_version().map(|version| version.numbers()), Some([0, 2, 0]));
     assert!(one.version.ends_with("-0.2.0"), "{}", one.version);
     fixture.stop().await;
 }

@@ -30,7 +30,6 @@ use crate::core::Instant;
 use crate::error::{Error, Result};
 use crate::key_range::KeyRange;
 use crate::link::{RESPONSE_BYTES_MAX, identify};
-use crate::previous_release::lacks_changed_ranges;
 
 /// The longest wait for a store. To read all its regions instead would burden it more.
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -51,9 +50,9 @@ const STORES_INTERVAL: Duration = Duration::from_secs(1);
 enum Failure {
     /// The store has not answered, or is busy.
     Unavailable,
-    /// The store does not allow the call, or is not asked because of its version.
+    /// The store does not allow the call.
     Refused,
-    /// The store does not serve the call, although its version has it.
+    /// The store does not serve the call.
     Unserved,
 }
 
@@ -264,9 +263,6 @@ async fn probe(driver: Arc<Driver>, store: StoreId, request: ChangedRangesReques
 
 async fn call(driver: Arc<Driver>, store: StoreId, mut request: ChangedRangesRequest) -> Outcome {
     let stores = &driver.transport.stores;
-    if lacks_changed_ranges(stores.version(store)) {
-        return Err(Failure::Refused);
-    }
     request.context =
         Some(Context { cluster_id: driver.transport.scheduler.cluster_id(), ..Context::default() });
     let send = async |channel| {
@@ -281,12 +277,7 @@ async fn call(driver: Arc<Driver>, store: StoreId, mut request: ChangedRangesReq
         Ok(answer) if !answer.error.is_empty() => Err(Failure::Refused),
         Ok(answer) => Ok(answer),
         Err(status) if status.code() == Code::PermissionDenied => Err(Failure::Refused),
-        // The store may have gone back to the previous release since it was listed.
-        Err(status) if status.code() == Code::Unimplemented => match stores.refresh().await {
-            Ok(()) if lacks_changed_ranges(stores.version(store)) => Err(Failure::Refused),
-            Ok(()) => Err(Failure::Unserved),
-            Err(_) => Err(Failure::Unavailable),
-        },
+        Err(status) if status.code() == Code::Unimplemented => Err(Failure::Unserved),
         Err(_) => Err(Failure::Unavailable),
     }
 }

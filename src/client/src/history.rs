@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use proto::cluster_version::VersionReport;
 use proto::flotillapb::{HistoryBreaks, HistoryRequest, HistoryResponse};
-use proto::previous_release;
 use proto::scheduler_calls::SchedulerCall;
 
 use crate::client::Client;
@@ -25,7 +24,7 @@ impl Scheduler {
             let request = &request;
             let rpc = |channel| async move {
                 let request = VersionReport::own(None).attach_to(request.clone());
-                HistoryRequest::send(request, channel).await.map(previous_release::read_history)
+                HistoryRequest::send(request, channel).await
             };
             self.send(Retry::Within(budget), rpc).await
         })

@@ -51,7 +51,6 @@ mod lock_status;
 mod maintenance;
 #[cfg(test)]
 mod own_node_tests;
-mod previous_release;
 mod raw_calls;
 mod raw_changes;
 mod readers;

@@ -12,7 +12,6 @@ use std::time::Duration;
 use futures::future::{BoxFuture, FutureExt, Shared, WeakShared};
 use parking_lot::Mutex;
 use proto::ids::StoreId;
-use proto::version::Version;
 
 use crate::core::raw_extension::RawExtension;
 use crate::core::wire::{decode, encode_for};
@@ -40,7 +39,6 @@ pub(crate) struct Stores {
 #[derive(Debug)]
 struct StoreEntry {
     address: String,
-    version: Option<Version>,
     /// The connection, which is opened on first use.
     link: Option<Link>,
 }
@@ -133,11 +131,6 @@ impl Stores {
         self.known.lock().contains_key(&store)
     }
 
-    /// The version of a store in the scheduler's last list.
-    pub(crate) fn version(&self, store: StoreId) -> Option<Version> {
-        self.known.lock().get(&store)?.version
-    }
-
     pub(crate) async fn link(&self, store: StoreId) -> Result<Link, String> {
         let known = self.known.lock().get(&store).map(StoreEntry::open_link);
         let refreshed = match known {
@@ -183,11 +176,10 @@ async fn get_addresses(scheduler: &Scheduler, known: &Entries) -> Result<(), Str
     let mut old = std::mem::take(&mut *all);
     for store in stores {
         let id = StoreId::from(store.id);
-        let version = store.own_version();
         let address = store.address;
         let link = old.remove(&id).and_then(|known| known.into_link_to(&address));
         if !address.is_empty() {
-            all.insert(id, StoreEntry { address, version, link });
+            all.insert(id, StoreEntry { address, link });
         }
     }
     Ok(())

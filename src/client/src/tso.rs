@@ -36,7 +36,7 @@ struct Waiting {
 #[derive(Debug, Default)]
 struct Latest {
     timestamp: AtomicU64,
-    has_guards: AtomicBool,
+    is_bootstrapped: AtomicBool,
 }
 
 /// A handle to the stream. Its task ends when the last clone is dropped.
@@ -74,9 +74,9 @@ impl Tso {
         self.latest.timestamp.load(Ordering::Relaxed)
     }
 
-    /// Whether the last response has said that all stores know guarded mutations.
-    pub(crate) fn has_guards(&self) -> bool {
-        self.latest.has_guards.load(Ordering::Relaxed)
+    /// Whether the last response has come from a cluster that has its first regions.
+    pub(crate) fn is_bootstrapped(&self) -> bool {
+        self.latest.is_bootstrapped.load(Ordering::Relaxed)
     }
 
     /// See [`KnownRevision::doubt`].
@@ -132,7 +132,7 @@ impl Task {
             let asked_at = self.clock.now();
             if let Some(response) = self.exchange(open).await {
                 self.known_revision.lock().on_timestamp(response.breaks_revision, asked_at);
-                self.latest.has_guards.store(response.has_guards, Ordering::Relaxed);
+                self.latest.is_bootstrapped.store(response.is_bootstrapped, Ordering::Relaxed);
                 self.distribute(&response);
             } else {
                 self.scheduler.report_failure(&open.member);

@@ -6,7 +6,6 @@ use security::{AccessRules, Rights, Role};
 /// The text of a new file.
 pub(crate) const INITIAL_TEXT: &str = "\
 # Rights by the common name of a certificate. Other names may not connect.
-default = \"none\"
 servers = [\"store\", \"scheduler\"]
 admins = [\"admin\"]
 # They read and write all data, unless they are restricted below. `cert create --client` adds names.

@@ -12,8 +12,7 @@
 //! 2. A batch from another cluster or for another store ends the stream with an error. So messages
 //!    to an outdated address do not reach the wrong store.
 //! 3. Received messages are passed on without interpretation: their region validates them. Only
-//!    those that name this store as their sender are dropped, and the form of release 0.1.5 is
-//!    translated (`previous_release`).
+//!    those that name this store as their sender are dropped.
 //! 4. A snapshot counts as sent only when the receiver has confirmed that it is verified and
 //!    durable.
 //! 5. No message of a Raft stream is passed on if the [`IncarnationCheck`] refuses its sender.
@@ -25,7 +24,6 @@
 
 mod link;
 mod mailbox;
-mod previous_release;
 mod receive;
 mod resolve;
 mod sender;

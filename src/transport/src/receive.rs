@@ -18,7 +18,6 @@ use raftstore::worker::{Router, SendError};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::link::BATCH_BYTES_MAX;
-use crate::previous_release::replace_old_form;
 use crate::shared::Counters;
 use crate::{Identity, IncarnationCheck, RateLimiter, Slots};
 
@@ -149,7 +148,6 @@ impl Transport for Receiver {
             self.counters.messages_received.add(messages.len() as u64);
             // What they report about their sender, such as a full disk, would never be revoked.
             messages.retain(|m| m.from_peer.is_none_or(|from| from.store_id != to_store_id));
-            messages.iter_mut().for_each(replace_old_form);
             messages.iter_mut().for_each(detach_from_buffer);
             if !self.handler.on_messages(messages) {
                 return Err(Status::unavailable("the store is shutting down"));

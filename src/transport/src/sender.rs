@@ -14,7 +14,6 @@ use security::Security;
 use tokio::runtime::Handle;
 
 use crate::link::{Link, MailboxKind, Mailboxes};
-use crate::previous_release::add_old_form;
 use crate::resolve::AddressCache;
 use crate::shared::Counters;
 use crate::shared::{IncarnationCheck, Shared};
@@ -133,8 +132,7 @@ impl raftstore::worker::Transport for Transport {
     /// dropped and counted.
     fn send(&self, messages: Vec<RaftMessage>) {
         let mut by_mailbox: Vec<((StoreId, MailboxKind), Vec<_>, Wakeup)> = Vec::new();
-        for mut message in messages {
-            add_old_form(&mut message);
+        for message in messages {
             let to = StoreId::from(message.to_peer.map_or(0, |peer| peer.store_id));
             let key = (to, MailboxKind::of(&message));
             let bytes = estimated_bytes(&message);

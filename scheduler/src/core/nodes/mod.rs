@@ -86,7 +86,7 @@ impl Scheduler {
     }
 
     /// Gives a member without a node to the store at its address. Only a node serves both there.
-    /// This covers the member that has just joined, and the nodes of the previous release.
+    /// This covers the member that has just joined, and clusters without records of nodes.
     fn adopt_members(&self, records: &mut NodeRecords, group: &Group) {
         for member in &group.list.members {
             if records.nodes.iter().any(|node| node.member_id == member.id) {

@@ -193,7 +193,7 @@ impl Scheduler {
         let Some(store) = self.store_of(node) else { return false };
         let contact = self.nodes.contacts.get(&node.store_id);
         let reported_ms = contact.map_or(store.known_since_ms, |contact| contact.heard_ms);
-        // A node of the previous release sends heartbeats, but no reports.
+        // A node that now runs as a separate store sends heartbeats, but no reports.
         let reports = store.last_heartbeat_ms < reported_ms + self.settings.store_disconnect_ms;
         let condition = store.condition(&self.settings, now_ms);
         reports

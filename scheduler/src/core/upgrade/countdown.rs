@@ -4,6 +4,7 @@
 //! cluster has gone back, so a cluster could finish as soon as it is upgraded again. Therefore each
 //! leader writes its term into it, and continues only the countdown of the leader just before it.
 
+use proto::cluster_version::PREVIOUS_RELEASE;
 use proto::flotillapb::version_record::Countdown;
 use proto::internalpb::UpgradeStatus;
 use proto::upgrade::Stage;
@@ -15,8 +16,10 @@ impl Scheduler {
         self.settings_record.version.as_ref()?.countdown
     }
 
+    /// The countdown of an older cluster is that of its upgrade to the previous release.
     fn running_countdown(&self) -> Option<Countdown> {
-        let recorded = self.recorded_countdown();
+        let is_of_this_upgrade = self.cluster_version().active >= PREVIOUS_RELEASE;
+        let recorded = self.recorded_countdown().filter(|_| is_of_this_upgrade);
         recorded.filter(|countdown| self.reports.is_own_or_previous_term(countdown.term))
     }
 

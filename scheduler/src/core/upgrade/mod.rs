@@ -138,7 +138,8 @@ impl Scheduler {
             let version = ClusterVersion { active: oldest, required: status.target() };
             change.put(self.version_record(version, None));
         } else {
-            let countdown = self.next_countdown(&status, unix_ms);
+            let countdown =
+                self.next_countdown(&status, unix_ms).filter(|_| oldest >= PREVIOUS_RELEASE);
             if oldest != version.active || countdown != self.recorded_countdown() {
                 change.put(self.version_record(ClusterVersion::at(oldest), countdown));
             }

@@ -92,7 +92,7 @@ fn premature_commands_name_the_old_and_the_silent_servers() {
     let names = "store 2 at s2:1 runs 0.2.0, store 3 at s3:1 does not report, \
                  the gateway at g:1 runs 0.2.0";
     assert!(leader.refusal().contains(names), "{}", leader.refusal());
-    let premature = leader.core.require(Feature::PeerSecrets, NOW).unwrap_err();
+    let premature = leader.core.require(Feature::HiddenPrimaries, NOW).unwrap_err();
     assert!(premature.to_string().ends_with(names), "{premature}");
 }
 
@@ -166,6 +166,21 @@ fn the_week_begins_anew_after_an_old_leader() {
     leader.pass(30 * DAY_MS);
     leader = leader.next_leader(Version::CURRENT, &leader.records);
     assert_eq!(leader.hear(0, &[NEW; 4]), Stage::Unfinished);
+    assert_eq!(leader.core.finish_at_ms(), Some(leader.now_ms + 7 * DAY_MS));
+}
+
+#[test]
+fn the_week_of_an_unfinished_upgrade_to_the_previous_release_does_not_count() {
+    let mut leader = Leader::with_stores();
+    let older = ClusterVersion::at(Version::new([0, 1, 5]));
+    let countdown = Countdown { since_ms: NOW, term: leader.core.reports.term() };
+    leader.decide(|core, _| {
+        let mut change = Change::default();
+        change.put(core.version_record(older, Some(countdown)));
+        Ok((change, ()))
+    });
+    leader = leader.next_leader(Version::CURRENT, &leader.records);
+    assert_eq!(leader.hear(8 * DAY_MS, &[NEW; 4]), Stage::Unfinished);
     assert_eq!(leader.core.finish_at_ms(), Some(leader.now_ms + 7 * DAY_MS));
 }
 

@@ -9,8 +9,8 @@ use proto::flotillapb::{
 };
 use proto::keyspacepb::keyspace_server::Keyspace;
 use proto::keyspacepb::{KeyspaceMeta, LoadKeyspaceRequest, LoadKeyspaceResponse};
+use proto::old_records;
 use proto::pdpb::ErrorType;
-use proto::previous_release;
 use tonic::{Request, Response, Status};
 
 use super::{Service, check_cluster};
@@ -85,7 +85,7 @@ impl Bootstrap for Service {
         let version = VersionReport::take_from(&mut request);
         let ExchangeCheckpointRequest { header, report, .. } = request.into_inner();
         let mut report = report.unwrap_or_default();
-        report.checkpoint.iter_mut().for_each(previous_release::read_checkpoint);
+        report.checkpoint.iter_mut().for_each(old_records::read_checkpoint);
         if check_cluster(&self.driver, header.as_ref()).is_err() {
             // `respond` refuses the request.
             let _ = self.driver.with_core(|core, _| core.note_foreign_store(&report)).await;
@@ -98,8 +98,7 @@ impl Bootstrap for Service {
                     "store_id" => store_id);
             }
             self.driver.note_version(ServerId::Store(store_id.into()), version);
-            let mut checkpoint = self.driver.with_core(|core, _| core.checkpoint()).await?;
-            previous_release::add_to_checkpoint(&mut checkpoint);
+            let checkpoint = self.driver.with_core(|core, _| core.checkpoint()).await?;
             Ok(ExchangeCheckpointResponse { header: None, checkpoint: Some(checkpoint) })
         };
         self.respond(header.as_ref(), work).await

@@ -15,7 +15,7 @@ impl Certificates for Service {
         request: Request<RevokeRequest>,
     ) -> Result<Response<RevokeResponse>, Status> {
         let RevokeRequest { header, names } = request.into_inner();
-        self.change(header, move |core, now_ms| core.revoke(&names, now_ms)).await
+        self.change(header, move |core, _| core.revoke(&names)).await
     }
 }
 

@@ -16,7 +16,7 @@ use proto::flotillapb::{
     RemoveMemberRequest, RemoveMemberResponse,
 };
 use proto::ids::StoreId;
-use proto::previous_release;
+use proto::old_records;
 use tonic::{Request, Response, Status};
 
 use super::{ResponseError, Service};
@@ -87,7 +87,7 @@ impl Operations for Service {
         request: Request<RecoverSchedulerRequest>,
     ) -> Result<Response<RecoverSchedulerResponse>, Status> {
         let mut request = request.into_inner();
-        request.checkpoint.iter_mut().for_each(previous_release::read_checkpoint);
+        request.checkpoint.iter_mut().for_each(old_records::read_checkpoint);
         let cluster_id = request.cluster_id;
         let dry_run = request.dry_run;
         let recover = move |core: &mut Scheduler, now_ms| core.recover(request, now_ms);
@@ -209,7 +209,6 @@ impl Operations for Service {
         let request = request.into_inner();
         let header = request.header;
         let mut response = self.respond(header.as_ref(), self.history_for(caller, request)).await?;
-        previous_release::add_to_history(&mut response);
         response.get_mut().authorities = self.driver.replica.security.authorities();
         if let Some(prefix) = prefix {
             restrict_history(response.get_mut(), &prefix);

@@ -178,7 +178,7 @@ async fn timestamp_batch(
         driver.metrics.timestamp_times.record_duration(elapsed);
         pdpb::TsoResponse {
             breaks_revision: allocation.breaks_revision,
-            has_guards: allocation.has_guards,
+            is_bootstrapped: allocation.is_bootstrapped,
             header: Some(pdpb::ResponseHeader { cluster_id, error: None }),
             count: allocation.count,
             timestamp: Some(allocation.largest.into()),

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::cluster_version::Feature;
 use raft::Term;
 
 use super::{Driver, Refusal};
@@ -22,7 +21,7 @@ pub(in crate::server) struct Allocation {
     pub(in crate::server) count: u32,
     pub(in crate::server) largest: Timestamp,
     pub(in crate::server) breaks_revision: u64,
-    pub(in crate::server) has_guards: bool,
+    pub(in crate::server) is_bootstrapped: bool,
 }
 
 impl Driver {
@@ -61,14 +60,11 @@ impl Driver {
         let mut tries = 0;
         let mut turn = None;
         while tries < TIMESTAMP_TRIES {
-            let (allocated, breaks_revision, has_guards) = self.with_time(|leadership, now_ms| {
-                let revision = leadership.breaks().map_or(0, |breaks| breaks.revision);
-                (
-                    leadership.timestamp(count, now_ms),
-                    revision,
-                    leadership.supports(Feature::Guards),
-                )
-            });
+            let (allocated, breaks_revision, is_bootstrapped) =
+                self.with_time(|leadership, now_ms| {
+                    let revision = leadership.breaks().map_or(0, |breaks| breaks.revision);
+                    (leadership.timestamp(count, now_ms), revision, leadership.is_bootstrapped())
+                });
             let (term, allocated) =
                 allocated.ok().filter(|_| !self.is_stopped()).ok_or_else(|| self.refusal())?;
             if allocated.is_err() {
@@ -84,7 +80,7 @@ impl Driver {
                         count,
                         largest,
                         breaks_revision,
-                        has_guards,
+                        is_bootstrapped,
                     });
                 }
                 Err(TimestampError::Invalid(error)) => return Err(error.into()),

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use proto::cluster_version::Feature;
 
 use super::commit_ttl;
 use super::history::HistoryCheck;
@@ -46,7 +45,7 @@ impl Client {
         let Client { driver, settings } = self;
         let began = driver.now();
         let start_ts = driver.transport.tso.next(deadline.since(began)).await?;
-        self.require_guards()?;
+        self.require_bootstrapped()?;
         check_not_after("at", prepared.at(), start_ts)?;
         let history = self.history_check(prepared);
         if let Some(history) = &history {
@@ -100,16 +99,14 @@ impl Client {
         Ok(listed)
     }
 
-    /// Fails unless the last timestamp has come from a cluster whose stores all know guards. Older
-    /// stores would ignore them.
-    pub(super) fn require_guards(&self) -> Result<()> {
-        if self.driver.transport.tso.has_guards() {
+    /// Fails unless the last timestamp has come from a cluster that has its first regions.
+    pub(super) fn require_bootstrapped(&self) -> Result<()> {
+        if self.driver.transport.tso.is_bootstrapped() {
             return Ok(());
         }
-        Err(Error::Refused(format!(
-            "this call needs version {} of the cluster, which `flotilla upgrade finish` sets",
-            Feature::Guards.since()
-        )))
+        let reason = "the cluster has no regions yet, or is being recovered, or has a version \
+                      before 0.2.0";
+        Err(Error::Refused(reason.to_owned()))
     }
 }
 

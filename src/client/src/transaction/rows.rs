@@ -82,12 +82,12 @@ impl Client {
     #[doc(hidden)]
     pub async fn timestamp_or_now(&self, field: &'static str, at: Option<u64>) -> Result<u64> {
         let tso = &self.driver.transport.tso;
-        if let Some(at) = at.filter(|at| *at <= tso.latest() && tso.has_guards()) {
+        if let Some(at) = at.filter(|at| *at <= tso.latest() && tso.is_bootstrapped()) {
             return Ok(at);
         }
         // A commit's timestamp may be the one that the scheduler gives out next.
         let now = self.timestamp().await?;
-        self.require_guards()?;
+        self.require_bootstrapped()?;
         let at = at.unwrap_or(now);
         check_not_after(field, at, now).map(|()| at)
     }

@@ -5,16 +5,10 @@ use client::{Error, KeyRange, Settings};
 use crate::grpc_cluster::GrpcCluster;
 
 #[tokio::test]
-async fn only_a_store_of_the_previous_release_may_lack_the_call() {
+async fn a_store_that_lacks_the_call_is_an_error() {
     let cluster = GrpcCluster::start().await;
     let client = cluster.client(Settings::default()).await;
-    let ask = async || client.changed_ranges(KeyRange::default()).with_raw_writes().await;
-    let outcome = ask().await;
+    let outcome = client.changed_ranges(KeyRange::default()).with_raw_writes().await;
     let Err(Error::Refused(reason)) = &outcome else { panic!("{outcome:?}") };
     assert!(reason.ends_with("does not serve the call ChangedRanges"), "{reason}");
-
-    // The stores go back to the previous release, which the client has yet to learn.
-    cluster.set_store_version("0.1.5");
-    assert_eq!(ask().await, Ok(vec![KeyRange::default()]));
-    assert_eq!(ask().await, Ok(vec![KeyRange::default()]));
 }

@@ -69,8 +69,6 @@ struct Shared {
     fault: Mutex<Option<CommitFault>>,
     /// Requests to commit wait while this is set.
     holds_commits: AtomicBool,
-    /// The release that the stores are registered with.
-    store_version: Mutex<&'static str>,
     breaks: Mutex<HistoryBreaks>,
 }
 
@@ -87,7 +85,6 @@ impl GrpcCluster {
             heartbeats: Mutex::default(),
             fault: Mutex::new(None),
             holds_commits: AtomicBool::new(false),
-            store_version: Mutex::new(env!("CARGO_PKG_VERSION")),
             breaks: Mutex::default(),
         });
         let server = Arc::clone(&shared);
@@ -112,10 +109,6 @@ impl GrpcCluster {
     /// Lets requests to commit wait, or continue.
     pub(crate) fn hold_commits(&self, hold: bool) {
         self.0.holds_commits.store(hold, Ordering::SeqCst);
-    }
-
-    pub(crate) fn set_store_version(&self, version: &'static str) {
-        *self.0.store_version.lock() = version;
     }
 
     /// Records a range as destroyed. Its keys stay.
@@ -217,9 +210,8 @@ impl Shared {
 
     fn stores(&self, _: GetAllStoresRequest) -> GetAllStoresResponse {
         self.address_requests.fetch_add(1, Ordering::SeqCst);
-        let version = self.store_version.lock().to_owned();
-        let store = Store { address: self.address.clone(), version, ..Default::default() };
-        let store = |id| Store { id, ..store.clone() }.with_tikv_version();
+        let store = Store { address: self.address.clone(), ..Default::default() };
+        let store = |id| Store { id, ..store.clone() };
         GetAllStoresResponse { header: header(), stores: (1..=3).map(store).collect() }
     }
 
@@ -252,7 +244,7 @@ impl Shared {
         let logical = (last & ((1 << 18) - 1)) as i64;
         let timestamp = Some(Timestamp { physical, logical, ..Default::default() });
         let breaks_revision = self.breaks.lock().revision;
-        TsoResponse { header: header(), count, timestamp, breaks_revision, has_guards: true }
+        TsoResponse { header: header(), count, timestamp, breaks_revision, is_bootstrapped: true }
     }
 
     /// The response of a store; `None` if it gets lost with its connection.

@@ -110,7 +110,7 @@ pub(crate) struct Roster {
     /// The addresses of the last members that were removed.
     #[prost(string, repeated, tag = 2)]
     removed: Vec<String>,
-    /// See [`Roster::declare_format`]. The keys are the ids of the gateways' addresses.
+    /// Nothing reads this. Gateways of release 0.2.0 write it again whenever it is dropped.
     #[prost(btree_map = "fixed64, uint32", tag = 3)]
     formats: BTreeMap<u64, u32>,
     /// The first node with etcd's flags sets this.
@@ -119,15 +119,6 @@ pub(crate) struct Roster {
 }
 
 impl Roster {
-    /// A gateway of release 0.1.5 does not start beside a running one that has not declared at
-    /// least format 3 here. Nothing else reads the declarations.
-    pub(crate) fn declare_format(&mut self, own: &str, running: &[String]) {
-        if !self.formats.contains_key(&id_of(own)) {
-            self.formats.retain(|id, _| running.iter().any(|name| id_of(name) == *id));
-            self.formats.insert(id_of(own), 3);
-        }
-    }
-
     /// Decides whether an empty node with etcd's flags may join at this address.
     ///
     /// etcd ignores the token of an added member, so many tools leave it out. Only two given

@@ -138,7 +138,8 @@ async fn ask_list(node: &Node) -> Answers {
         let answer = match answer {
             _ if address == node.options.address() => Listed::Itself,
             Err(_) => Listed::Silent,
-            Ok(None) => Listed::Older,
+            // A separate server may belong to a cluster that has data.
+            Ok(None) => Listed::Member,
             Ok(Some(answer)) if answer.process_id == node.process_id => Listed::Itself,
             Ok(Some(answer)) => match answer.stage() {
                 Stage::Member => Listed::Member,

@@ -85,10 +85,7 @@ pub(super) fn name(settings: &NodeSettings, derived: &str, is_used: bool) -> Res
         return Ok(given.unwrap_or(kept));
     }
     let name = given.unwrap_or_else(|| derived.to_owned());
-    // A node of the previous release would take the file for the name of a scheduler that exists.
-    if !settings.scheduler_dir().exists() {
-        keep_name(settings, &name)?;
-    }
+    keep_name(settings, &name)?;
     Ok(name)
 }
 

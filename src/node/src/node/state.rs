@@ -76,7 +76,7 @@ impl Origin {
     }
 }
 
-/// An [`Origin`] in the file. Release 0.1.5 reads and writes the same fields.
+/// An [`Origin`] in the file.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
 struct OriginFields {

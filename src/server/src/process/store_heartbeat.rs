@@ -8,14 +8,12 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::Distribution;
 use proto::metapb::{Impairment, NodeState};
-use proto::pdpb::{
-    ClusterTime, DiskConditions, ErrorType, StoreActivity, StoreStats, TimeInterval, Timings,
-};
+use proto::pdpb::{DiskConditions, ErrorType, StoreActivity, StoreStats, TimeInterval, Timings};
 use raftstore::worker::Router;
 use raftstore::{RegionFilter, RegionStatus};
 use tokio::time::Instant;
@@ -79,7 +77,6 @@ pub(super) async fn heartbeats(
     let mut last_sent = unix_seconds();
     let mut outage = OutageLog::default();
     let mut time_retry_pause = Duration::ZERO;
-    let old_scheduler_warning = Once::new();
     let mut disk = DiskHistory::default();
     let started = Instant::now();
     let mut reading = Reading::take(&source.diagnostics);
@@ -112,9 +109,7 @@ pub(super) async fn heartbeats(
                 return SchedulerError::refused(ErrorType::StoreTombstone, reason);
             }
             Ok(response) => {
-                let told = response.cluster_time;
-                let time = told.unwrap_or_else(|| own_time(&old_scheduler_warning, log));
-                source.expiry_clock.set(time, sent);
+                source.expiry_clock.set(response.cluster_time.unwrap_or_default(), sent);
                 if source.expiry_clock.now().is_none() {
                     time_retry_pause = period.min(time_retry_pause + TIME_RETRY_STEP);
                     interval.reset_after(time_retry_pause);
@@ -129,19 +124,6 @@ pub(super) async fn heartbeats(
         // interval. Over a longer one, a burst that fills the machine would seem to leave room.
         processor_times = source.report_processors(processor_times);
     }
-}
-
-/// The time under a scheduler of release 0.1.5, which tells none. Its stores use their wall clocks.
-fn own_time(warning: &Once, log: &slog::Logger) -> ClusterTime {
-    warning.call_once(|| {
-        slog::warn!(
-            log,
-            "values expire by this machine's clock while a scheduler of the previous \
-            release leads"
-        );
-    });
-    let now_ms = unix_now().0;
-    ClusterTime { earliest_ms: now_ms, latest_ms: now_ms }
 }
 
 /// Logs an outage of the scheduler: each distinct reason once, and then its end.

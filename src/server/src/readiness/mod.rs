@@ -18,10 +18,7 @@ use std::time::Duration;
 use admission::{Readiness, until_first_success};
 use client::scheduler::{Retry, SchedulerError};
 use client::{Client, Settings};
-use proto::flotillapb::{
-    ConfigRequest, ListRegionsRequest, ListStoresRequest, RegionView, StoreLife,
-};
-use proto::previous_release;
+use proto::flotillapb::{ListRegionsRequest, ListStoresRequest, RegionView, StoreLife};
 
 use self::copies::Survey;
 use crate::diagnostics::{DiagnosticsService, Start};
@@ -86,14 +83,7 @@ async fn survey(scheduler: &SchedulerClient) -> Result<Survey, Box<dyn Error + S
     }
 
     stores.retain(|view| matches!(view.life(), StoreLife::Up | StoreLife::Disconnected));
-    let is_second_copy_due = match listed.is_second_copy_undelayed {
-        _ if stores.len() != 2 => false,
-        Some(is_undelayed) => is_undelayed,
-        None => {
-            let config = client.scheduler().call_with(LIST, ConfigRequest::default()).await?;
-            previous_release::is_second_copy_undelayed(&config.items)
-        }
-    };
+    let is_second_copy_due = stores.len() == 2 && listed.is_second_copy_undelayed == Some(true);
     let staying = stores.into_iter().filter_map(|view| Some(view.store?.id)).collect();
 
     Ok(Survey { status: client.status().await?, lacking, staying, is_second_copy_due })

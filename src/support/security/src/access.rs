@@ -86,7 +86,7 @@ impl Default for CallerLimits {
     }
 }
 
-/// The only value of `default`. Servers of version 0.1.5 need it to refuse unlisted names.
+/// The only value of `default`, which `cert create` has written up to version 0.2.0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum Unlisted {

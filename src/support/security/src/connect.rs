@@ -41,13 +41,17 @@ pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// Sends the secret on a new connection. A server of version 0.1.5 closes it instead.
+/// Sends the secret on a new connection.
 async fn present(secret: &PeerSecret, stream: &mut Box<dyn Stream>) -> io::Result<()> {
     stream.write_all(&Preamble::Secret(secret.clone()).encode()).await?;
     stream.flush().await?;
     let mut answer = [0; SECRET_RECEIVED.len()];
     stream.read_exact(&mut answer).await?;
-    if answer == SECRET_RECEIVED { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) }
+    if answer != SECRET_RECEIVED {
+        let reason = "the server takes no peer secret: it needs TLS, or is not Flotilla";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    }
+    Ok(())
 }
 
 impl Security {
@@ -97,12 +101,8 @@ impl Security {
     pub fn open<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
             let mut stream = self.reach(address).await?;
-            if let Some(secret) = self.peer_secret()
-                && present(secret, &mut stream).await.is_err()
-            {
-                // A server of version 0.1.5 takes no secret. A later one that needs it ends this
-                // connection, so that the caller makes another.
-                stream = self.reach(address).await?;
+            if let Some(secret) = self.peer_secret() {
+                present(secret, &mut stream).await?;
             }
             if let Some(Detour::OnBehalfOf(principal)) = self.detour.as_deref() {
                 stream.write_all(&Preamble::OnBehalfOf(principal.clone()).encode()).await?;

@@ -45,7 +45,7 @@ impl Preamble {
             Preamble::OnBehalfOf(Principal::Anonymous) => "RELAY anonymous".to_owned(),
             Preamble::OnBehalfOf(Principal::OwnClient) => "RELAY own".to_owned(),
             Preamble::OnBehalfOf(Principal::Certified { name, for_server, rights }) => {
-                // The rights have a line of their own, which servers of version 0.1.5 skip.
+                // The rights have a line of their own.
                 let rights = rights.as_ref().map(|rights| format!("\r\n{}", rights.to_uri()));
                 let rights = rights.unwrap_or_default();
                 format!("RELAY certified {} {for_server}{rights}", hex::encode(name))

@@ -79,7 +79,7 @@ pub async fn mixing(admin: &Admin) -> Result<Mixing, Error> {
     let Some(old) = running.find(|server| server.is_older_than(Version::CURRENT)) else {
         return Ok(Mixing::Undecided);
     };
-    let reason = format!("this cluster has version {version}, and {old} runs {}", old.version);
+    let reason = format!("this cluster has version {version}, and {old} is an older server");
     Ok(Mixing::Refused(TooOldToMix(reason)))
 }
 

@@ -38,8 +38,8 @@ pub enum Error {
     /// Raw data were written during every attempt to find a moment of them.
     #[error(
         "nothing was saved: the raw data have changed during every attempt to read one moment of \
-         them. Beside raw writers, a save needs stores of version 0.2.0 or later, a leader for \
-         every region, and round trips of less than 15 ms to the cluster"
+         them. Beside raw writers, a save needs a leader for every region, and round trips of \
+         less than 15 ms to the cluster"
     )]
     NoMoment,
     /// The mark of this restore was removed while it ran.
@@ -87,16 +87,6 @@ impl Error {
                 BelowSafePoint(_)
                     | Client(client::Error::TooOld(_) | client::Error::HistoryBreak(_))
             )
-        )
-    }
-
-    /// Whether a break may be the cause. A read fails in these ways if a lock that it resolves is
-    /// destroyed or lost meanwhile.
-    pub(crate) fn may_be_due_to_break(&self) -> bool {
-        use client::Error::{Malformed, Refused, RolledBack};
-        matches!(
-            self,
-            Error::Cluster(admin::Error::Client(Malformed(_) | Refused(_) | RolledBack(_)))
         )
     }
 

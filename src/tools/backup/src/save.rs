@@ -434,9 +434,6 @@ impl Save<'_> {
         if !writer.summary.has_raw_data() {
             let copied = copy_transactional(&*snapshot, writer, write_error, &*progress).await;
             snapshot.release().await;
-            if copied.as_ref().is_err_and(Error::may_be_due_to_break) {
-                self.check_history(start).await?;
-            }
             copied?;
         }
         copy_raw(spool, writer, write_error, &*progress).await?;

@@ -102,7 +102,6 @@ impl Members {
     ) -> Result<(T, Known)> {
         let edit_all = |known: &mut Known| {
             let outcome = edit(&mut known.roster, &known.presence)?;
-            known.roster.declare_format(&self.own.address, &known.running);
             // A gateway that lags behind the log may have old accounts, and keeps the stored flag.
             let lags = self.gateway.is_cut_off() || self.gateway.refusal().is_some();
             if !lags {

@@ -19,8 +19,7 @@ pub(super) fn next(now: PeerAccess, login: Option<LoginState>, servers: &Servers
     let trusted = login.filter(|login| login.is_current || now == PeerAccess::Undecided);
     match (trusted.map(|login| login.is_required), servers) {
         (Some(false), _) => PeerAccess::Open,
-        // Only the end of the passwords opens the port again. During a recovery, for example, the
-        // cluster has no version.
+        // Only the end of the passwords opens the port again.
         _ if now == PeerAccess::Closed => PeerAccess::Closed,
         (_, Servers::NeedOpenPort(_)) => PeerAccess::Open,
         (Some(true), Servers::ShowSecrets) => PeerAccess::Closed,
@@ -37,17 +36,17 @@ mod tests {
     #[test]
     fn the_port_follows_the_passwords_and_cuts_no_server_off() {
         let login = |is_required, is_current| Some(LoginState { is_required, is_current });
-        let older = Servers::NeedOpenPort(String::new());
+        let without_flags = Servers::NeedOpenPort(String::new());
         for (now, login, servers, expected) in [
             (Undecided, None, &Servers::ShowSecrets, Undecided),
-            (Undecided, None, &older, Open),
+            (Undecided, None, &without_flags, Open),
             (Undecided, login(false, false), &Servers::Unknown, Open),
             (Undecided, login(true, true), &Servers::Unknown, Undecided),
             (Undecided, login(true, false), &Servers::ShowSecrets, Closed),
-            (Open, login(true, true), &older, Open),
+            (Open, login(true, true), &without_flags, Open),
             (Open, login(true, false), &Servers::ShowSecrets, Open),
             (Open, login(true, true), &Servers::ShowSecrets, Closed),
-            (Closed, None, &older, Closed),
+            (Closed, None, &without_flags, Closed),
             (Closed, login(false, false), &Servers::ShowSecrets, Closed),
             (Closed, login(false, true), &Servers::Unknown, Open),
         ] {

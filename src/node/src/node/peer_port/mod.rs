@@ -27,9 +27,7 @@ use client::{Client, Settings};
 use etcd::server::LoginState;
 use futures::FutureExt;
 use futures::future::join_all;
-use proto::cluster_version::Feature;
 use proto::flotillapb::HistoryRequest;
-use proto::version::Version;
 use security::{Address, PeerSecret, host_port};
 use slog::{Logger, info, warn};
 use tokio::sync::watch;
@@ -80,21 +78,20 @@ fn save_secret(dir: &Path, secret: &PeerSecret) -> Result<(), Error> {
 #[derive(Clone, PartialEq)]
 struct Knowledge {
     record: Record,
-    /// Whether the cluster's version has peer secrets; `None` until the cluster has answered.
-    has_feature: Option<bool>,
+    /// Whether the cluster has told the addresses of its servers since this node has started.
+    has_list: bool,
     /// Whether each listed address has been asked, even if it has not answered.
     has_asked_all: bool,
 }
 
 impl Knowledge {
     fn servers(&self) -> Servers {
-        match (self.has_feature, self.record.server_without_secret()) {
-            (Some(false), _) => Servers::NeedOpenPort("the upgrade is not finished".to_owned()),
-            (_, Some(address)) => Servers::NeedOpenPort(format!(
-                "the server at {address} is older, or was not started with etcd's flags"
+        match self.record.server_without_secret() {
+            Some(address) => Servers::NeedOpenPort(format!(
+                "the server at {address} was not started with etcd's flags"
             )),
-            (Some(true), None) if self.has_asked_all => Servers::ShowSecrets,
-            _ => Servers::Unknown,
+            None if self.has_list && self.has_asked_all => Servers::ShowSecrets,
+            None => Servers::Unknown,
         }
     }
 }
@@ -127,7 +124,7 @@ impl PeerPort {
         if record.is_closed {
             node.port.acceptor.set_peer_access(PeerAccess::Closed);
         }
-        let known = Knowledge { record, has_feature: None, has_asked_all: false };
+        let known = Knowledge { record, has_list: false, has_asked_all: false };
         let known = watch::Sender::new(known);
         Ok(Some(PeerPort { node: node.clone(), secret, known, loaded, log: log.clone() }))
     }
@@ -168,8 +165,8 @@ impl PeerPort {
     }
 
     async fn read_list(&self, client: &Client) -> client::Result<()> {
-        // A new cluster gets its version with its first regions, for which the store waits too.
-        let has_version = self.node.store.borrow().is_some();
+        // The first stores of a new cluster have registered when this one has started.
+        let is_founded = self.node.store.borrow().is_some();
         let history = client.history(HistoryRequest::default()).await?;
         let registrations = history.registrations.unwrap_or_default().gateways;
         let prefix = &self.node.options.gateway.prefix;
@@ -185,14 +182,12 @@ impl PeerPort {
         listed.extend(client.stores().await?.into_iter().map(|store| store.address));
         listed.extend(client.scheduler().addresses().iter().map(|url| host_port(url)));
         listed.retain(|address| !address.is_empty());
-        let has_feature =
-            Version::parse(&history.cluster_version) >= Some(Feature::PeerSecrets.since());
         self.change(|known| {
             if !members.is_complete {
                 listed.extend(known.record.listed.clone());
             }
             known.has_asked_all &= listed.is_subset(&known.record.listed);
-            known.has_feature = has_version.then_some(has_feature);
+            known.has_list = is_founded;
             known.record.listed = listed;
             known.record.removed = BTreeSet::from_iter(members.removed);
         });

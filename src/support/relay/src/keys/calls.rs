@@ -38,17 +38,17 @@ pub(super) struct Call {
 }
 
 impl Call {
-    /// The caller's client, once the cluster has the version for these calls.
+    /// The caller's client, once its schedulers have a cluster.
     pub(super) async fn client(&self) -> Result<Client, Status> {
         let client = self.cluster.client_for(&self.caller, RawCf::Default).await;
         let client = client.map_err(|error| self.failure(&error))?;
-        // No timestamp is below 0, so this only checks the version, and mostly needs no call.
+        // No timestamp is below 0, so this only checks the cluster, and mostly needs no call.
         match client.timestamp_or_now("at", Some(0)).await {
             Ok(_) => Ok(client),
-            // The new scheduler of a recovery also lacks it at first, and has another cluster's id.
+            // The new scheduler of a recovery has no regions at first, and another cluster's id.
             Err(client::Error::Refused(reason)) => {
                 self.check_cluster_id();
-                Err(Status::unavailable(format!("unless a recovery is under way, {reason}")))
+                Err(Status::unavailable(reason))
             }
             Err(error) => Err(self.failure(&error)),
         }

@@ -81,22 +81,18 @@ pub enum Listed {
     Itself,
     /// Nobody answers.
     Silent,
-    /// The server is no node, or one of a release that cannot tell.
-    Older,
     /// The node has no data, and waits.
     Empty,
     /// The node is empty, and is just being asked to found a cluster.
     Asked,
     /// The node founds a cluster with its peers, which has not served yet.
     Founding,
-    /// The node belongs to a cluster.
+    /// The node belongs to a cluster, or the server is no node.
     Member,
 }
 
 /// Decides whether an empty node may found a cluster with its peers. `is_called` tells whether a
 /// cluster has called it. The error says what it waits for.
-///
-/// An older peer counts as empty. Its scheduler refuses a first member that has had data before.
 pub fn check_peers(listed: &[(String, Listed)], is_called: bool) -> Result<(), String> {
     if is_called {
         let reason = "a cluster knows this address, so the node waits for its schedulers";
@@ -114,7 +110,7 @@ pub fn check_peers(listed: &[(String, Listed)], is_called: bool) -> Result<(), S
 /// Whether a node that cannot found a cluster with its peers may join one instead. It must not
 /// join the one that they are founding, whose first schedulers count on its vote.
 pub fn may_join_peers(listed: &[(String, Listed)], is_called: bool) -> bool {
-    is_called || addresses(listed, &[Listed::Member, Listed::Older]).is_some()
+    is_called || addresses(listed, &[Listed::Member]).is_some()
 }
 
 /// Why `flotilla init` founds no cluster.
@@ -129,7 +125,7 @@ pub enum InitRefusal {
 /// Decides whether an empty node may found a cluster by a command. It must have answered as
 /// [`Listed::Asked`] since before it asked its list, so that two commands cannot both succeed.
 pub fn check_init(listed: &[(String, Listed)]) -> Result<(), InitRefusal> {
-    if let Some(members) = addresses(listed, &[Listed::Member, Listed::Founding, Listed::Older]) {
+    if let Some(members) = addresses(listed, &[Listed::Member, Listed::Founding]) {
         return Err(InitRefusal::Final(format!(
             "there is a cluster at {members} already, which this node joins as soon as it serves; \
              if most of its nodes are lost, run `flotilla recover` at a survivor"
@@ -207,8 +203,8 @@ mod tests {
 
     #[test]
     fn peers_found_a_cluster_only_if_none_of_them_can_have_data() {
-        use Listed::{Empty, Founding, Itself, Member, Older, Silent};
-        assert_eq!(check_peers(&list(&[Itself, Empty, Founding, Older]), false), Ok(()));
+        use Listed::{Empty, Founding, Itself, Member, Silent};
+        assert_eq!(check_peers(&list(&[Itself, Empty, Founding]), false), Ok(()));
         let called = check_peers(&list(&[Itself, Empty, Empty]), true).unwrap_err();
         assert!(called.starts_with("a cluster knows this address"), "{called}");
         let silent = check_peers(&list(&[Itself, Empty, Silent]), false).unwrap_err();
@@ -238,13 +234,12 @@ mod tests {
 
     #[test]
     fn a_command_founds_a_cluster_only_among_empty_nodes_that_list_it() {
-        use Listed::{Asked, Empty, Itself, Member, Older, Silent};
+        use Listed::{Asked, Empty, Itself, Member, Silent};
         let decide = |answers: &[Listed]| check_init(&list(answers));
         assert_eq!(decide(&[Empty, Itself, Empty]), Ok(()));
         assert!(matches!(decide(&[Itself, Empty, Silent]), Err(InitRefusal::NotYet(_))));
         assert!(matches!(decide(&[Itself, Asked, Empty]), Err(InitRefusal::NotYet(_))));
         assert!(matches!(decide(&[Itself, Member, Silent]), Err(InitRefusal::Final(_))));
-        assert!(matches!(decide(&[Itself, Older]), Err(InitRefusal::Final(_))));
         assert!(matches!(decide(&[Empty, Empty]), Err(InitRefusal::Final(_))));
     }
 }

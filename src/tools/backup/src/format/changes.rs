@@ -49,7 +49,7 @@ use super::pieces::{self, PIECE_FRAME, Piece};
 /// The latest format of a file of changes, which is that of a manifest.
 pub const CHANGES_FORMAT: u32 = 3;
 const MANIFEST: FileType = FileType { magic: b"FLOTILLA CHANGES\n", format: CHANGES_FORMAT };
-/// A file without pieces has the format that the previous release reads too.
+/// A file without pieces keeps the format from before there were pieces.
 const FILE_TYPE: FileType = FileType { format: 2, ..MANIFEST };
 const GAP_FRAME: u8 = b'G';
 const CLEARED_FRAME: u8 = b'C';

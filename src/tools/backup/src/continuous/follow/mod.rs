@@ -43,10 +43,10 @@ use super::directory::Directory;
 use super::records::Head;
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
+use crate::etcd_keys;
 use crate::format::{Gap, GapCause, Header, Period};
 use crate::host::Host;
 use crate::notice::{ChainEnd, Notice};
-use crate::{breaks, etcd_keys};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after the cluster has refused a base, for example during a recovery.
@@ -159,7 +159,6 @@ impl<'a> Follower<'a> {
     pub async fn run(&mut self) -> Error {
         loop {
             if let Err(error) = self.step().await {
-                let error = self.attribute_to_break(error).await;
                 let Some(pause) = pause_after(&error) else { return error };
                 self.host.notice(Notice::Retrying(&error));
                 self.host.clock.sleep(pause).await;
@@ -174,30 +173,6 @@ impl<'a> Follower<'a> {
         match host.until(host.clock.now() + STOP_TIMEOUT, self.write_last_file()).await {
             Some(Ok(stopped)) => stopped,
             Some(Err(_)) | None => Stopped::WithoutLastFile,
-        }
-    }
-
-    /// Names a break that may have caused an error, so that the step is repeated. The break may be
-    /// of any keys, because the primary key of a lock need not have the prefix.
-    async fn attribute_to_break(&self, error: Error) -> Error {
-        let position = match (&self.copy, &self.chain) {
-            (Some(copy), _) => copy.period.after,
-            (None, Some(chain)) => chain.position,
-            (None, None) => self.registration.own.read,
-        };
-        let has_begun_reading = position > 0;
-        if !has_begun_reading || !error.may_be_due_to_break() {
-            return error;
-        }
-        let later = match breaks::read(self.cluster).await {
-            Ok(history) => breaks::after(&history, position, &Bytes::new()),
-            Err(scheduler_error) => return scheduler_error,
-        };
-        match later.iter().find(|one| one.cause().rewrites_past()) {
-            Some(found) => {
-                Error::BrokenHistory(format!("{error}, after {}", breaks::describe(found)))
-            }
-            None => error,
         }
     }
 
