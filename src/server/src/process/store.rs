@@ -315,8 +315,7 @@ impl Node {
         let relayed = behind_relay(routes.clone(), identity, &advertised, &scheduler, &port);
         let server = port.serve(relayed, readiness.clone(), config, &log).map_err(no_thread)?;
         let interval = tick * config.raftstore.election_timeout_ticks;
-        let watchdog =
-            watchdog::start(server.runtimes(), scheduler.clone(), kv, worker.router(), interval);
+        let watchdog = watchdog::start(server.runtimes(), &scheduler, kv, &worker, interval);
 
         let node = Node {
             identity,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftstore::StoreMsg;
-use raftstore::worker::Router;
+use raftstore::worker::Worker;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
@@ -81,11 +81,13 @@ fn read_steps(counters: &Counters) -> u64 {
 /// `interval` is an election timeout. The watchdog runs until it is aborted.
 pub(super) fn start(
     threads: &Runtimes,
-    scheduler: Arc<SchedulerClient>,
+    scheduler: &Arc<SchedulerClient>,
     counters: Arc<Counters>,
-    router: Router,
+    worker: &Worker,
     interval: Duration,
 ) -> JoinHandle<()> {
+    let scheduler = scheduler.clone();
+    let router = worker.router();
     let runtimes = threads.clients.clone();
     threads.links.spawn(async move {
         let mut probes = Probes::default();
