@@ -110,7 +110,7 @@ timed/%:
 .PHONY: test verify
 test: planted-apply deps ## units, stages, real processes, simulator seeds and the data of earlier releases
 	$(call parts,2,workspace-tests-build system-tools)
-	$(call parts,2,workspace-tests some-seeds stored-data test-support test-bench)
+	$(call parts,2,workspace-tests some-seeds stored-data test-support)
 
 # Downloads run beside the compiler. Most tests wait more than they compute, so they run side by side, the longest first.
 # Those of etcd's API run many clusters at once, and leave no processor for others.
@@ -118,7 +118,7 @@ verify: planted-apply deps ## all that must pass: `lint`, `test`, and the folder
 	$(call parts,1,lint)
 	$(call parts,2,workspace-tests-build test-tools peers-build)
 	$(call parts,3,test test-clients-api test-packaging test-backups test-clients-juicefs test-monitoring go-and-java \
-		test-clients-rust test-clients-examples test-interop-raft-rs)
+		test-clients-rust test-clients-examples test-interop-raft-rs test-bench)
 	$(call parts,1,etcd-short)
 
 .PHONY: workspace-tests-build workspace-tests system-tools test-tools peers-build published-client-build go-and-java some-seeds stored-data etcd-short
