@@ -115,6 +115,14 @@ fn further_ports_serve_other_machines_only_with_a_password_or_a_certificate() {
     let node = network.start_node("--trusted-ca-file certs/ca.pem");
     assert_eq!(network.read(CLIENT_URLS[1], &AS_ADMIN).0, 200);
     assert_eq!(network.read(CLIENT_URLS[0], &[]).0, 403);
+    network.run("cert create certs --client app").ends(0);
+    let as_program = ["--cert", "certs/app.pem", "--key", "certs/app.key"];
+    assert_eq!(network.read(CLIENT_URLS[1], &as_program).0, 200);
+    for (method, body) in [("auth/role/add", r#"{"name":"r"}"#), ("cluster/member/remove", "{}")] {
+        let url = format!("{}/v3/{method}", CLIENT_URLS[1]);
+        let (status, answer) = network.curl(2, &url, &[&as_program[..], &["-d", body]].concat());
+        assert_eq!(status, 403, "{method}: {answer}");
+    }
     drop(node);
 
     let _node = network.start_node("--insecure");

@@ -173,15 +173,18 @@ impl Credentials {
     }
 
     /// The same at a port for etcd's clients, whose certificates may be from another authority.
-    /// A caller without restrictions is an admin there, and etcd's users decide what it may do.
+    /// An unrestricted caller whose certificate states no rights is an admin there, and etcd's
+    /// users decide what it may do.
     pub(crate) fn rights_at_etcd_port(
         &self,
         certificate: &CertificateInfo,
     ) -> Result<Rights, String> {
         let listed = self.rules.as_ref().and_then(|rules| rules.rights(&certificate.name));
         let given = listed.map_or_else(|| certificate.rights_without_rules(), Ok)?;
-        let is_restricted = given.role <= Role::Restricted;
-        certificate.restrict(if is_restricted { given } else { Rights::of(Role::Admin) })
+        let highest_kept =
+            if certificate.rights.is_some() { Role::Client } else { Role::Restricted };
+        let is_kept = given.role <= highest_kept;
+        certificate.restrict(if is_kept { given } else { Rights::of(Role::Admin) })
     }
 
     /// Checks that servers with the same authorities would accept the own certificate now.
