@@ -10,7 +10,7 @@ use std::rc::Rc;
 pub(crate) use admin::text::counted;
 use bytes::Bytes;
 pub(crate) use input::records::json::insert_bytes;
-use input::records::{TTL, ttl_cell};
+use input::records::{TTL, is_windows_path, ttl_cell};
 use serde_json::{Map, Value};
 
 use crate::escape::show;
@@ -459,8 +459,12 @@ pub(crate) fn json_pair(columns: Columns, key: &[u8], value: &[u8]) -> Value {
 /// A cell of CSV from escaped text. The first byte of a formula is escaped as well, so that a
 /// spreadsheet shows it and does not evaluate it.
 fn csv_cell(text: &str) -> String {
-    let text = match is_formula(text) {
-        true => format!("\\x{:02x}{}", text.as_bytes()[0], &text[1..]),
+    // `load` would stop at a cell that looks like a Windows path.
+    let text = match is_formula(text) || is_windows_path(text) {
+        true => {
+            let rest = text.strip_prefix(r"\\").unwrap_or(&text[1..]);
+            format!("\\x{:02x}{rest}", text.as_bytes()[0])
+        }
         false => text.to_owned(),
     };
     match text.contains([',', '"', '\n', '\r']) {

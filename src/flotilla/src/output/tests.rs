@@ -110,6 +110,14 @@ fn csv_quotes_and_has_a_header_even_when_empty() {
 }
 
 #[test]
+fn csv_has_no_cell_that_looks_like_a_windows_path() {
+    for (bytes, escaped) in [("Q:\nWhy", r"\x51:\nWhy"), ("\\item\nx", r"\x5citem\nx")] {
+        assert_eq!(csv_cell(&show(bytes.as_bytes())), escaped);
+        assert_eq!(crate::escape::parse(escaped).unwrap(), bytes);
+    }
+}
+
+#[test]
 fn csv_escapes_the_first_byte_of_a_formula() {
     let line = |cell: &str| {
         let printed = text(OutputFormat::Csv, Columns::Pair, &[(cell.as_bytes(), cell.as_bytes())]);

@@ -167,7 +167,7 @@ fn has_only_exported_escapes(cell: &str) -> bool {
 
 /// Whether a cell starts with a drive and one backslash, as `C:\temp`, or with a server and a
 /// share, as `\\files\new`. `export` doubles the backslashes of a path.
-fn is_windows_path(cell: &str) -> bool {
+pub fn is_windows_path(cell: &str) -> bool {
     match cell.as_bytes() {
         // A prefix of one letter before a binary id, as `u:\0\x01`.
         [b'a'..=b'z', b':', b'\\', b'0' | b'x', ..] => false,

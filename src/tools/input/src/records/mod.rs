@@ -38,6 +38,7 @@ use std::io::{BufRead, Chain, Cursor, Read};
 use self::csv::CsvReader;
 use detect::Basis;
 use dialect::Dialect;
+pub use dialect::is_windows_path;
 use header::Heading;
 use lines::{Lines, is_blank_row};
 pub use options::{Base64, Escapes, ExtraFields, InputFormat, Options, Quotes};
