@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"runtime"
 	"sync"
 
 	"flotilla.invalid/flotilla/internal/keyspb"
@@ -65,7 +66,12 @@ func (tx *Tx) run(function func(tx *Tx) error) (err error) {
 	// This error remains if the function panics.
 	err = errPanicked
 	defer func() { err = tx.end(err) }()
-	return function(tx)
+	if err := function(tx); err != nil {
+		return err
+	}
+	// A goroutine that the function has just started gets its turn, so that its read is seen.
+	runtime.Gosched()
+	return nil
 }
 
 // end notes the function's result. It returns the reason not to commit, if there is one.

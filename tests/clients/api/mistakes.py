@@ -75,6 +75,15 @@ class Mistakes(Case):
                 self.assertEqual((answer.get("error"), answer["late_read_failed"]), (error, True), answer)
         self.assertEqual(self.names({"prefix": self.prefix}), [b"stock"])
 
+    def test_a_goroutine_that_has_just_been_started_is_seen(self):
+        if self.client != "go":
+            return
+        stock, order = self.keys("stock order")
+        steps = [step("put", key=order, value=b""), step("spawn", key=stock)]
+        errors = [self.db.attempt("transact", steps=steps).get("error") for _ in range(20)]
+        # Go does not promise that a goroutine runs when another one yields.
+        self.assertGreater(errors.count("Refused"), 10, errors)
+
     def test_a_scan_that_was_left_on_purpose_commits(self):
         a, b = self.keys("a b")
         self.db.fill({a: b"", b: b""})

@@ -49,6 +49,8 @@ func runStep(tx *flotilla.Tx, step request, isFirstRun bool) (any, error) {
 		}
 	case "background":
 		startBackground(tx, step.keyRange())
+	case "spawn":
+		go tx.Get(ctx, string(step.Key))
 	case "pause":
 		if isFirstRun {
 			reply(object{"paused": true})
