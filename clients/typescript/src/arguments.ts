@@ -4,13 +4,16 @@ import { Refused } from "./errors.ts";
 
 export function typeName(value: unknown): string {
   if (value === null) return "null";
+  if (ArrayBuffer.isView(value)) return "bytes";
+  if (value instanceof Map) return "Map";
+  if (value instanceof Promise) return "Promise";
   return Array.isArray(value) ? "array" : typeof value;
 }
 
 /** Refuses what is no object, and an object with an unknown field. `what` names it in the error. */
 export function checkFields(what: string, object: object, known: readonly string[]): void {
-  if (typeName(object) !== "object" || ArrayBuffer.isView(object)) {
-    const found = ArrayBuffer.isView(object) ? "bytes" : typeName(object);
+  const found = typeName(object);
+  if (found !== "object") {
     throw new Refused(`${what} takes an object with the fields ${known.join(", ")}, not ${found}`);
   }
   for (const name in object) {
@@ -18,7 +21,8 @@ export function checkFields(what: string, object: object, known: readonly string
   }
 }
 
-/** Refuses options that are passed after the last parameter of a call. */
+/** Refuses arguments after the last parameter of a call, except the index and the array that `forEach` adds. */
 export function checkNoOptions(what: string, extra: readonly unknown[]): void {
-  if (typeName(extra[0]) === "object") throw new Refused(`${what} takes no further argument with options`);
+  if (extra[0] === undefined || (typeof extra[0] === "number" && Array.isArray(extra[1]))) return;
+  throw new Refused(`${what} takes no further argument`);
 }

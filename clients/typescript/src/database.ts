@@ -153,7 +153,8 @@ async function runWhole<T>(run: (tx: Transaction) => T | Promise<T>, tx: Transac
   // is waiting for IO, such as a read.
   await new Promise((resolve) => nextTick(resolve));
   if (tx.isReading()) {
-    throw new Refused("the function of a transaction has returned during one of its reads: await all of them");
+    const advice = "await all of them, and call return() on an iterator that you leave early";
+    throw new Refused(`the function of a transaction has returned during one of its reads: ${advice}`);
   }
   return value;
 }

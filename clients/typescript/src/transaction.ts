@@ -108,6 +108,12 @@ export class Transaction {
       state.hasLoop = true;
       return rows;
     };
+    // A generator that has not begun does not run its `finally`.
+    const close = rows.return.bind(rows);
+    rows.return = (value) => {
+      state.hasEnded = true;
+      return close(value);
+    };
     return rows;
   }
 

@@ -32,6 +32,10 @@ test("arguments that the types forbid are refused", async () => {
     ["watch", [prefix], /not string/],
     ["watch", [{ key, at }], /no field "at"/],
     ["watch", [{ key }, { after: at }], /no further argument/],
+    ["watch", [{ key }, at], /no further argument/],
+    ["scan", [{ prefix }, 1], /no further argument/],
+    ["commit", [[{ put }], new Map([[key, 0n]])], /not Map/],
+    ["put", [key, "new", Promise.resolve({ ifVersion: 0n })], /not Promise/],
     ["get", [key, { at }], /no field "at"/],
     ["snapshot", [at], /not string/],
     ["put", [key, "new", { ifversion: 0n }], /no field "ifversion"/],
@@ -47,7 +51,9 @@ test("arguments that the types forbid are refused", async () => {
   for (const [name, args] of [
     ["scan", [prefix]],
     ["put", [key, "new", { ifVersion: 0n }]],
+    ["put", [key, "new", 0n]],
     ["delete", [key, { ifVersion: 0n }]],
+    ["delete", [key, `${prefix}z`]],
   ] as [string, unknown[]][]) {
     await rejects(
       db.transact((tx: Transaction) => call(tx, name, args)),
@@ -93,6 +99,8 @@ test("a transaction commits all the work of its function, or none", async () => 
   deepEqual(await contents(prefix), ["stock=5"]);
 
   await db.transact(async (tx) => {
+    [order].forEach(tx.delete, tx);
+    await tx.scan({ prefix })[Symbol.asyncIterator]().return();
     const first = await tx.scan({ prefix }).next();
     tx.put(order, "pears");
     tx.put(stock, first.value?.value ?? "");
