@@ -54,7 +54,7 @@ pub(crate) async fn run(context: &mut Context, verb: Verb) -> Result<(), Failure
         Verb::DisableAuth(data) => {
             let prefix = data.prefix(context)?;
             note(match Box::pin(admin::disable_auth(&context.client().await?, &prefix)).await? {
-                true => "authentication is disabled: every client may do everything",
+                true => "authentication is disabled: users and roles no longer apply",
                 false => "authentication was not enabled",
             });
             Ok(())
