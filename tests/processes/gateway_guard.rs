@@ -1,6 +1,6 @@
 //! Commands do not write the data of etcd's API while a gateway runs on them.
 
-use proto::flotillapb::HistoryRequest;
+use proto::flotillapb::{GatewayRegistration, HistoryRequest};
 
 use crate::harness::{Commands, Playground};
 
@@ -41,5 +41,7 @@ async fn commands_write_into_a_prefix_only_when_its_gateways_have_stopped() {
     let breaks = records().await.breaks.expect("a record").breaks;
     assert!(matches!(&breaks[..], [edit] if !edit.is_open()), "{breaks:?}");
     playground.run("--txn del-range --prefix etcd/ --yes").ends(0);
-    assert_eq!(records().await.registrations.expect("a record").gateways, []);
+    // The prefix stays registered, so that programs cannot read old versions of its rows.
+    let emptied = GatewayRegistration { prefix: "etcd/".into(), ..Default::default() };
+    assert_eq!(records().await.registrations.expect("a record").gateways, [emptied]);
 }

@@ -69,7 +69,11 @@ impl Draft {
         check_length("gateway.prefix", prefix, 1..=PREFIX_BYTES_MAX)?;
         let gateways = &mut self.registrations.gateways;
         if *is_deleted {
-            gateways.retain(|known| known.prefix != prefix);
+            let removed = gateways.extract_if(.., |known| known.prefix == prefix).count();
+            // Old versions of the rows can still be read, so the stores must go on hiding them.
+            if removed > 0 && prefix == DEFAULT_PREFIX {
+                self.register_prefix(prefix)?;
+            }
         } else if !is_leaving {
             self.add_running_gateway(prefix, address)?;
             if let Some(roster) = roster {

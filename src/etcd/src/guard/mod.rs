@@ -101,7 +101,8 @@ impl Guard {
         Ok(deletion)
     }
 
-    /// Ends the registration of the prefix that a completed deletion has emptied.
+    /// Ends the registration of the prefix that a completed deletion has emptied. The default
+    /// prefix only loses its gateways and members.
     pub async fn note_deleted(&self, client: &Client, deletion: Deletion) {
         let Some(prefix) = deletion.emptied else { return };
         self.0.lock().await.prefixes.clear();
