@@ -246,7 +246,9 @@ impl Columns {
         let (Some(key), Some(value)) = (row.get(self.key), row.get(self.value)) else {
             return Err(too_few(row, self.key.max(self.value) + 1, line));
         };
-        if row.iter().skip(self.count).any(|cell| !cell.is_empty()) {
+        // `sqlite3` writes no quotes, so a further bar may be the end of the last cell.
+        let may_be_text = dialect.delimiter == b'|' && !dialect.has_quotes();
+        if row.iter().skip(self.count).any(|cell| may_be_text || !cell.is_empty()) {
             return Err(bad(format!(
                 "{} cells, but the first row has {} (a cell with the delimiter needs quotes)",
                 row.len(),

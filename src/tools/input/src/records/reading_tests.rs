@@ -113,6 +113,13 @@ fn no_column_or_field_is_dropped_unasked() {
 }
 
 #[test]
+fn a_bar_at_the_end_of_a_value_is_not_dropped() {
+    let (pairs, _) = read("-", b"key|value\nk1|a\nk2|b|\n", Options::default());
+    assert_eq!(pairs[0], ok("k1", "a"));
+    assert!(pairs[1].as_ref().is_err_and(|error| error.starts_with("line 3:")), "{pairs:?}");
+}
+
+#[test]
 fn the_base64_of_a_dump_needs_an_option() {
     let consul = "[\n\t{\"key\": \"port\", \"flags\": 0, \"value\": \"ODA4MA==\"}\n]";
     let decoding = "--base64 values --extra-fields drop";
