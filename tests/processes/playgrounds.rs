@@ -189,8 +189,9 @@ fn clean_deletes_only_what_a_stopped_playground_has_created() {
 
     if cfg!(feature = "rocksdb") {
         let address = format!("127.0.0.1:{}", free_ports(1)[0]);
-        let mut by_hand =
-            ServerProcess::new("scheduler-1", data, &["scheduler", "--addr", &address]);
+        // The directory has had certificates, and does not start without them unasked.
+        let arguments = ["scheduler", "--insecure", "--addr", &address];
+        let mut by_hand = ServerProcess::new("scheduler-1", data, &arguments);
         by_hand.start();
         wait_for("its lock", || (list(home, "playground")[0]["state"] == "running").then_some(()));
         assert!(run(home, "playground clean data --yes", 1).1.contains("is using this directory"));
