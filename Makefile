@@ -124,8 +124,9 @@ verify: planted-apply deps ## all that must pass: `lint`, `test`, and the folder
 .PHONY: workspace-tests-build workspace-tests system-tools test-tools peers-build published-client-build go-and-java some-seeds stored-data etcd-short
 workspace-tests-build: deps
 	$(CARGO_TEST) --no-run
+# The tests of real processes wait much of their time.
 workspace-tests: deps
-	$(CARGO_TEST)
+	RUST_TEST_THREADS=$$(($$(getconf _NPROCESSORS_ONLN) + 1)) $(CARGO_TEST)
 	$(TEST_ENV) cargo test --release -p flotilla -p flotilla-client --doc
 system-tools:
 	@scripts/test-deps
