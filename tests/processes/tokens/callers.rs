@@ -20,6 +20,8 @@ use crate::harness::{Commands, Layout, ServerProcess, free_ports, wait_for, wait
 /// A whole frame of gRPC with no valid message, so an admitted call changes nothing.
 const UNDECODABLE: &str = "\0\0\0\0\x01\x07";
 const PROBES: [&str; 2] = ["/livez", "/readyz"];
+/// Its handler admits only admins and gateways, before it reads a message.
+const FOR_GATEWAYS: &str = "/gatewaypb.Writer/Forward";
 
 #[derive(Debug, PartialEq)]
 enum Answer {
@@ -122,6 +124,7 @@ async fn every_call_and_route_admits_only_the_roles_that_it_declares() {
                 None if name == "plaintext" && PROBES.contains(path) => Answer::Admitted,
                 None => Answer::ShutOut,
                 Some(role) if role < declaration(path).unwrap().right => Answer::Denied,
+                Some(role) if role < Role::Admin && *path == FOR_GATEWAYS => Answer::Denied,
                 Some(_) => Answer::Admitted,
             };
             // One method of etcd's API is a route, because the gateway only refuses it.

@@ -197,6 +197,7 @@ calls! {
             Observe => (GATEWAY, Restricted, Never, MayPause),
         }
         "gatewaypb.Writer" {
+            // The handlers also require the certificate of an admin or of a gateway.
             Forward => (GATEWAY, Restricted, Never, Data, Renewal, MayPause, Bursts),
             TakeOver => (GATEWAY, Restricted, Never, Data),
         }
