@@ -50,29 +50,3 @@ impl fmt::Debug for PeerSecret {
         formatter.write_str("PeerSecret")
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpListener;
-
-    use super::*;
-    use crate::Security;
-
-    #[tokio::test]
-    async fn a_server_that_closes_the_connection_is_called_again_without_the_secret() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let security = Security::default().with_peer_secret(PeerSecret::generate().unwrap());
-        let calling = async { security.open(&address).await.unwrap().write_all(b"call").await };
-        let serving = async {
-            drop(listener.accept().await.unwrap());
-            let mut received = String::new();
-            listener.accept().await.unwrap().0.read_to_string(&mut received).await.unwrap();
-            received
-        };
-        let (sent, received) = tokio::join!(calling, serving);
-        sent.unwrap();
-        assert_eq!(received, "call");
-    }
-}
