@@ -7,16 +7,12 @@
 //! Passwords can be switched off at any time, and a restore can lack them. So the port stays open,
 //! and each request is checked against the accounts of the view on which it is executed.
 //!
-//! [`Config::serves_everybody`] turns this off. Tests: `tests/processes/tokens/ports.rs`.
+//! `Config::serves_everybody` turns this off. Tests: `tests/processes/tokens/ports.rs`.
 
 use admission::Caller;
 use axum::http::{Request, Response, StatusCode};
 use axum::response::IntoResponse;
 use tonic::body::Body;
-
-use super::config::Config;
-use super::service::{PortKind, Service};
-use crate::core::{AuthError, Result};
 
 /// Whom a port serves without a password.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -28,16 +24,6 @@ pub(super) enum Audience {
 }
 
 impl Audience {
-    pub(super) fn of(port: PortKind, config: &Config) -> Audience {
-        match port {
-            PortKind::Clients | PortKind::Metrics if !config.serves_everybody => {
-                Audience::LocalOrVerified
-            }
-            // The cluster's certificates protect a main port, and its server checks that at start.
-            _ => Audience::Everybody,
-        }
-    }
-
     pub(super) fn includes(self, caller: &Caller) -> bool {
         self == Audience::Everybody || caller.is_verified() || caller.is_within_loopback()
     }
@@ -52,17 +38,5 @@ impl Audience {
                       it with --insecure";
         let text = caller.refuse("/metrics", reason) + "\n";
         Some((StatusCode::FORBIDDEN, text).into_response().map(Body::new))
-    }
-}
-
-impl Service {
-    /// Fails unless passwords are on. This check also covers the calls that read no accounts, and
-    /// those that a writer of version 0.2.0 executes.
-    pub(super) async fn require_passwords(&self) -> Result {
-        if !self.gateway.requires_login() {
-            // They may just have been switched on at another gateway.
-            Box::pin(self.gateway.sync_unless_cut_off()).await?;
-        }
-        if self.gateway.requires_login() { Ok(()) } else { Err(AuthError::PasswordsOff.into()) }
     }
 }

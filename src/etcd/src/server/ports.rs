@@ -19,7 +19,6 @@ use slog::{Logger, info};
 use tonic::service::Routes;
 
 use super::config::{Config, is_https};
-use super::credentials::Audience;
 use super::link::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 use super::pages::{self, MetricsSource, Probes};
 use super::router::Router;
@@ -135,7 +134,7 @@ impl Ports {
             self.all.push(match self.node.clone().filter(|_| kind == PortKind::Metrics) {
                 Some(node) => {
                     let pages = pages::while_starting(node, self.startup.clone());
-                    let router = Router::new(Audience::of(kind, config), Routes::from(pages));
+                    let router = Router::new(kind.audience(config), Routes::from(pages));
                     let stage = Stage::Serving(serve_own(listener, router.clone()));
                     ServedPort { stage, router, kind, metrics: metrics.clone() }
                 }
@@ -179,7 +178,7 @@ impl ServedPort {
         config: &Config,
         metrics: MetricsSource,
     ) -> ServedPort {
-        let router = Router::new(Audience::of(kind, config), Routes::default());
+        let router = Router::new(kind.audience(config), Routes::default());
         ServedPort { stage: Stage::Waiting(port), router, kind, metrics }
     }
 

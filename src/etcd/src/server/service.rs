@@ -119,6 +119,18 @@ pub(super) enum PortKind {
     Metrics,
 }
 
+impl PortKind {
+    pub(super) fn audience(self, config: &Config) -> Audience {
+        match self {
+            PortKind::Clients | PortKind::Metrics if !config.serves_everybody => {
+                Audience::LocalOrVerified
+            }
+            // The cluster's certificates protect a main port, and its server checks that at start.
+            _ => Audience::Everybody,
+        }
+    }
+}
+
 /// The gateway, as it serves on one port.
 #[derive(Clone)]
 pub(super) struct Service {
@@ -174,6 +186,16 @@ fn token_in(metadata: &MetadataMap) -> Option<&str> {
 }
 
 impl Service {
+    /// Fails unless passwords are on. This check also covers the calls that read no accounts, and
+    /// those that a writer of version 0.2.0 executes.
+    async fn require_passwords(&self) -> Result {
+        if !self.gateway.requires_login() {
+            // They may just have been switched on at another gateway.
+            Box::pin(self.gateway.sync_unless_cut_off()).await?;
+        }
+        if self.gateway.requires_login() { Ok(()) } else { Err(AuthError::PasswordsOff.into()) }
+    }
+
     pub(super) fn on(&self, port: PortKind) -> Service {
         Service { shared: Arc::clone(&self.shared), port }
     }
@@ -231,7 +253,7 @@ impl Service {
         if requires_leader && self.gateway.is_cut_off() {
             return Err(call.status(&Error::NoLeader));
         }
-        let is_required = !Audience::of(self.port, &self.config).includes(&call.caller);
+        let is_required = !self.port.audience(&self.config).includes(&call.caller);
         if is_required {
             self.require_passwords().await.map_err(|error| call.status(&error))?;
         }

@@ -30,7 +30,6 @@ use security::{Rights, Role};
 use txn::TimeStamp;
 use txn::record::TTL_MS_MAX;
 
-use super::handlers::KvHandlers;
 use super::origin::Origin;
 
 /// How much longer a transaction is said to live if its time to live is not known. Clients do not
@@ -71,27 +70,8 @@ pub(super) fn locked_key(origin: &Origin, primary: &Bytes, start_ts: u64) -> Opt
     (rights.role != Role::Server && rights.covers_key(key)).then(|| primary.slice(..key.len()))
 }
 
-impl KvHandlers {
-    /// Resolves the lock of `key` with the store's rights, and answers `request` with the result.
-    pub(super) async fn resolve_foreign_lock(
-        &self,
-        key: Bytes,
-        request: &CheckTxnStatusRequest,
-    ) -> CheckTxnStatusResponse {
-        if let Err(invalid) = self.check_cluster(request.context.as_ref()) {
-            return self.reject(invalid);
-        }
-        let cluster = match self.cluster_for_locks() {
-            Ok(cluster) => cluster,
-            Err(invalid) => return self.reject(invalid),
-        };
-        let status = cluster.resolve_lock(key.clone(), request.lock_ts, request.caller_start_ts);
-        // After a failure the lock is still there. The error may name a foreign key.
-        response(status.await.unwrap_or(LockStatus::Unknown), key, request)
-    }
-}
-
-fn response(
+/// Answers `request` with what the store has found out about the lock of `key`.
+pub(super) fn status_response(
     status: LockStatus,
     key: Bytes,
     request: &CheckTxnStatusRequest,

@@ -25,7 +25,7 @@ use tonic::Status;
 use transport::Identity;
 
 use super::context::{KvRequest, named_peer};
-use super::gateway_rows::GatewayPrefixes;
+use super::gateway_prefixes::GatewayPrefixes;
 use super::long_reads::{Limits, LongReads};
 use super::origin::{ClientKind, Origin};
 use super::prefetch::WantedKey;

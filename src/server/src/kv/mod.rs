@@ -5,7 +5,8 @@
 //!   [`region_rollback`], [`delete_range`]: transactional requests. [`split_region`]: splits.
 //! - [`access`], [`restricted_resolve`]: clients that are read-only or bound to a prefix.
 //!   [`foreign_locks`]: gets them past the locks of transactions that also have other keys.
-//! - [`gateway_rows`]: keeps programs away from the data of etcd's API.
+//! - [`gateway_rows`]: keeps programs away from the data of etcd's API, which lie under the
+//!   [`gateway_prefixes`].
 //! - [`context`]: the region that a request names, and the encoding of its keys.
 //! - [`handlers`]: what all requests have in common: limits, replies, errors, counters.
 //! - [`reads`]: leases and read permits. [`long_reads`]: the reads that take too long for a network
@@ -30,6 +31,7 @@ mod changed_ranges;
 mod context;
 pub(crate) mod delete_range;
 mod foreign_locks;
+mod gateway_prefixes;
 mod gateway_rows;
 pub(crate) mod handlers;
 mod inspection;
@@ -57,7 +59,7 @@ mod txn_requests;
 mod wait_for_write;
 mod watched_ranges;
 
-pub(crate) use self::gateway_rows::GatewayPrefixes;
+pub(crate) use self::gateway_prefixes::GatewayPrefixes;
 pub(crate) use self::handlers::KvHandlers;
 pub(crate) use self::raw_holds::RawHolds;
 pub(crate) use self::shutdown::Shutdown;

@@ -8,6 +8,8 @@
 //! on an async commit. For a read-only client the store excludes both. They also get a client past
 //! [foreign locks](super::foreign_locks).
 
+use bytes::Bytes;
+use client::LockStatus;
 use proto::keys::successor;
 use proto::kvrpcpb::{
     CheckTxnStatusRequest, CheckTxnStatusResponse, CleanupRequest, CleanupResponse, KeyError,
@@ -16,7 +18,7 @@ use proto::kvrpcpb::{
 use proto::limits::SCAN_LIMIT_MAX;
 use raftstore::RegionError;
 
-use super::foreign_locks::{is_foreign, locked_key};
+use super::foreign_locks::{is_foreign, locked_key, status_response};
 use super::handlers::{ClusterOperations, KvHandlers};
 use super::origin::{ClientKind, Origin};
 use super::sink::{KvResponse, ResponseSink, unary_reply};
@@ -101,6 +103,24 @@ impl KvHandlers {
         }
     }
 
+    /// Resolves the lock of `key` with the store's rights, and answers `request` with the result.
+    async fn resolve_foreign_lock(
+        &self,
+        key: Bytes,
+        request: &CheckTxnStatusRequest,
+    ) -> CheckTxnStatusResponse {
+        if let Err(invalid) = self.check_cluster(request.context.as_ref()) {
+            return self.reject(invalid);
+        }
+        let cluster = match self.cluster_for_locks() {
+            Ok(cluster) => cluster,
+            Err(invalid) => return self.reject(invalid),
+        };
+        let status = cluster.resolve_lock(key.clone(), request.lock_ts, request.caller_start_ts);
+        // After a failure the lock is still there. The error may name a foreign key.
+        status_response(status.await.unwrap_or(LockStatus::Unknown), key, request)
+    }
+
     pub(super) fn cleanup(&self, request: CleanupRequest, sink: ResponseSink<CleanupResponse>) {
         let foreign = locked_key(sink.origin(), &request.key, request.start_version);
         if foreign.is_none() && sink.origin().read_only().is_none() {
@@ -138,7 +158,7 @@ impl KvHandlers {
         }
     }
 
-    pub(super) fn cluster_for_locks(&self) -> Result<&dyn ClusterOperations, InvalidRequest> {
+    fn cluster_for_locks(&self) -> Result<&dyn ClusterOperations, InvalidRequest> {
         let what = "ResolveLock of a restricted client on a standalone store";
         self.cluster.as_deref().ok_or(InvalidRequest::Unsupported { what })
     }

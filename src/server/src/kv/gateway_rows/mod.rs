@@ -13,13 +13,12 @@
 //! A prefix has rows once it is registered. Until then a key such as `etcd/k/1` is that of the
 //! program which has stored it. New keys under the default prefix are refused from the start.
 //!
-//! `prefixes` has the registered prefixes, `reads` the handlers of reads, and `writes` those of
-//! writes. Requests that resolve locks are not checked: they return no value, and a restore may
-//! write rows and the keys of a program in one transaction.
+//! `reads` has the handlers of reads, and `writes` those of writes. Requests that resolve locks are
+//! not checked: they return no value, and a restore may write rows and the keys of a program in one
+//! transaction.
 //!
 //! Tests: `tests/processes/gateway_rows.rs`.
 
-mod prefixes;
 mod reads;
 mod writes;
 
@@ -28,7 +27,6 @@ use bytes::Bytes;
 use proto::escape::show;
 use security::Principal;
 
-pub(crate) use self::prefixes::GatewayPrefixes;
 use super::access::DataAccess;
 use super::origin::{ClientKind, Origin};
 use crate::limits::InvalidRequest;
