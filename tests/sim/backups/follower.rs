@@ -125,18 +125,21 @@ impl Runs<'_> {
     /// the barrier would end the chain too, but that counts as a loss by itself.
     async fn let_chain_expire(&self) {
         let Source { world, client, .. } = self.source;
-        let change = async |change: Change| {
-            world.insist(async || client.gc(Some(change.clone())).await).await
-        };
         let present = || world.cluster.borrow().latest_timestamp();
         let history = world.insist(async || client.history(HistoryRequest::default()).await).await;
         for backup in history.registrations.unwrap_or_default().backups {
-            let name = of_backup(backup.id);
-            change(Change::Barrier(SetBarrier { name, timestamp: present(), ttl_seconds: 1 }))
-                .await;
+            // Each attempt has a new timestamp, because the safe point may have passed the last.
+            let shorten = async || {
+                let name = of_backup(backup.id);
+                let barrier = SetBarrier { name, timestamp: present(), ttl_seconds: 1 };
+                client.gc(Some(Change::Barrier(barrier))).await
+            };
+            world.insist(shorten).await;
         }
         world.sleep_ms(1100, 1500).await;
-        let safe_point = change(Change::SafePoint(present())).await.safe_point;
+        let advance = Change::SafePoint(present());
+        let safe_point =
+            world.insist(async || client.gc(Some(advance.clone())).await).await.safe_point;
         world.cluster.borrow_mut().grant_safe_point(safe_point);
         self.has_expired.set(true);
     }
