@@ -33,6 +33,10 @@ pub(super) async fn secure(
             return Err(error);
         }
     };
+    // The server sends nothing after the client's last message, so Linux would delay its ACK by
+    // 40 ms. A client without TCP_NODELAY holds its first request back for that long.
+    #[cfg(target_os = "linux")]
+    stream.get_ref().0.set_quickack(true)?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
     let certificate = security.caller(chain);
     let certificate = certificate.map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))?;
@@ -98,5 +102,31 @@ async fn read_until<T>(
         if start.len() > START_BYTES_MAX || socket.stream().read_buf(start).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use security::SecurityConfig;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_last_message_of_a_handshake_is_acknowledged_without_a_delay() {
+        let dir = tempfile::tempdir().unwrap();
+        let token_file = dir.path().join("token");
+        std::fs::write(&token_file, security::create_token().unwrap()).unwrap();
+        let config = SecurityConfig { token_file, ..SecurityConfig::default() };
+        let server = Security::load_for_server(config.clone()).unwrap();
+        let client = Security::load(config).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+
+        let accepting = async { secure(listener.accept().await?.0, &server).await };
+        let ((socket, _), _open) = tokio::try_join!(accepting, client.open(&address)).unwrap();
+
+        let Socket::Tls(stream) = socket else { panic!("the client has a token") };
+        assert!(stream.get_ref().0.quickack().unwrap());
     }
 }
