@@ -6,7 +6,7 @@
 //! - `cluster` implements those of the cluster with the client library.
 //! - [`server`] is the gRPC and HTTP server, and [`admin`] has the import and the raise of the
 //!   revision. Both use etcd's file format, which is in [`snapshot`].
-//! - `registration` asks the scheduler where gateways run, and the [`Guard`] keeps commands from
+//! - `registration` asks the scheduler where gateways run, and the [`RowProtection`] keeps commands from
 //!   writing there.
 //!
 //! `docs/internals/etcd-gateway.md` explains the design.
@@ -17,13 +17,13 @@ pub mod admin;
 pub mod api;
 mod cluster;
 pub mod core;
-mod guard;
 mod registration;
+mod row_protection;
 pub mod server;
 pub mod snapshot;
 
 pub use proto::gateway_rows::DEFAULT_PREFIX;
 
 pub use self::cluster::check_prefix;
-pub use self::guard::{Deletion, Guard, may_read_rows};
 pub use self::registration::{MemberAddresses, check_admission, registrations};
+pub use self::row_protection::{Deletion, RowProtection, may_read_rows};

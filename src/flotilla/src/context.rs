@@ -10,7 +10,7 @@ use admin::Admin;
 use bytes::Bytes;
 use client::database::Transaction;
 use client::{Client, Database, Settings, WriteMode};
-use etcd::Guard;
+use etcd::RowProtection;
 
 use crate::etcd_keys::EtcdKeys;
 use crate::failure::Failure;
@@ -42,7 +42,7 @@ pub(crate) struct Context {
     /// The line editor of the shell, which may have read an answer already.
     pub(crate) editor: Option<Rc<dyn Ask>>,
     /// All writes of transactional data pass it.
-    pub(crate) guard: Guard,
+    pub(crate) protection: RowProtection,
     other_space: Rc<OtherSpace>,
     /// The command has said that it takes escapes as they are typed.
     has_noted_escapes: Cell<bool>,
@@ -60,7 +60,7 @@ impl Context {
             output,
             txn: None,
             editor: None,
-            guard: Guard::default(),
+            protection: RowProtection::default(),
             other_space: Rc::new(OtherSpace::new()),
             has_noted_escapes: Cell::new(false),
             has_read_stdin: Cell::new(false),
@@ -78,8 +78,8 @@ impl Context {
         let editor = self.editor.clone();
         let admin = self.admin.clone();
         let other_space = self.other_space.clone();
-        let guard = self.guard.clone();
-        Context { txn, editor, guard, other_space, client, admin, ..Context::new(options) }
+        let protection = self.protection.clone();
+        Context { txn, editor, protection, other_space, client, admin, ..Context::new(options) }
     }
 
     /// Takes back the open transaction, and the connections made by the line.
@@ -159,7 +159,7 @@ impl Context {
     /// Lets gateways start on data that were written here, unless a transaction may still do so.
     pub(crate) async fn end_edits(&self) {
         if self.txn.is_none() {
-            self.guard.end_edits().await;
+            self.protection.end_edits().await;
         }
     }
 
@@ -243,7 +243,9 @@ impl Context {
     pub(crate) async fn write_target(&mut self) -> Result<WriteTarget<'_>, Failure> {
         match self.txn {
             Some(_) => Ok(WriteTarget::Transactional(self.open_txn_target()?)),
-            None => Ok(WriteTarget::new(self.database().await?, self.space(None), &self.guard)),
+            None => {
+                Ok(WriteTarget::new(self.database().await?, self.space(None), &self.protection))
+            }
         }
     }
 
@@ -254,14 +256,14 @@ impl Context {
             let reason = "--if-version cannot be used in a transaction, which checks its reads";
             return Err(Failure::Usage(reason.to_owned()));
         }
-        Ok(TxnTarget::new(self.database().await?, &self.guard, None))
+        Ok(TxnTarget::new(self.database().await?, &self.protection, None))
     }
 
     /// The open transaction as the target of writes.
     pub(crate) fn open_txn_target(&mut self) -> Result<TxnTarget<'_>, Failure> {
         let transaction = self.txn.as_mut().ok_or_else(transaction::none_open)?.writable()?;
         let client = self.client.clone().expect("the client has begun the transaction");
-        Ok(TxnTarget::new(client.into(), &self.guard, Some(transaction)))
+        Ok(TxnTarget::new(client.into(), &self.protection, Some(transaction)))
     }
 
     /// The open transaction, for a verb that locks keys.

@@ -183,10 +183,10 @@ pub(super) struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// Awaits the first heartbeat. A gateway whose report the scheduler refuses serves unguarded.
+    /// Awaits the first heartbeat. A gateway whose report the scheduler refuses serves unprotected.
     pub(super) async fn start(registration: Registration, log: &Logger) -> Result<Heartbeat> {
         if let Some(refusal) = registration.beat().await? {
-            warn!(log, "the gateway's prefix is not guarded"; "reason" => %refusal);
+            warn!(log, "the gateway's prefix is not protected"; "reason" => %refusal);
         }
         let registration = Arc::new(registration);
         let mut task = JoinSet::new();

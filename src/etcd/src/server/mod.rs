@@ -198,7 +198,7 @@ async fn start_tasks(service: &Service, work: BoxFuture<'static, ()>) -> JoinSet
     let service = service.clone();
     tasks.spawn(async move {
         let members = &service.members;
-        tokio::join!(members.keep_current(entered.is_ok()), members.guard_peer_port());
+        tokio::join!(members.keep_current(entered.is_ok()), members.restrict_peer_port());
     });
     tasks
 }

@@ -16,7 +16,7 @@ use axum::http::{HeaderMap, header};
 use tokio::time::Instant;
 
 /// For this long after the start, the startup probe gets the true answer too.
-const PATIENCE: Duration = Duration::from_secs(150);
+const WAIT_MAX: Duration = Duration::from_secs(150);
 
 /// Decides when the startup probe of a process succeeds although that is not ready.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ impl StartupProbe {
 
     /// Whether a probe with these headers succeeds.
     pub(super) fn succeeds(&self, headers: &HeaderMap, is_ready: bool, now: Instant) -> bool {
-        let is_due = is_ready || now >= self.started + PATIENCE;
+        let is_due = is_ready || now >= self.started + WAIT_MAX;
         let ends_startup =
             is_due && is_of_kubeadm(headers) && !self.has_succeeded.swap(true, Ordering::Relaxed);
         is_ready || ends_startup
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn only_the_startup_probe_of_kubeadm_succeeds_during_a_long_copy() {
         let start = Instant::now();
-        let late = start + PATIENCE;
+        let late = start + WAIT_MAX;
         let of_kubeadm = headers("kube-probe/1.34", "127.0.0.1:2381");
         let probe = StartupProbe::from(start);
         assert!(!probe.succeeds(&of_kubeadm, false, start));

@@ -99,7 +99,7 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     let writer = writer::Writer {
         db,
         space: context.space(None),
-        guard: context.guard.clone(),
+        protection: context.protection.clone(),
         limits: window::Limits { writers, batch_records },
         progress: progress.clone(),
     };

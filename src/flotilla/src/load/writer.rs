@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use client::{Class, Database};
-use etcd::Guard;
+use etcd::RowProtection;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::{JoinError, JoinSet};
@@ -32,7 +32,7 @@ type Queued = (Put, OwnedSemaphorePermit);
 pub(super) struct Writer {
     pub(super) db: Database,
     pub(super) space: Space,
-    pub(super) guard: Guard,
+    pub(super) protection: RowProtection,
     pub(super) limits: Limits,
     pub(super) progress: Progress,
 }
@@ -99,7 +99,7 @@ impl Writer {
     async fn write_batch(&self, batch: &[Put]) -> Result<(), Failure> {
         let started = tokio::time::Instant::now();
         loop {
-            let target = WriteTarget::new(self.db.clone(), self.space, &self.guard);
+            let target = WriteTarget::new(self.db.clone(), self.space, &self.protection);
             let outcome = target.put_many(batch).await;
             let has_time = started.elapsed() < self.db.timeout();
             match outcome {

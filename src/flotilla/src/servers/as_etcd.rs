@@ -48,7 +48,7 @@ pub(crate) async fn run(arguments: Vec<OsString>) -> Result<(), Failure> {
     let mut stand_in = StandIn::translate(&flags, &mut settings).map_err(Failure::Usage)?;
     stand_in.prepare()?;
     let (mut node, logging) = start::parse_settings(settings, node::split)?;
-    stand_in.guard_peer_port(&mut node)?;
+    stand_in.restrict_peer_port(&mut node)?;
     let (logger, _guard) = logging::start(&logging);
     ::node::private_dir::close_for_server(&node.node.data_dir, &logger);
     let stop = shutdown::logged(false, logger.clone());

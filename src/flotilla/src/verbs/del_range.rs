@@ -67,7 +67,7 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
     context.confirm(args.yes, &format!("This deletes all{kind} keys from {from}{to}."))?;
     let db = context.database().await?;
     progress::report("deleting the keys");
-    delete_range(&db, space, &context.guard, options.clone()).await?;
+    delete_range(&db, space, &context.protection, options.clone()).await?;
     context.note_other_space(None, Wanted::Range(options)).await;
     Ok(())
 }

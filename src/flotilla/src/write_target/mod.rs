@@ -2,7 +2,7 @@
 //!
 //! Each write exists here in two forms, for raw data and for a transaction. The open transaction
 //! and those of `--txn` share the second form: see [`TxnTarget::run`], which also asks the
-//! [`Guard`] of the gateways' data.
+//! [`RowProtection`] of the gateways' data.
 
 mod counter;
 
@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::database::{self, Batch, Mode, Raw, Transaction, Writes};
 use client::{Database, KeyRange, ScanOptions};
-use etcd::Guard;
+use etcd::RowProtection;
 use futures::TryStreamExt;
 
 use crate::failure::Failure;
@@ -41,17 +41,23 @@ pub(crate) enum WriteTarget<'a> {
 
 pub(crate) struct TxnTarget<'a> {
     db: Database,
-    guard: Guard,
+    protection: RowProtection,
     /// Without it, each call is a transaction of its own, which is retried after a conflict.
     open: Option<&'a mut Transaction>,
 }
 
 impl WriteTarget<'_> {
     /// The target outside of a transaction.
-    pub(crate) fn new(db: Database, space: Space, guard: &Guard) -> WriteTarget<'static> {
+    pub(crate) fn new(
+        db: Database,
+        space: Space,
+        protection: &RowProtection,
+    ) -> WriteTarget<'static> {
         match space {
             Space::Raw => WriteTarget::Raw(db),
-            Space::Transactional => WriteTarget::Transactional(TxnTarget::new(db, guard, None)),
+            Space::Transactional => {
+                WriteTarget::Transactional(TxnTarget::new(db, protection, None))
+            }
         }
     }
 
@@ -195,14 +201,14 @@ async fn swap_raw(
 pub(crate) async fn delete_range(
     db: &Database,
     space: Space,
-    guard: &Guard,
+    protection: &RowProtection,
     range: ScanOptions,
 ) -> Result<(), Failure> {
     let keys = KeyRange { start: range.start.clone(), end: range.end.clone() };
     if space == Space::Raw {
         return Ok(db.raw().delete_range(keys).await?);
     }
-    let deletion = Box::pin(guard.admit_deletion(db.client(), &range)).await?;
+    let deletion = Box::pin(protection.admit_deletion(db.client(), &range)).await?;
     let snapshot = db.snapshot().await?;
     let mut pages = snapshot.scan(keys).keys_only().into_pages();
     let mut waiting = Vec::new();
@@ -217,7 +223,7 @@ pub(crate) async fn delete_range(
         }
         let count = waiting.len().min(DELETED_KEYS_MAX);
         if count == 0 {
-            guard.note_deleted(db.client(), deletion).await;
+            protection.note_deleted(db.client(), deletion).await;
             return Ok(());
         }
         let deletions: Vec<_> = waiting.drain(..count).collect();
@@ -258,10 +264,10 @@ impl Drop for DeletionReport {
 impl<'a> TxnTarget<'a> {
     pub(crate) fn new(
         db: Database,
-        guard: &Guard,
+        protection: &RowProtection,
         open: Option<&'a mut Transaction>,
     ) -> TxnTarget<'a> {
-        TxnTarget { db, guard: guard.clone(), open }
+        TxnTarget { db, protection: protection.clone(), open }
     }
 
     /// Runs `body`, which writes `keys`, in the open transaction, or else in a new one of `mode`.
@@ -271,7 +277,7 @@ impl<'a> TxnTarget<'a> {
         mode: Mode,
         body: impl AsyncFnOnce(&mut Transaction) -> database::Result<T> + Clone,
     ) -> Result<T, Failure> {
-        Box::pin(self.guard.admit_keys(self.db.client(), &keys)).await?;
+        Box::pin(self.protection.admit_keys(self.db.client(), &keys)).await?;
         match self.open {
             Some(transaction) => Ok(Box::pin(body(transaction)).await?),
             None => Ok(Box::pin(self.db.transact_with(mode, body)).await?),
@@ -280,7 +286,7 @@ impl<'a> TxnTarget<'a> {
 
     /// Commits writes of `keys` by themselves, and returns their version.
     pub(crate) async fn commit(&self, keys: &[Bytes], writes: &Writes) -> Result<u64, Failure> {
-        Box::pin(self.guard.admit_keys(self.db.client(), keys)).await?;
+        Box::pin(self.protection.admit_keys(self.db.client(), keys)).await?;
         Ok(Box::pin(self.db.commit(writes)).await?)
     }
 

@@ -18,16 +18,16 @@ use crate::systemd::LongStep;
 const WITHOUT_V2_KEYS: [&str; 3] = ["write-only-drop-data", "write-only-skip-check", "gone"];
 
 /// A directory that etcd has used or restored, and whose keys a cluster can take.
-pub(super) struct Inheritance {
+pub(super) struct EtcdDataDir {
     pub(super) data: EtcdData,
     requires_login: bool,
     member_id: u64,
     members: BTreeMap<u64, RecordedMember>,
 }
 
-impl Inheritance {
+impl EtcdDataDir {
     /// Reads all of etcd's data, if the directory has any.
-    pub(super) fn read(flags: &Flags, dir: &Path) -> Result<Option<Inheritance>, String> {
+    pub(super) fn read(flags: &Flags, dir: &Path) -> Result<Option<EtcdDataDir>, String> {
         let log_dir = flags.text("wal-dir")?.map_or_else(|| dir.join(LOG_PATH), PathBuf::from);
         if !member_dir::has_etcd_data(dir) {
             return check_no_log(flags, dir, &log_dir).map(|()| None);
@@ -54,7 +54,7 @@ impl Inheritance {
         let EtcdDirectory { database, mut data, member_id, members, .. } = directory;
         let requires_login = database.accounts.is_enabled;
         data.keys_hash = etcd::admin::check_adoptable(database).map_err(refused)?;
-        Ok(Some(Inheritance { data, requires_login, member_id, members }))
+        Ok(Some(EtcdDataDir { data, requires_login, member_id, members }))
     }
 
     /// etcd ignores `--initial-cluster` once it has data. A lone member may have moved.
@@ -97,8 +97,8 @@ impl Inheritance {
 
 impl StandIn {
     /// Gives the node its peer secret, and closes its port from the start if etcd had passwords.
-    pub fn guard_peer_port(&self, options: &mut node::Options) -> Result<(), Error> {
-        options.etcd_requires_login = self.inheritance.as_ref().is_some_and(|it| it.requires_login);
+    pub fn restrict_peer_port(&self, options: &mut node::Options) -> Result<(), Error> {
+        options.etcd_requires_login = self.etcd_dir.as_ref().is_some_and(|it| it.requires_login);
         node::peer_port::give_secret(options)
     }
 }
@@ -139,7 +139,7 @@ mod tests {
             (id, RecordedMember { name: (*name).to_owned(), peer_urls, is_learner: false })
         };
         let members = (1..).zip(names).map(member).collect();
-        Inheritance { data: EtcdData::default(), requires_login: false, member_id: 1, members }
+        EtcdDataDir { data: EtcdData::default(), requires_login: false, member_id: 1, members }
             .origin()
     }
 

@@ -33,7 +33,7 @@ use slog::{Logger, info, warn};
 use tokio::time::Instant;
 
 use self::addresses::{Origin, Placement};
-use self::data_dir::Inheritance;
+use self::data_dir::EtcdDataDir;
 use self::first_members::FirstMembers;
 pub use self::known::translated_flags;
 pub use self::sources::Flags;
@@ -50,7 +50,7 @@ pub struct StandIn {
     data_dir: PathBuf,
     first_members: FirstMembers,
     initial_cluster: InitialCluster,
-    inheritance: Option<Inheritance>,
+    etcd_dir: Option<EtcdDataDir>,
     /// Whether the node is to go on without the members that do not answer.
     is_forced: bool,
     certificate: AutomaticCertificate,
@@ -71,20 +71,20 @@ impl StandIn {
         let mut translation = Translation { flags, settings, warnings: Vec::new() };
         translation.set("member_name", name, "name");
         let client_urls = addresses::translate_clients(&mut translation)?;
-        let mut inheritance = Inheritance::read(flags, &data_dir)?;
+        let mut etcd_dir = EtcdDataDir::read(flags, &data_dir)?;
         let forces_cluster = flags.is_on("force-new-cluster")?;
-        let origin = match (&inheritance, FirstMembers::load(&data_dir)?) {
+        let origin = match (&etcd_dir, FirstMembers::load(&data_dir)?) {
             (Some(_), _) | (None, None) if forces_cluster => Origin::Alone,
-            (Some(inheritance), _) => {
-                inheritance.origin().map_err(|reason| flags.error("data-dir", reason))?
+            (Some(etcd_dir), _) => {
+                etcd_dir.origin().map_err(|reason| flags.error("data-dir", reason))?
             }
             (None, Some(saved)) => Origin::Saved(saved),
             (None, None) => Origin::Flags,
         };
         let is_forced = forces_cluster && matches!(origin, Origin::Saved(_));
         let placement = addresses::translate_peers(&mut translation, name, origin)?;
-        if let Some(inheritance) = &mut inheritance {
-            inheritance.data.members_hash = hash_members(&placement.new_members);
+        if let Some(etcd_dir) = &mut etcd_dir {
+            etcd_dir.data.members_hash = hash_members(&placement.new_members);
         }
         let certificate = tls::translate(&mut translation, &client_urls, &placement, &data_dir)?;
         let Placement { first_members, new_members, .. } = placement;
@@ -109,7 +109,7 @@ impl StandIn {
             data_dir,
             first_members,
             initial_cluster,
-            inheritance,
+            etcd_dir,
             is_forced,
             certificate,
             ignored,
@@ -137,7 +137,7 @@ impl StandIn {
         for warning in &self.warnings {
             warn!(log, "{warning}");
         }
-        match &self.inheritance {
+        match &self.etcd_dir {
             Some(inherited) => {
                 if let Some(place) = member_dir::begin_adoption(&self.data_dir, &inherited.data)? {
                     warn!(log, "the data of etcd replace those of an earlier cluster";

@@ -135,9 +135,9 @@ async fn run_roles(
     let membership = Part::start(|stop| membership.run(inits, stop));
     let store = Part::start(|stop| run_store(node.clone(), port.clone(), log_of("store"), stop));
     let gateway = Part::start(|stop| gateway::run(node.clone(), log_of("gateway"), stop));
-    let mut guarding = JoinSet::new();
+    let mut restricting = JoinSet::new();
     if let Some(peer_port) = peer_port {
-        guarding.spawn(peer_port.run());
+        restricting.spawn(peer_port.run());
     }
     let mut announcing = JoinSet::new();
     if node.options.stands_in_for_etcd() {

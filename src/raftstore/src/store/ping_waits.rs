@@ -96,8 +96,8 @@ impl Store {
 
     fn wait_for_pings(&mut self, waiter: Waiter) {
         let last_ping = self.env.support.last_ping();
-        let patience_ticks = u64::from(self.env.config.election_timeout_ticks / 2);
-        let deadline_tick = self.env.clock.count() + patience_ticks;
+        let wait_ticks_max = u64::from(self.env.config.election_timeout_ticks / 2);
+        let deadline_tick = self.env.clock.count() + wait_ticks_max;
         let wait = Wait { waiter, last_ping, deadline_tick };
         let left = self.try_to_end(wait);
         self.ping_waits.0.extend(left);

@@ -13,7 +13,7 @@ const ROW_BYTES: u64 = 256;
 const SCANNED_ROWS_PER_ROW: u64 = 64;
 /// A region of at most this many rows is scanned for any garbage.
 const SMALL_REGION_ROWS: u64 = 4096;
-const PATIENCE_MS: u64 = 24 * 3_600_000;
+const WAIT_MS_MAX: u64 = 24 * 3_600_000;
 const NEVER: u64 = u64::MAX;
 
 /// The rows that a record of this size counts as.
@@ -40,10 +40,10 @@ impl GarbageKind {
         }
     }
 
-    fn patience(self) -> u64 {
+    fn wait_max(self) -> u64 {
         match self {
-            GarbageKind::Versions => PATIENCE_MS << LOGICAL_BITS,
-            GarbageKind::Expiries => PATIENCE_MS,
+            GarbageKind::Versions => WAIT_MS_MAX << LOGICAL_BITS,
+            GarbageKind::Expiries => WAIT_MS_MAX,
         }
     }
 }
@@ -84,7 +84,7 @@ impl Garbage {
             |rows: u64| rows <= SMALL_REGION_ROWS || written_rows >= rows_worth_a_scan(rows);
         let is_due = self.leftovers_due <= now
             || rows_to_scan.is_some_and(is_enough)
-            || waited >= kind.patience();
+            || waited >= kind.wait_max();
         let leftover_rows = if self.leftovers_due <= now {
             rows_worth_a_scan(rows_to_scan.unwrap_or(0))
         } else {
@@ -199,8 +199,8 @@ mod tests {
         assert_eq!(written(1000, 50).priority(KIND, 49, LARGE), None);
         assert_eq!(written(1000, 50).priority(KIND, 50, LARGE), Some(1000));
         assert_eq!(written(1000, 50).priority(KIND, 50, None), None, "its size is not known yet");
-        assert_eq!(written(999, 50).priority(KIND, 49 + PATIENCE_MS, LARGE), None);
-        assert_eq!(written(1, 50).priority(KIND, 50 + PATIENCE_MS, LARGE), Some(1));
+        assert_eq!(written(999, 50).priority(KIND, 49 + WAIT_MS_MAX, LARGE), None);
+        assert_eq!(written(1, 50).priority(KIND, 50 + WAIT_MS_MAX, LARGE), Some(1));
         assert_eq!(written(1, 50).priority(KIND, 50, Some(SMALL_REGION_ROWS)), Some(1));
         assert!(Garbage::UNKNOWN.priority(KIND, 0, None).is_some());
     }

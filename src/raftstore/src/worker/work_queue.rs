@@ -129,7 +129,7 @@ mod tests {
     /// A lost wake-up would make a round trip time out.
     #[test]
     fn a_waiting_receiver_is_woken_by_each_item_and_by_the_end_of_the_sender() {
-        let patience = Duration::from_secs(60);
+        let timeout = Duration::from_secs(60);
         let (ask, questions) = WorkQueue::unbounded();
         let (answer, answers) = WorkQueue::unbounded();
         thread::spawn(move || {
@@ -139,10 +139,10 @@ mod tests {
         });
         for number in 0..1000 {
             ask.send(number).unwrap();
-            assert_eq!(answers.recv_timeout(patience), Ok(number));
+            assert_eq!(answers.recv_timeout(timeout), Ok(number));
         }
         drop(ask);
-        assert_eq!(answers.recv_timeout(patience), Err(RecvTimeoutError::Disconnected));
+        assert_eq!(answers.recv_timeout(timeout), Err(RecvTimeoutError::Disconnected));
     }
 
     #[test]

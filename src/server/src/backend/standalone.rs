@@ -190,7 +190,10 @@ impl Failure {
     }
 
     /// Runs `act`, unless something has failed before.
-    fn guard<T, E: ToString>(&self, act: impl FnOnce() -> Result<T, E>) -> Result<T, RegionError> {
+    fn unless_failed<T, E: ToString>(
+        &self,
+        act: impl FnOnce() -> Result<T, E>,
+    ) -> Result<T, RegionError> {
         self.check()?;
         act().map_err(|error| self.record(&error))
     }
@@ -204,14 +207,14 @@ fn write_loop(engine: &dyn Engine, queue: &WorkQueue<Write>, failure: &Failure) 
         let mut applied = Vec::new();
         let mut returned_bytes = 0;
         for Write { mutations, reply } in [first].into_iter().chain(queued) {
-            let outcome = failure.guard(|| mutate_unreplicated(engine, mutations));
+            let outcome = failure.unless_failed(|| mutate_unreplicated(engine, mutations));
             returned_bytes += outcome.as_ref().map_or(0, WriteResult::returned_bytes);
             applied.push((reply, outcome));
             if returned_bytes >= RETURNED_BYTES_MAX {
                 break;
             }
         }
-        let synced = failure.guard(|| engine.sync());
+        let synced = failure.unless_failed(|| engine.sync());
         for (reply, outcome) in applied {
             reply.send(synced.clone().and(outcome));
         }

@@ -86,7 +86,7 @@ calls! {
             // A node passes the links of schedulers to its scheduler, by their user agent. Raft's
             // messages need no secret, as in etcd. They return no data, and a member that has been
             // away needs a leader before it can learn of new members.
-            Raft | Snapshot => (STORE, Server, Never, Link, Unguarded),
+            Raft | Snapshot => (STORE, Server, Never, Link, ForNonMembers),
         }
         "flotilla.Deadlock" { Detect => (STORE, Server, Never), }
         "flotilla.Locks" { CountLocks => (STORE, Client, Never), }
@@ -143,7 +143,7 @@ calls! {
         "flotilla.Members" {
             Join => (SCHEDULER, Server, Leader),
             // Schedulers find each other's addresses this way, before they have a leader.
-            Exchange => (SCHEDULER, Server, Never, Unguarded),
+            Exchange => (SCHEDULER, Server, Never, ForNonMembers),
         }
         "internalpb.Placement" { ReportRegions => (SCHEDULER, Server, LeaderStream), }
         "internalpb.Nodes" {
@@ -159,7 +159,7 @@ calls! {
 
         "internalpb.NodeControl" {
             // It tells the digest of this node's secret.
-            Describe => (Target::Control, Admin, Never, Unguarded),
+            Describe => (Target::Control, Admin, Never, ForNonMembers),
             Found | LeaveLostGroup => (Target::Control, Admin, Never),
         }
 
@@ -204,10 +204,10 @@ calls! {
     }
 
     paths {
-        "/livez" => (Target::Liveness, Monitor, Never, Probe, Unguarded),
-        "/readyz" => (Target::Readiness, Monitor, Never, Probe, Unguarded),
-        "/health" => (Target::EtcdHealth, Monitor, Never, Probe, Unguarded),
-        "/metrics" => (Target::Metrics, Monitor, Never, Unguarded),
+        "/livez" => (Target::Liveness, Monitor, Never, Probe, ForNonMembers),
+        "/readyz" => (Target::Readiness, Monitor, Never, Probe, ForNonMembers),
+        "/health" => (Target::EtcdHealth, Monitor, Never, Probe, ForNonMembers),
+        "/metrics" => (Target::Metrics, Monitor, Never, ForNonMembers),
 
         "/config" => (STORE, Restricted, Never),
         "/v1/read" | "/v1/commit" => (STORE, Restricted, ByLibrary, Data),
@@ -219,7 +219,7 @@ calls! {
         "/api/v1/status" | "/pd/api/v1/health" => (SCHEDULER, Monitor, LeaderPreferred),
         "/pd/api/v1/regions" | "/pd/api/v1/stores" => (SCHEDULER, Monitor, Leader),
 
-        "/version" => (GATEWAY, Restricted, Never, Unguarded),
+        "/version" => (GATEWAY, Restricted, Never, ForNonMembers),
         "/v3/lease/keepalive" => (GATEWAY, Restricted, Never, Renewal),
         "/v3/watch" | "/v3/election/observe" | "/v3/maintenance/snapshot"
         | "/v3beta/watch" | "/v3beta/election/observe" | "/v3beta/maintenance/snapshot"

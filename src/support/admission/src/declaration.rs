@@ -85,12 +85,12 @@ pub enum Forwarding {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mark {
     /// It reads or writes the data of clients, which a node withholds during its restore and until
-    /// it knows whether its port is guarded.
+    /// it knows whether its port is restricted.
     Data,
     /// It carries Raft messages or snapshots.
     Link,
     /// Anybody may make it while the port serves only members.
-    Unguarded,
+    ForNonMembers,
     /// It counts against no limit. client-go and client-java take a store for dead if its check is
     /// refused or slow, a supervisor restarts the process, and a load balancer drops it. The answer
     /// costs little more than a refusal.

@@ -8,7 +8,7 @@
 //!   its limits.
 //! - `account`: what one caller uses over all its connections. Requests, results and responses all
 //!   count as [`Reservation`]s of one pool of memory.
-//! - `peer_guard`: the [`PeerGuard`] can close a port to all but the members of its cluster.
+//! - `member_check`: the [`MemberCheck`] can close a port to all but the members of its cluster.
 //! - `shared_port`: the [`SharedPort`] of a node passes each call to one of the node's roles.
 //!
 //! # Invariants
@@ -29,9 +29,9 @@ mod call_table;
 mod clock_watch;
 mod connection;
 mod declaration;
+mod member_check;
 mod metrics_page;
 mod open_files;
-mod peer_guard;
 mod reflection;
 mod refusals;
 mod role_port;
@@ -59,9 +59,9 @@ pub use self::connection::probes::{Listener, Readiness, Scrape, until_first_succ
 pub use self::connection::socket::{Wildcard, listen};
 pub use self::connection::tunnel::TunnelTargets;
 pub use self::declaration::{Declaration, Forwarding, Mark, NodeRole};
+pub use self::member_check::{MemberCheck, PeerAccess};
 pub use self::metrics_page::metrics_response;
 pub use self::open_files::OpenFiles;
-pub use self::peer_guard::{PeerAccess, PeerGuard};
 pub use self::reflection::with_reflection;
 pub use self::refusals::{http_status, is_denial, is_grpc};
 pub use self::role_port::{OpenPort, Port};

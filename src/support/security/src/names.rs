@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 /// How long a caller waits for a new answer if an earlier one is known.
-const PATIENCE: Duration = Duration::from_millis(100);
+const WAIT_MAX: Duration = Duration::from_millis(100);
 /// The system asks the second name server after five seconds.
 const FIRST_LOOK_UP_MAX: Duration = Duration::from_secs(6);
 /// Names come from the network. Beyond this number, all are forgotten.
@@ -100,7 +100,7 @@ impl Names {
         };
         let answer = match known.is_empty() {
             true => answer.await,
-            false => tokio::time::timeout(PATIENCE, answer).await.unwrap_or(Ok(known)),
+            false => tokio::time::timeout(WAIT_MAX, answer).await.unwrap_or(Ok(known)),
         };
         answer.map_err(io::Error::other)
     }

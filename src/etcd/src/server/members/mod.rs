@@ -142,7 +142,7 @@ impl Members {
     }
 
     /// Keeps all but the members from the node's own port. Never ends.
-    pub(super) async fn guard_peer_port(&self) {
+    pub(super) async fn restrict_peer_port(&self) {
         let Some(initial) = &self.initial_cluster else { return std::future::pending().await };
         let Some(nodes) = &self.nodes else { return std::future::pending().await };
         loop {

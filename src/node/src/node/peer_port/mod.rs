@@ -5,7 +5,7 @@
 //! no secret is shared, and a member that is added, emptied or restored needs none to begin with.
 //!
 //! `access` decides when the port is closed, and the `record` outlasts a restart. The port's
-//! [`admission::PeerGuard`] checks the calls.
+//! [`admission::MemberCheck`] checks the calls.
 //!
 //! Tests: `tests/processes/peer_port.rs`.
 
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin::nodes::control::Control;
-use admission::{PeerAccess, PeerGuard};
+use admission::{MemberCheck, PeerAccess};
 use client::{Client, Settings};
 use etcd::server::LoginState;
 use futures::FutureExt;
@@ -44,7 +44,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Any caller can make the node ask its members again, but not more often than this.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Gives the roles the secret of the directory, or a new one, unless certificates guard the port.
+/// Gives the roles the secret of the directory, or a new one, unless certificates protect the port.
 pub(crate) fn give_secret(options: &mut Options) -> Result<(), Error> {
     if options.node.verify_peers && !options.store.security.accepts_plaintext() {
         return Ok(());
@@ -106,7 +106,7 @@ pub(super) struct PeerPort {
 }
 
 impl PeerPort {
-    /// Guards the port as it was guarded at the last stop. It must be called before any role
+    /// Restricts the port as it was restricted at the last stop. It must be called before any role
     /// starts. Returns `None` if the node has no secret.
     pub(super) fn begin(node: &Arc<Node>, log: &Logger) -> Result<Option<PeerPort>, Error> {
         let Some(secret) = node.security().peer_secret().cloned() else { return Ok(None) };
@@ -120,7 +120,7 @@ impl PeerPort {
             let listed = first.chain(options.listed()).collect();
             Record { is_closed: options.etcd_requires_login, listed, ..Record::default() }
         });
-        node.port.acceptor.peer_guard.set_digests(record.admitted());
+        node.port.acceptor.member_check.set_digests(record.admitted());
         if record.is_closed {
             node.port.acceptor.set_peer_access(PeerAccess::Closed);
         }
@@ -134,15 +134,15 @@ impl PeerPort {
         tokio::join!(self.follow_list(), self.follow_digests(), self.decide(), self.save());
     }
 
-    fn guard(&self) -> &PeerGuard {
-        &self.node.port.acceptor.peer_guard
+    fn member_check(&self) -> &MemberCheck {
+        &self.node.port.acceptor.member_check
     }
 
     fn change(&self, change: impl FnOnce(&mut Knowledge)) {
         self.known.send_if_modified(|known| {
             let before = known.clone();
             change(known);
-            self.guard().set_digests(known.record.admitted());
+            self.member_check().set_digests(known.record.admitted());
             *known != before
         });
     }
@@ -210,7 +210,7 @@ impl PeerPort {
             sleep(PAUSE).await;
             let lacks_digest = !self.known.borrow().record.has_all_digests();
             tokio::select! {
-                () = self.guard().unknown_secret.notified() => {}
+                () = self.member_check().unknown_secret.notified() => {}
                 () = sleep(POLL_INTERVAL), if lacks_digest => {}
                 () = changes.wait_for(|known| known.record.listed != listed).map(drop) => {}
             }
@@ -237,7 +237,7 @@ impl PeerPort {
         loop {
             let login = *logins.borrow_and_update();
             let servers = changes.borrow_and_update().servers();
-            let before = self.guard().access();
+            let before = self.member_check().access();
             let access = access::next(before, login, &servers);
             self.node.port.acceptor.set_peer_access(access);
             let is_closed = access == PeerAccess::Closed;

@@ -1,11 +1,11 @@
-//! Which calls need a member of the cluster while the [port is guarded](crate::peer_guard).
+//! Which calls need a member of the cluster while the [port is restricted](crate::member_check).
 
 use security::Role;
 use tonic::Status;
 
 use crate::connection::caller::Caller;
 use crate::declaration::{Declaration, Mark};
-use crate::peer_guard::PeerAccess;
+use crate::member_check::PeerAccess;
 
 const NO_SECRET: &str = "etcd's API asks for passwords, so this port serves only members: set \
                          --peer-secret-path to the file `peer-secret` in a member's data directory";
@@ -31,7 +31,7 @@ pub(super) fn check(caller: &Caller, path: &str, declared: Declaration) -> Resul
 fn is_for_everybody(declared: Declaration, access: PeerAccess) -> bool {
     match access {
         PeerAccess::Open => true,
-        _ if declared.has(Mark::Unguarded) => true,
+        _ if declared.has(Mark::ForNonMembers) => true,
         PeerAccess::Undecided => !declared.has(Mark::Data) && declared.right != Role::Server,
         PeerAccess::Closed => false,
     }

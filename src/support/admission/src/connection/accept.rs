@@ -30,8 +30,8 @@ use crate::account::progress::CHECK_INTERVAL;
 use crate::account::traffic::Traffic;
 use crate::account::{Account, Accounts, Attachment, CallerId};
 use crate::clock_watch::ClockWatch;
+use crate::member_check::{MemberCheck, PeerAccess, PeerProof};
 use crate::open_files::OpenFiles;
-use crate::peer_guard::{PeerAccess, PeerGuard, PeerProof};
 use crate::refusals::{Exceeded, Refusals};
 
 /// Time for the TLS handshake and the first bytes of a request.
@@ -41,7 +41,7 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Accepts connections and identifies their callers. All network threads of a server share it.
 pub struct Acceptor {
-    pub peer_guard: Arc<PeerGuard>,
+    pub member_check: Arc<MemberCheck>,
     /// Whether the process has a port for etcd's clients that other machines can use without a
     /// certificate, and without a password while those are off.
     pub has_open_client_port: AtomicBool,
@@ -83,7 +83,7 @@ impl Acceptor {
                 delete all data"; "address" => %address, "remedy" => security::PLAINTEXT_REMEDY);
         }
         let acceptor = Arc::new(Acceptor {
-            peer_guard: PeerGuard::new(security),
+            member_check: MemberCheck::new(security),
             has_open_client_port: false.into(),
             security: security.clone(),
             is_exposed,
@@ -112,7 +112,7 @@ impl Acceptor {
 
     /// Sets what callers get that are no members. Repeat it now and then while the port is closed.
     pub fn set_peer_access(&self, access: PeerAccess) {
-        let before = self.peer_guard.replace_access(access);
+        let before = self.member_check.replace_access(access);
         if access == PeerAccess::Closed {
             self.registry.close_where(|caller| caller.is_unwanted(before != access));
         }
@@ -174,7 +174,7 @@ impl Acceptor {
             metrics.push(gauge("client_port_open", help, 1));
         }
         if self.security.peer_secret().is_some() {
-            let is_closed = self.peer_guard.access() == PeerAccess::Closed;
+            let is_closed = self.member_check.access() == PeerAccess::Closed;
             let help = "1 if the peer port serves only members, because passwords are enabled.";
             metrics.push(gauge("peer_port_closed", help, is_closed.into()));
         }
@@ -410,7 +410,7 @@ impl Acceptor {
             address,
             local_address,
             certificate: None,
-            peer_proof: PeerProof::new(&self.peer_guard),
+            peer_proof: PeerProof::new(&self.member_check),
             rights,
             refusals: self.refusals.clone(),
             kind: ConnectionKind::Client,

@@ -15,7 +15,7 @@ use crate::account::lasting::LastingMemory;
 use crate::account::memory::Reservation;
 use crate::account::traffic::Traffic;
 use crate::account::{Account, Attachment, CallerId};
-use crate::peer_guard::PeerProof;
+use crate::member_check::PeerProof;
 use crate::refusals::{DENIAL, Refusals};
 
 /// Marks a call that has been passed on on behalf of its caller.

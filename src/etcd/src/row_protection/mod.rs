@@ -1,11 +1,11 @@
 //! Keeps commands from writing the data of a running gateway.
 //!
-//! A command passes its transactional keys to a [`Guard`] before it writes them. If they are rows
+//! A command passes its transactional keys to a [`RowProtection`] before it writes them. If they are rows
 //! of a registered prefix without a running gateway, the write is an *edit*, and a break in history
 //! covers it. So gateways wait for its end, and repair what it has left, even if it is interrupted.
 //! Data that are restored after a deletion are older than that break, so their revision is raised.
 //!
-//! The stores let only admins write rows. Tests: `tests/processes/gateway_guard.rs`.
+//! The stores let only admins write rows. Tests: `tests/processes/row_protection.rs`.
 
 mod prefixes;
 
@@ -33,9 +33,9 @@ use crate::registration::{HeldBreak, registrations, report};
 const LAPSE_TIME: Duration = Duration::from_millis(7_500);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The guard of one command or shell. Clones share their state.
+/// The protection of one command or shell. Clones share their state.
 #[derive(Clone, Debug, Default)]
-pub struct Guard(Arc<Mutex<State>>);
+pub struct RowProtection(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -44,7 +44,7 @@ struct State {
     edits: BTreeMap<Bytes, HeldBreak>,
 }
 
-/// A deletion of a range that the guard has admitted.
+/// A deletion of a range that the protection has admitted.
 #[derive(Debug, Default)]
 pub struct Deletion {
     /// The prefixes whose rows stay.
@@ -60,7 +60,7 @@ impl Deletion {
     }
 }
 
-impl Guard {
+impl RowProtection {
     /// Fails if a gateway runs on one of the keys.
     pub async fn admit_keys(&self, client: &Client, keys: &[Bytes]) -> Result<()> {
         let mut state = self.0.lock().await;

@@ -20,7 +20,7 @@ pub enum PeerAccess {
     Closed,
 }
 
-pub struct PeerGuard {
+pub struct MemberCheck {
     /// Whether `access` is [`PeerAccess::Open`]. Calls then read nothing else.
     is_open: AtomicBool,
     access: RwLock<PeerAccess>,
@@ -30,11 +30,11 @@ pub struct PeerGuard {
     pub unknown_secret: Notify,
 }
 
-impl PeerGuard {
-    pub(crate) fn new(security: &Security) -> Arc<PeerGuard> {
+impl MemberCheck {
+    pub(crate) fn new(security: &Security) -> Arc<MemberCheck> {
         let own_digest = security.peer_secret().map(PeerSecret::digest);
         let is_open = own_digest.is_none();
-        Arc::new(PeerGuard {
+        Arc::new(MemberCheck {
             is_open: is_open.into(),
             access: RwLock::new(if is_open { PeerAccess::Open } else { PeerAccess::Undecided }),
             own_digest,
@@ -69,21 +69,21 @@ impl PeerGuard {
     }
 }
 
-/// What one connection has shown to the guard of its port.
+/// What one connection has shown to the check of its port.
 pub(crate) struct PeerProof {
-    guard: Arc<PeerGuard>,
+    check: Arc<MemberCheck>,
     digest: OnceLock<String>,
 }
 
 impl PeerProof {
-    pub(crate) fn new(guard: &Arc<PeerGuard>) -> PeerProof {
-        PeerProof { guard: guard.clone(), digest: OnceLock::new() }
+    pub(crate) fn new(check: &Arc<MemberCheck>) -> PeerProof {
+        PeerProof { check: check.clone(), digest: OnceLock::new() }
     }
 
     /// Notes the secret with which the connection has begun.
     pub(crate) fn note_secret(&self, secret: &PeerSecret) {
         // The node looks for the owner now, so that closing the port disturbs no member.
-        self.guard.recognizes(self.digest.get_or_init(|| secret.digest()));
+        self.check.recognizes(self.digest.get_or_init(|| secret.digest()));
     }
 
     pub(crate) fn has_secret(&self) -> bool {
@@ -92,15 +92,15 @@ impl PeerProof {
 
     /// Whether the secret is that of a member.
     pub(crate) fn is_recognized(&self) -> bool {
-        self.digest.get().is_some_and(|digest| self.guard.recognizes(digest))
+        self.digest.get().is_some_and(|digest| self.check.recognizes(digest))
     }
 
     /// The state of the connection's port.
     pub(crate) fn access(&self) -> PeerAccess {
-        if self.guard.is_open.load(Ordering::SeqCst) {
+        if self.check.is_open.load(Ordering::SeqCst) {
             PeerAccess::Open
         } else {
-            self.guard.access()
+            self.check.access()
         }
     }
 }
