@@ -21,7 +21,7 @@ use proto::ids::{RegionId, StoreId};
 use proto::metapb;
 use raft::Term;
 use raftstore::RequestHeader;
-use raftstore::command::{Mutation, Request};
+use raftstore::command::{RegionWrite, Request};
 use raftstore::keys::{self, RawCf};
 use raftstore::raw_value;
 
@@ -74,11 +74,11 @@ pub fn request(change: &Change) -> Request {
     let extensions = EXTENSION_KEYS.map(Key::encode);
     let mutation = |op: &Op| match op.clone() {
         Op::Put { key, value, .. } if extensions.contains(&key) => {
-            Mutation::Put { cf: EXTENSION.into(), key, value }
+            RegionWrite::Put { cf: EXTENSION.into(), key, value }
         }
-        Op::Put { key, value, .. } => Mutation::Put { cf, key, value },
-        Op::Delete { key, .. } => Mutation::Delete { cf, key },
-        Op::DeleteRange { start, end, .. } => Mutation::DeleteRange { cf, start, end },
+        Op::Put { key, value, .. } => RegionWrite::Put { cf, key, value },
+        Op::Delete { key, .. } => RegionWrite::Delete { cf, key },
+        Op::DeleteRange { start, end, .. } => RegionWrite::DeleteRange { cf, start, end },
     };
     Request::Mutate { mutations: batch.ops().iter().map(mutation).collect(), session: None }
 }
@@ -218,10 +218,10 @@ mod tests {
         let mut batch = engine::WriteBatch::new();
         for mutation in mutations {
             match mutation {
-                Mutation::Put { cf, key, value } => {
+                RegionWrite::Put { cf, key, value } => {
                     batch.put(Cf::Raw, cf.engine_key(&key), value);
                 }
-                Mutation::Delete { cf, key } => {
+                RegionWrite::Delete { cf, key } => {
                     batch.delete(Cf::Raw, cf.engine_key(&key));
                 }
                 other => panic!("{other:?}"),

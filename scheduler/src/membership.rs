@@ -23,7 +23,7 @@ use prost::Message as _;
 use proto::eraftpb::ConfChangeType;
 use proto::{metapb, pdpb};
 use raftstore::RegionStatus;
-use raftstore::command::{Mutation, Request};
+use raftstore::command::{RegionWrite, Request};
 use raftstore::keys::{self, RawCf};
 use raftstore::membership::is_voter;
 use raftstore::raw_value::{self, UnixMs};
@@ -269,7 +269,7 @@ fn has_caught_up(leader: &raft::Status, id: u64) -> bool {
 
 /// The write that stores `next` if the stored list is still `current`.
 pub fn request(current: &MemberList, next: &MemberList) -> Request {
-    let swap = Mutation::CompareAndSwap {
+    let swap = RegionWrite::CompareAndSwap {
         cf: FAMILY,
         key: KEY.into(),
         expected: (current.version > 0).then(|| current.encode_to_vec().into()),

@@ -4,7 +4,7 @@ use crate::library::Driver;
 use bytes::Bytes;
 use client::Error;
 use client::core::scan::Scan;
-use client::core::{Instant, Mutation, Reply, Request, Settings};
+use client::core::{Instant, RawWrite, Reply, Request, Settings};
 use raftstore::command::WriteResult;
 use std::sync::Arc;
 
@@ -110,18 +110,18 @@ impl Call {
         };
         let result = match self {
             Call::Get { key } => single(Request::Get { key }).await,
-            Call::Put { key, value } => write_one(Mutation::Put { key, value }).await,
-            Call::Delete { key } => write_one(Mutation::Delete { key }).await,
-            Call::Append { key, value } => write_one(Mutation::Append { key, suffix: value }).await,
+            Call::Put { key, value } => write_one(RawWrite::Put { key, value }).await,
+            Call::Delete { key } => write_one(RawWrite::Delete { key }).await,
+            Call::Append { key, value } => write_one(RawWrite::Append { key, suffix: value }).await,
             Call::PutMany { pairs } => {
-                let puts = pairs.into_iter().map(|(key, value)| Mutation::Put { key, value });
+                let puts = pairs.into_iter().map(|(key, value)| RawWrite::Put { key, value });
                 write_batch(puts.collect()).await
             }
             Call::DeleteMany { keys } => {
-                write_batch(keys.into_iter().map(|key| Mutation::Delete { key }).collect()).await
+                write_batch(keys.into_iter().map(|key| RawWrite::Delete { key }).collect()).await
             }
             Call::DeleteRange { start, end } => {
-                write_batch(vec![Mutation::DeleteRange { start, end }]).await
+                write_batch(vec![RawWrite::DeleteRange { start, end }]).await
             }
             Call::Scan { start, end } => {
                 read_all(&driver, Scan::new(start, end, None), &settings, deadline).await

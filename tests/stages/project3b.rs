@@ -2,7 +2,7 @@
 //! course's parameters, in virtual time.
 
 use raftstore::RequestHeader;
-use raftstore::command::{Mutation, Request};
+use raftstore::command::{RegionWrite, Request};
 use raftstore::error::RegionError;
 use raftstore::keys::RawCf;
 use simulator::cluster::Cluster;
@@ -195,7 +195,7 @@ fn one_split(cluster: &mut Cluster) -> Result<(), Failure> {
     cluster.clear_network();
 
     let header = RequestHeader::new(left.id.into(), left.region_epoch.unwrap_or_default());
-    let delete = Mutation::Delete { cf: RawCf::Default.into(), key: last.clone().into() };
+    let delete = RegionWrite::Delete { cf: RawCf::Default.into(), key: last.clone().into() };
     let request = Request::Mutate { mutations: vec![delete], session: None };
     let leader = cluster.leader_of(left.id).expect("a leader");
     let answer = cluster.write_directly(leader, header, request)?;

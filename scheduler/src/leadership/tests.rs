@@ -1,7 +1,7 @@
 //! The states of a leadership, over a journal in a map.
 
 use bytes::Bytes;
-use raftstore::command::Mutation;
+use raftstore::command::RegionWrite;
 
 use super::*;
 
@@ -20,8 +20,8 @@ impl Journal {
         let Request::Mutate { mutations, .. } = request else { panic!("{request:?}") };
         for mutation in mutations {
             match mutation {
-                Mutation::Put { key, value, .. } => drop(self.0.insert(key, value)),
-                Mutation::Delete { key, .. } => drop(self.0.remove(&key)),
+                RegionWrite::Put { key, value, .. } => drop(self.0.insert(key, value)),
+                RegionWrite::Delete { key, .. } => drop(self.0.remove(&key)),
                 other => panic!("{other:?}"),
             }
         }

@@ -12,7 +12,7 @@ use crate::core::arguments::{check_bound, check_key, check_value};
 use crate::core::batch::{self, Batch, PartOutput};
 use crate::core::raw_extension::{RawExtension, SwapTimes};
 use crate::core::scan::{Next, Scan};
-use crate::core::{Mutation, Pair, Reply, Request, WriteMode};
+use crate::core::{Pair, RawWrite, Reply, Request, WriteMode};
 use crate::error::{Error, Result};
 use crate::scanner::ScanOptions;
 
@@ -29,12 +29,12 @@ pub struct Entry {
 
 impl Entry {
     /// The put that writes this entry at `now_ms`; `None` if it has expired.
-    fn put(&self, now_ms: u64) -> Option<Mutation> {
+    fn put(&self, now_ms: u64) -> Option<RawWrite> {
         let ttl_seconds = self.expires_at_ms.saturating_sub(now_ms).div_ceil(1000);
         let key = self.key.clone();
         let value = self.value.clone();
         let is_alive = self.expires_at_ms == 0 || ttl_seconds > 0;
-        is_alive.then_some(Mutation::PutFor { key, value, ttl_seconds })
+        is_alive.then_some(RawWrite::PutFor { key, value, ttl_seconds })
     }
 }
 
@@ -63,7 +63,7 @@ impl Client {
             true => self.history(HistoryRequest::default()).await?.wall_ms,
             false => 0,
         };
-        let puts: Vec<Mutation> = entries.iter().filter_map(|entry| entry.put(now_ms)).collect();
+        let puts: Vec<RawWrite> = entries.iter().filter_map(|entry| entry.put(now_ms)).collect();
         let count = puts.len();
         if count > 0 {
             self.write_to(cf, puts).await?;
@@ -77,7 +77,7 @@ impl Client {
         if keys.is_empty() {
             return Ok(());
         }
-        self.write_to(cf, keys.iter().cloned().map(|key| Mutation::Delete { key }).collect()).await
+        self.write_to(cf, keys.iter().cloned().map(|key| RawWrite::Delete { key }).collect()).await
     }
 
     /// Removes the keys in [start, end) of any raw column family; an empty `end` is +inf.
@@ -86,10 +86,10 @@ impl Client {
         if !end.is_empty() && start >= end {
             return Ok(());
         }
-        self.write_to(cf, vec![Mutation::DeleteRange { start, end }]).await
+        self.write_to(cf, vec![RawWrite::DeleteRange { start, end }]).await
     }
 
-    async fn write_to(&self, cf: RawCf, mutations: Vec<Mutation>) -> Result<()> {
+    async fn write_to(&self, cf: RawCf, mutations: Vec<RawWrite>) -> Result<()> {
         let Client { driver, settings } = &self.with_write_mode(WriteMode::ExactlyOnce);
         let deadline = driver.deadline(settings);
         let mut batch = Batch::new(Request::Write(mutations));
@@ -153,7 +153,7 @@ impl Client {
     ) -> Result<(bool, Option<Bytes>)> {
         check_key(&key).and(check_value(&expected)).and(check_value(&value))?;
         let swap =
-            Mutation::CompareAndSwap { key, expected: Some(expected), value, ttl_seconds: 0 };
+            RawWrite::CompareAndSwap { key, expected: Some(expected), value, ttl_seconds: 0 };
         let Client { driver, settings } = self;
         let request = Arc::new(Request::Write(vec![swap]));
         let mut extension = RawExtension::for_swap(driver.raw_cf, times);
@@ -224,7 +224,7 @@ mod tests {
             |expires_at_ms| match (Entry { key: "k".into(), value: "v".into(), expires_at_ms })
                 .put(5_000)?
             {
-                Mutation::PutFor { ttl_seconds, .. } => Some(ttl_seconds),
+                RawWrite::PutFor { ttl_seconds, .. } => Some(ttl_seconds),
                 other => panic!("{other:?}"),
             };
         let ttls = [0, 4_999, 5_000, 5_001, 6_001].map(ttl);

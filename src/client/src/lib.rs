@@ -69,7 +69,7 @@ pub use self::core::txn::resolve_locks::{ResolveLocksOptions, ResolveLocksReport
 #[doc(inline)]
 pub use self::core::txn::watch::Change;
 #[doc(inline)]
-pub use self::core::{Mutation, Pair, Settings, WriteMode};
+pub use self::core::{Pair, RawWrite, Settings, WriteMode};
 pub use bytes::Bytes;
 pub use changed_ranges::ChangedRanges;
 pub use client::Client;

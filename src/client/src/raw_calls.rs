@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::client::Client;
 use crate::core::arguments::{check_bound, check_key, check_value};
-use crate::core::{Mutation, Pair, Reply, Request};
+use crate::core::{Pair, RawWrite, Reply, Request};
 use crate::error::{Error, Result};
 
 #[doc(hidden)]
@@ -28,7 +28,7 @@ impl Client {
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<()> {
         let key = key.into();
         let value = value.into();
-        self.write_one(Mutation::Put { key, value }).await.map(drop)
+        self.write_one(RawWrite::Put { key, value }).await.map(drop)
     }
 
     /// Sets the value of a key with a time to live in seconds, after which the key is removed; 0
@@ -41,7 +41,7 @@ impl Client {
     ) -> Result<()> {
         let key = key.into();
         let value = value.into();
-        self.write_one(Mutation::PutFor { key, value, ttl_seconds }).await.map(drop)
+        self.write_one(RawWrite::PutFor { key, value, ttl_seconds }).await.map(drop)
     }
 
     /// Reads the remaining time to live of a key in seconds, rounded up; 0 means no limit. `None`
@@ -67,7 +67,7 @@ impl Client {
     ) -> Result<(bool, Option<Bytes>)> {
         let key = key.into();
         let value = value.into();
-        let swap = Mutation::CompareAndSwap { key, expected, value, ttl_seconds };
+        let swap = RawWrite::CompareAndSwap { key, expected, value, ttl_seconds };
         match self.write_one(swap).await? {
             Reply::Swapped { swapped, previous } => Ok((swapped, previous)),
             other => Err(other.unexpected()),
@@ -76,7 +76,7 @@ impl Client {
 
     /// Removes a key. It is no error if the key does not exist.
     pub async fn delete(&self, key: impl Into<Bytes>) -> Result<()> {
-        self.write_one(Mutation::Delete { key: key.into() }).await.map(drop)
+        self.write_one(RawWrite::Delete { key: key.into() }).await.map(drop)
     }
 
     /// Appends bytes to a value; a missing key counts as empty. Returns the new length in bytes.
@@ -84,7 +84,7 @@ impl Client {
     pub async fn append(&self, key: impl Into<Bytes>, suffix: impl Into<Bytes>) -> Result<u64> {
         let key = key.into();
         let suffix = suffix.into();
-        match self.write_one(Mutation::Append { key, suffix }).await? {
+        match self.write_one(RawWrite::Append { key, suffix }).await? {
             Reply::Appended { length_bytes } => Ok(length_bytes),
             other => Err(other.unexpected()),
         }
@@ -114,20 +114,20 @@ impl Client {
 
     /// Sets several values. Atomic per region and message, not as a whole.
     pub async fn batch_put(&self, pairs: Vec<Pair>) -> Result<()> {
-        self.write(pairs.into_iter().map(|(key, value)| Mutation::Put { key, value }).collect())
+        self.write(pairs.into_iter().map(|(key, value)| RawWrite::Put { key, value }).collect())
             .await
     }
 
     /// Removes several keys. Atomic per region and message, not as a whole.
     pub async fn batch_delete(&self, keys: Vec<Bytes>) -> Result<()> {
-        self.write(keys.into_iter().map(|key| Mutation::Delete { key }).collect()).await
+        self.write(keys.into_iter().map(|key| RawWrite::Delete { key }).collect()).await
     }
 
     /// Applies several mutations. Atomic per region and message, not as a whole. If only some were
     /// applied, the error is `Undetermined`.
-    pub async fn write(&self, mutations: Vec<Mutation>) -> Result<()> {
+    pub async fn write(&self, mutations: Vec<RawWrite>) -> Result<()> {
         mutations.iter().try_for_each(check_mutation)?;
-        if mutations.iter().any(|mutation| matches!(mutation, Mutation::CompareAndSwap { .. })) {
+        if mutations.iter().any(|mutation| matches!(mutation, RawWrite::CompareAndSwap { .. })) {
             let reason = "a compare-and-swap must be the only mutation".to_owned();
             return Err(Error::InvalidArgument { field: "mutations", reason });
         }
@@ -145,10 +145,10 @@ impl Client {
         if !end.is_empty() && start >= end {
             return Ok(());
         }
-        self.write(vec![Mutation::DeleteRange { start, end }]).await
+        self.write(vec![RawWrite::DeleteRange { start, end }]).await
     }
 
-    pub(crate) async fn write_one(&self, mutation: Mutation) -> Result<Reply> {
+    pub(crate) async fn write_one(&self, mutation: RawWrite) -> Result<Reply> {
         check_mutation(&mutation)?;
         self.run_single(Request::Write(vec![mutation])).await
     }
@@ -161,18 +161,18 @@ impl Client {
     }
 }
 
-fn check_mutation(mutation: &Mutation) -> Result<()> {
+fn check_mutation(mutation: &RawWrite) -> Result<()> {
     match mutation {
-        Mutation::Put { key, value } | Mutation::PutFor { key, value, .. } => {
+        RawWrite::Put { key, value } | RawWrite::PutFor { key, value, .. } => {
             check_key(key).and_then(|()| check_value(value))
         }
-        Mutation::CompareAndSwap { key, expected, value, .. } => {
+        RawWrite::CompareAndSwap { key, expected, value, .. } => {
             check_key(key)?;
             expected.iter().try_for_each(|expected| check_value(expected))?;
             check_value(value)
         }
-        Mutation::Append { key, suffix } => check_key(key).and_then(|()| check_value(suffix)),
-        Mutation::Delete { key } => check_key(key),
-        Mutation::DeleteRange { start, end } => check_bound(start).and_then(|()| check_bound(end)),
+        RawWrite::Append { key, suffix } => check_key(key).and_then(|()| check_value(suffix)),
+        RawWrite::Delete { key } => check_key(key),
+        RawWrite::DeleteRange { start, end } => check_bound(start).and_then(|()| check_bound(end)),
     }
 }

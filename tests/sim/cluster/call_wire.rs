@@ -4,7 +4,7 @@
 use crate::request::{ClientReply, RequestKind};
 use client::core::{self, Attempt, Payload, Reply};
 use proto::kvrpcpb::RawChangesQuery;
-use raftstore::command::{ClientId, Mutation, Request, Session, WriteResult};
+use raftstore::command::{ClientId, RegionWrite, Request, Session, WriteResult};
 use raftstore::keys::RawCf;
 use raftstore::raw_changes::PageRequest;
 
@@ -40,14 +40,14 @@ pub(super) fn changes_request(
     RequestKind::RawChanges(Box::new(PageRequest { cf, start, end, limit, query }))
 }
 
-fn mutation(mutation: core::Mutation, raw_cf: RawCf) -> Mutation {
+fn mutation(mutation: core::RawWrite, raw_cf: RawCf) -> RegionWrite {
     let cf = raw_cf.into();
     match mutation {
-        core::Mutation::Put { key, value } => Mutation::Put { cf, key, value },
-        core::Mutation::Delete { key } => Mutation::Delete { cf, key },
-        core::Mutation::DeleteRange { start, end } => Mutation::DeleteRange { cf, start, end },
-        core::Mutation::Append { key, suffix } => {
-            Mutation::Append { cf: raw_cf, key, value: suffix, now: Default::default() }
+        core::RawWrite::Put { key, value } => RegionWrite::Put { cf, key, value },
+        core::RawWrite::Delete { key } => RegionWrite::Delete { cf, key },
+        core::RawWrite::DeleteRange { start, end } => RegionWrite::DeleteRange { cf, start, end },
+        core::RawWrite::Append { key, suffix } => {
+            RegionWrite::Append { cf: raw_cf, key, value: suffix, now: Default::default() }
         }
         other => panic!("no call makes the mutation {other:?}"),
     }

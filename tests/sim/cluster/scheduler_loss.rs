@@ -16,7 +16,7 @@ use bytes::Bytes;
 use engine::{Cf, Engine, KeyRange};
 use proto::flotillapb::{InventoryResponse, SchedulerCheckpoint};
 use raftstore::Reply;
-use raftstore::command::{Mutation, Request};
+use raftstore::command::{RegionWrite, Request};
 use raftstore::keys::{Family, Key};
 use raftstore::msg::{StoreMsg, WriteRequest};
 use raftstore::store::{read_inventory, save_checkpoint};
@@ -97,8 +97,9 @@ impl Cluster {
         if current == *records {
             return true;
         }
-        let deletes = current.into_iter().map(|(cf, key, _)| Mutation::Delete { cf, key });
-        let puts = records.iter().cloned().map(|(cf, key, value)| Mutation::Put { cf, key, value });
+        let deletes = current.into_iter().map(|(cf, key, _)| RegionWrite::Delete { cf, key });
+        let puts =
+            records.iter().cloned().map(|(cf, key, value)| RegionWrite::Put { cf, key, value });
         let request = Request::Mutate { mutations: deletes.chain(puts).collect(), session: None };
         let header = journal::header(status.raft.term);
         let reply = Reply::ignored();

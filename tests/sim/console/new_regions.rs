@@ -20,7 +20,7 @@ use proto::flotillapb::{RecoveryPlan, SessionRecord};
 use proto::metapb::Region;
 use proto::quorum::has_majority;
 use raftstore::Reply;
-use raftstore::command::{Mutation, Request};
+use raftstore::command::{RegionWrite, Request};
 use raftstore::keys::{self, Family, Key, RawCf};
 use raftstore::msg::{StoreMsg, WriteRequest};
 use std::collections::BTreeMap;
@@ -57,7 +57,7 @@ impl NewRegions {
         for region in cluster.regions() {
             let leader = cluster.leader_of(region.id);
             let Some(leader) = leader.filter(|at| !cluster.processes[*at].paused) else { continue };
-            let put = Mutation::Put {
+            let put = RegionWrite::Put {
                 cf: Family::Raw(COUNTERS),
                 key: region.start_key.clone(),
                 value: counter_value(now),

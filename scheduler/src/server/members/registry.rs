@@ -21,7 +21,7 @@ use engine::{Cf, Engine};
 use futures::future::join_all;
 use proto::flotillapb::Incarnations;
 use proto::ids::StoreId;
-use raftstore::command::{Mutation, Request as WriteRequest};
+use raftstore::command::{RegionWrite, Request as WriteRequest};
 use raftstore::keys::{self, RawCf};
 use security::Security;
 use tonic::codegen::Service as _;
@@ -56,14 +56,14 @@ pub(crate) fn is_registered(engine: &dyn Engine, member: StoreId) -> Result<bool
 /// The write that registers members.
 pub(crate) fn registration(members: &[StoreId]) -> WriteRequest {
     let cf = FAMILY.into();
-    let put = |member: &StoreId| Mutation::Put { cf, key: key(*member), value: "1".into() };
+    let put = |member: &StoreId| RegionWrite::Put { cf, key: key(*member), value: "1".into() };
     WriteRequest::Mutate { mutations: members.iter().map(put).collect(), session: None }
 }
 
 /// The write that keeps the cluster's id as the token, which no recovery changes.
 pub(crate) fn token_registration(cluster_id: u64) -> WriteRequest {
     let value = cluster_id.to_string().into();
-    let put = Mutation::Put { cf: FAMILY.into(), key: key(TOKEN), value };
+    let put = RegionWrite::Put { cf: FAMILY.into(), key: key(TOKEN), value };
     WriteRequest::Mutate { mutations: vec![put], session: None }
 }
 
@@ -160,7 +160,7 @@ mod tests {
         };
         let mut batch = WriteBatch::new();
         for mutation in mutations {
-            let Mutation::Put { cf, key, value } = mutation else { panic!("{mutation:?}") };
+            let RegionWrite::Put { cf, key, value } = mutation else { panic!("{mutation:?}") };
             batch.put(Cf::Raw, cf.engine_key(&key), value);
         }
         engine.write(&batch).unwrap();

@@ -17,7 +17,7 @@ use proto::keys::successor;
 use proto::limits::{BATCH_GET_KEYS_MAX, BATCH_OPS_MAX, WRITE_BYTES_MAX};
 
 use super::cache::RegionCache;
-use super::request::{Mutation, Reply, Request};
+use super::request::{RawWrite, Reply, Request};
 use super::route_key::LookupRange;
 use crate::error::{Class, Error, Result};
 
@@ -150,7 +150,7 @@ fn split(
             let mut parts = Parts::new(BATCH_OPS_MAX, WRITE_BYTES_MAX);
             for mutation in mutations {
                 match mutation {
-                    Mutation::DeleteRange { start, end } => parts.add_range(regions, start, end),
+                    RawWrite::DeleteRange { start, end } => parts.add_range(regions, start, end),
                     _ => {
                         parts.add(regions, mutation.key(), mutation.size_bytes(), mutation.clone())
                     }
@@ -215,7 +215,7 @@ impl<T> Parts<T> {
     }
 }
 
-impl Parts<Mutation> {
+impl Parts<RawWrite> {
     /// Adds the deletion of a range, split at the region boundaries.
     fn add_range(&mut self, regions: &mut RegionCache, start: &Bytes, end: &Bytes) {
         let mut from = start.clone();
@@ -223,7 +223,7 @@ impl Parts<Mutation> {
             let region_end = route.region.end_key.clone();
             let is_last = region_end.is_empty() || (!end.is_empty() && *end <= region_end);
             let to = if is_last { end.clone() } else { region_end.clone() };
-            let part = Mutation::DeleteRange { start: from.clone(), end: to };
+            let part = RawWrite::DeleteRange { start: from.clone(), end: to };
             self.add(regions, &from, part.size_bytes(), part);
             if is_last {
                 return;
@@ -248,8 +248,8 @@ mod tests {
         test_driver::regions(["g", "p"].map(Bytes::from))
     }
 
-    fn put(key: &str, bytes: usize) -> Mutation {
-        Mutation::Put { key: Bytes::copy_from_slice(key.as_bytes()), value: vec![0; bytes].into() }
+    fn put(key: &str, bytes: usize) -> RawWrite {
+        RawWrite::Put { key: Bytes::copy_from_slice(key.as_bytes()), value: vec![0; bytes].into() }
     }
 
     fn parts(request: &Request) -> Vec<Request> {
@@ -268,7 +268,7 @@ mod tests {
 
     #[test]
     fn a_range_is_split_at_region_boundaries() {
-        let range = |start: &'static str, end: &'static str| Mutation::DeleteRange {
+        let range = |start: &'static str, end: &'static str| RawWrite::DeleteRange {
             start: Bytes::from(start),
             end: Bytes::from(end),
         };
@@ -284,7 +284,7 @@ mod tests {
         let mutations = vec![put("a", big), put("b", big), put("c", 1)];
         let parts = parts(&Request::Write(mutations.clone()));
         assert!(parts.len() > 1);
-        let flat: Vec<Mutation> = parts
+        let flat: Vec<RawWrite> = parts
             .into_iter()
             .flat_map(|part| match part {
                 Request::Write(mutations) => mutations,
@@ -303,14 +303,14 @@ mod tests {
             |from: &'static str, to: &'static str| LookupRange { from: from.into(), to: to.into() };
         assert_eq!(split(&request, &mut cache), Err(wanted("b", "x\0")));
         let end = Bytes::new();
-        let range = Mutation::DeleteRange { start: "q".into(), end };
+        let range = RawWrite::DeleteRange { start: "q".into(), end };
         let request = Request::Write(vec![put("z", 1), put("c", 1), range]);
         assert_eq!(split(&request, &mut cache), Err(wanted("c", "")));
         let known = regions();
         for route in known.iter().filter(|route| route.id() != RegionId::from(2)) {
             cache.insert(route.region.clone(), None);
         }
-        let range = Mutation::DeleteRange { start: "a".into(), end: "r".into() };
+        let range = RawWrite::DeleteRange { start: "a".into(), end: "r".into() };
         let missing = split(&Request::Write(vec![range]), &mut cache);
         assert_eq!(missing, Err(wanted("g", "r")), "from the first missing region on");
     }

@@ -42,7 +42,7 @@ pub mod txn_status;
 pub mod wire;
 
 pub use call::{Call, SchedulerRequest, Step};
-pub use request::{Attempt, Mutation, Page, Pair, Payload, Reply, Request, StoreRequest};
+pub use request::{Attempt, Page, Pair, Payload, RawWrite, Reply, Request, StoreRequest};
 pub use route_key::{LookupRange, RouteKey};
 pub use state::{Core, Settings, WriteMode};
 pub use time::Instant;

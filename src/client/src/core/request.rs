@@ -18,7 +18,7 @@ pub type Pair = (Bytes, Bytes);
 
 /// One change to a raw key or range.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Mutation {
+pub enum RawWrite {
     /// Sets the value of a key.
     Put {
         /// The key to change.
@@ -68,36 +68,36 @@ pub enum Mutation {
     },
 }
 
-impl Mutation {
+impl RawWrite {
     /// The key, or the start of the range. It determines the first region the mutation goes to.
     pub fn key(&self) -> &Bytes {
         match self {
-            Mutation::Put { key, .. }
-            | Mutation::PutFor { key, .. }
-            | Mutation::CompareAndSwap { key, .. }
-            | Mutation::Delete { key }
-            | Mutation::Append { key, .. } => key,
-            Mutation::DeleteRange { start, .. } => start,
+            RawWrite::Put { key, .. }
+            | RawWrite::PutFor { key, .. }
+            | RawWrite::CompareAndSwap { key, .. }
+            | RawWrite::Delete { key }
+            | RawWrite::Append { key, .. } => key,
+            RawWrite::DeleteRange { start, .. } => start,
         }
     }
 
     /// Bytes of keys and values.
     pub fn size_bytes(&self) -> usize {
         match self {
-            Mutation::CompareAndSwap { key, expected, value, .. } => {
+            RawWrite::CompareAndSwap { key, expected, value, .. } => {
                 key.len() + expected.as_ref().map_or(0, Bytes::len) + value.len()
             }
-            Mutation::Put { key, value: other }
-            | Mutation::PutFor { key, value: other, .. }
-            | Mutation::Append { key, suffix: other }
-            | Mutation::DeleteRange { start: key, end: other } => key.len() + other.len(),
-            Mutation::Delete { key } => key.len(),
+            RawWrite::Put { key, value: other }
+            | RawWrite::PutFor { key, value: other, .. }
+            | RawWrite::Append { key, suffix: other }
+            | RawWrite::DeleteRange { start: key, end: other } => key.len() + other.len(),
+            RawWrite::Delete { key } => key.len(),
         }
     }
 
     fn fits(&self, route: &Route) -> bool {
         match self {
-            Mutation::DeleteRange { start, end } => range_fits(route, start, end),
+            RawWrite::DeleteRange { start, end } => range_fits(route, start, end),
             _ => route.contains(self.key()),
         }
     }
@@ -139,7 +139,7 @@ pub enum Request {
     /// One page of a scan.
     Scan(Page),
     /// Mutations that are applied atomically.
-    Write(Vec<Mutation>),
+    Write(Vec<RawWrite>),
     /// A command of a transaction. Commands are idempotent.
     Txn(Box<Command>),
 }
@@ -172,8 +172,8 @@ impl Request {
     /// its reply depends on the old value.
     pub fn needs_session(&self) -> bool {
         let Request::Write(mutations) = self else { return false };
-        let once = |mutation: &Mutation| {
-            matches!(mutation, Mutation::Append { .. } | Mutation::CompareAndSwap { .. })
+        let once = |mutation: &RawWrite| {
+            matches!(mutation, RawWrite::Append { .. } | RawWrite::CompareAndSwap { .. })
         };
         mutations.iter().any(once)
     }

@@ -12,7 +12,7 @@ use proto::kvrpcpb::{self, Context, KvPair};
 use proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
 use proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
 
-use super::request::{Attempt, Mutation, Payload, Reply, Request, StoreRequest};
+use super::request::{Attempt, Payload, RawWrite, Reply, Request, StoreRequest};
 use super::txn_command::{Answer, Command};
 
 /// Like [`encode_for`], for a store of any cluster.
@@ -85,11 +85,11 @@ pub fn encode_for(cluster_id: u64, support_id: Option<u64>, send: &StoreRequest)
 
 fn encode_session_write(
     context: Option<Context>,
-    mutations: &[Mutation],
+    mutations: &[RawWrite],
     (client_id, sequence): (u64, u64),
 ) -> RequestCmd {
     let session = Some(flotillapb::Session { client_id, sequence });
-    if let [Mutation::Append { key, suffix }] = mutations {
+    if let [RawWrite::Append { key, suffix }] = mutations {
         return RequestCmd::Append(flotillapb::AppendRequest {
             context,
             session,
@@ -98,7 +98,7 @@ fn encode_session_write(
             value: suffix.clone(),
         });
     }
-    if let [Mutation::CompareAndSwap { key, expected, value, ttl_seconds }] = mutations {
+    if let [RawWrite::CompareAndSwap { key, expected, value, ttl_seconds }] = mutations {
         return RequestCmd::CompareAndSwap(flotillapb::CompareAndSwapRequest {
             context,
             session,
@@ -115,10 +115,10 @@ fn encode_session_write(
 fn encode_write(
     context: Option<Context>,
     session: Option<flotillapb::Session>,
-    mutations: &[Mutation],
+    mutations: &[RawWrite],
 ) -> RequestCmd {
-    let ttl = |mutation: &Mutation| match mutation {
-        Mutation::PutFor { ttl_seconds, .. } => *ttl_seconds,
+    let ttl = |mutation: &RawWrite| match mutation {
+        RawWrite::PutFor { ttl_seconds, .. } => *ttl_seconds,
         _ => 0,
     };
     let mut ttls: Vec<u64> = mutations.iter().map(ttl).collect();
@@ -129,13 +129,13 @@ fn encode_write(
     RequestCmd::Write(flotillapb::WriteRequest { context, session, mutations, ttls })
 }
 
-fn encode_plain_write(context: Option<Context>, mutations: &[Mutation]) -> RequestCmd {
+fn encode_plain_write(context: Option<Context>, mutations: &[RawWrite]) -> RequestCmd {
     match mutations {
-        [Mutation::Put { key, value }] => return raw_put(context, key, value, 0),
-        [Mutation::PutFor { key, value, ttl_seconds }] => {
+        [RawWrite::Put { key, value }] => return raw_put(context, key, value, 0),
+        [RawWrite::PutFor { key, value, ttl_seconds }] => {
             return raw_put(context, key, value, *ttl_seconds);
         }
-        [Mutation::Delete { key }] => {
+        [RawWrite::Delete { key }] => {
             let key = key.clone();
             return RequestCmd::RawDelete(kvrpcpb::RawDeleteRequest {
                 context,
@@ -143,7 +143,7 @@ fn encode_plain_write(context: Option<Context>, mutations: &[Mutation]) -> Reque
                 ..Default::default()
             });
         }
-        [Mutation::DeleteRange { start, end }] => {
+        [RawWrite::DeleteRange { start, end }] => {
             return RequestCmd::RawDeleteRange(kvrpcpb::RawDeleteRangeRequest {
                 context,
                 start_key: start.clone(),
@@ -167,33 +167,33 @@ fn raw_put(context: Option<Context>, key: &Bytes, value: &Bytes, ttl: u64) -> Re
     RequestCmd::RawPut(kvrpcpb::RawPutRequest { context, key, value, ttl, ..Default::default() })
 }
 
-fn as_put(mutation: &Mutation) -> Option<KvPair> {
+fn as_put(mutation: &RawWrite) -> Option<KvPair> {
     match mutation {
-        Mutation::Put { key, value } => {
+        RawWrite::Put { key, value } => {
             Some(KvPair { key: key.clone(), value: value.clone(), ..KvPair::default() })
         }
-        Mutation::PutFor { .. }
-        | Mutation::CompareAndSwap { .. }
-        | Mutation::Delete { .. }
-        | Mutation::Append { .. }
-        | Mutation::DeleteRange { .. } => None,
+        RawWrite::PutFor { .. }
+        | RawWrite::CompareAndSwap { .. }
+        | RawWrite::Delete { .. }
+        | RawWrite::Append { .. }
+        | RawWrite::DeleteRange { .. } => None,
     }
 }
 
-fn encode_mutation(mutation: &Mutation) -> flotillapb::Mutation {
+fn encode_mutation(mutation: &RawWrite) -> flotillapb::Mutation {
     let cf = flotillapb::RawCf::Default as i32;
     let op = match mutation {
-        Mutation::Put { key, value } | Mutation::PutFor { key, value, .. } => {
+        RawWrite::Put { key, value } | RawWrite::PutFor { key, value, .. } => {
             mutation::Op::Put(mutation::Put { cf, key: key.clone(), value: value.clone() })
         }
-        Mutation::Delete { key } => mutation::Op::Delete(mutation::Delete { cf, key: key.clone() }),
-        Mutation::Append { key, suffix } => {
+        RawWrite::Delete { key } => mutation::Op::Delete(mutation::Delete { cf, key: key.clone() }),
+        RawWrite::Append { key, suffix } => {
             let key = key.clone();
             let value = suffix.clone();
             mutation::Op::Append(mutation::Append { cf, key, value, now_ms: 0 })
         }
         // Stores refuse it among other mutations; alone it is sent as a `CompareAndSwap` message.
-        Mutation::CompareAndSwap { key, expected, value, ttl_seconds: _ } => {
+        RawWrite::CompareAndSwap { key, expected, value, ttl_seconds: _ } => {
             mutation::Op::CompareAndSwap(mutation::CompareAndSwap {
                 cf,
                 key: key.clone(),
@@ -202,7 +202,7 @@ fn encode_mutation(mutation: &Mutation) -> flotillapb::Mutation {
                 ..Default::default()
             })
         }
-        Mutation::DeleteRange { start, end } => mutation::Op::DeleteRange(mutation::DeleteRange {
+        RawWrite::DeleteRange { start, end } => mutation::Op::DeleteRange(mutation::DeleteRange {
             cf,
             start_key: start.clone(),
             end_key: end.clone(),
@@ -369,8 +369,8 @@ mod tests {
         }
     }
 
-    fn put(key: &'static str) -> Mutation {
-        Mutation::Put { key: Bytes::from(key), value: Bytes::from("v") }
+    fn put(key: &'static str) -> RawWrite {
+        RawWrite::Put { key: Bytes::from(key), value: Bytes::from("v") }
     }
 
     #[test]
@@ -391,7 +391,7 @@ mod tests {
         assert!(matches!(one, RequestCmd::RawPut(_)));
         let two = encode(&send(Request::Write(vec![put("a"), put("b")]), None));
         assert!(matches!(two, RequestCmd::RawBatchPut(batch) if batch.pairs.len() == 2));
-        let delete = Mutation::Delete { key: Bytes::from("a") };
+        let delete = RawWrite::Delete { key: Bytes::from("a") };
         let mixed = encode(&send(Request::Write(vec![put("a"), delete]), None));
         assert!(matches!(mixed, RequestCmd::Write(write) if write.session.is_none()));
         let session = encode(&send(Request::Write(vec![put("a")]), Some((7, 8))));
@@ -403,7 +403,7 @@ mod tests {
     #[test]
     fn a_time_to_live_is_sent() {
         let put_for =
-            || Mutation::PutFor { key: Bytes::from("a"), value: Bytes::from("v"), ttl_seconds: 9 };
+            || RawWrite::PutFor { key: Bytes::from("a"), value: Bytes::from("v"), ttl_seconds: 9 };
         let plain = encode(&send(Request::Write(vec![put_for()]), None));
         assert!(matches!(plain, RequestCmd::RawPut(put) if put.ttl == 9));
         let once = encode(&send(Request::Write(vec![put("b"), put_for()]), Some((7, 8))));
@@ -414,7 +414,7 @@ mod tests {
 
     #[test]
     fn a_swap_is_sent_as_its_own_message_with_a_session() {
-        let swap = Mutation::CompareAndSwap {
+        let swap = RawWrite::CompareAndSwap {
             key: Bytes::from("k"),
             expected: None,
             value: Bytes::from("v"),

@@ -9,7 +9,7 @@ use super::results::Results;
 use super::scan::Scan;
 use super::watch::{self, RawChange};
 use crate::client::Client;
-use crate::core::Mutation;
+use crate::core::RawWrite;
 use crate::entries::Entry;
 use crate::error::{Error, Result};
 use crate::key_range::KeyRange;
@@ -139,7 +139,7 @@ impl Raw {
         pairs: impl IntoIterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
     ) -> impl Future<Output = Result<()>> + Send {
         let puts = pairs.into_iter().map(|(key, value)| put_of(owned(key), owned(value), self.ttl));
-        let puts: Result<Vec<Mutation>> = puts.collect();
+        let puts: Result<Vec<RawWrite>> = puts.collect();
         async { self.client.write(puts?).await }
     }
 
@@ -150,7 +150,7 @@ impl Raw {
         for write in batch.writes {
             mutations.push(match write {
                 Write::Put { key, value, ttl } => put_of(key, value, ttl.or(self.ttl))?,
-                Write::Delete { key } => Mutation::Delete { key },
+                Write::Delete { key } => RawWrite::Delete { key },
             });
         }
         self.client.write(mutations).await
@@ -232,10 +232,10 @@ impl Raw {
     }
 }
 
-fn put_of(key: Bytes, value: Bytes, ttl: Option<Duration>) -> Result<Mutation> {
+fn put_of(key: Bytes, value: Bytes, ttl: Option<Duration>) -> Result<RawWrite> {
     Ok(match ttl_seconds(ttl)? {
-        0 => Mutation::Put { key, value },
-        ttl_seconds => Mutation::PutFor { key, value, ttl_seconds },
+        0 => RawWrite::Put { key, value },
+        ttl_seconds => RawWrite::PutFor { key, value, ttl_seconds },
     })
 }
 

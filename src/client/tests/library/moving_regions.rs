@@ -11,7 +11,7 @@ use bytes::Bytes;
 use client::Error;
 use client::core::batch::{self, Batch, PartOutput};
 use client::core::scan::{self, Missing, Scan};
-use client::core::{Core, Instant, Mutation, Page, Pair, Reply, Request, RouteKey, Settings};
+use client::core::{Core, Instant, Page, Pair, RawWrite, Reply, Request, RouteKey, Settings};
 
 use crate::cluster::driver::RunningCall;
 use crate::cluster::{Cluster, Faults, raw, seeds};
@@ -32,7 +32,7 @@ enum Operation {
     Batch {
         batch: Batch,
         calls: Vec<RunningCall>,
-        write: Vec<Mutation>,
+        write: Vec<RawWrite>,
         keys: Vec<Bytes>,
     },
     Scan {
@@ -87,7 +87,7 @@ impl Run {
         let prefix = caller.prefix;
         let some = |cluster: &mut Cluster| key(prefix, cluster.below(u64::from(KEYS)));
         let value = Bytes::from(format!("{}", self.cluster.below(1_000_000)));
-        let put = |key| Mutation::Put { key, value: value.clone() };
+        let put = |key| RawWrite::Put { key, value: value.clone() };
         let count = self.cluster.below(12) + 1;
         let any = some(&mut self.cluster);
         let mut span = [some(&mut self.cluster), some(&mut self.cluster)];
@@ -99,11 +99,11 @@ impl Run {
                 // The expected value is correct in most cases.
                 let known = caller.model.get(&any).cloned();
                 let expected = if self.cluster.below(3) == 0 { None } else { known };
-                let swap = Mutation::CompareAndSwap { key: any, expected, value, ttl_seconds: 0 };
+                let swap = RawWrite::CompareAndSwap { key: any, expected, value, ttl_seconds: 0 };
                 Operation::One(self.start(Arc::new(Request::Write(vec![swap]))))
             }
             2 | 3 => {
-                let append = Mutation::Append { key: any, suffix: "x".into() };
+                let append = RawWrite::Append { key: any, suffix: "x".into() };
                 Operation::One(self.start(Arc::new(Request::Write(vec![append]))))
             }
             4 => Operation::One(self.start(Arc::new(Request::Write(vec![put(any)])))),
@@ -111,13 +111,13 @@ impl Run {
                 let keys: BTreeSet<Bytes> = (0..count).map(|_| some(&mut self.cluster)).collect();
                 let delete = self.cluster.below(4) == 0;
                 let write = keys.into_iter().map(|key| match delete {
-                    true => Mutation::Delete { key },
+                    true => RawWrite::Delete { key },
                     false => put(key),
                 });
                 self.begin_batch(write.collect(), Vec::new())
             }
             7 if start < end => {
-                self.begin_batch(vec![Mutation::DeleteRange { start, end }], Vec::new())
+                self.begin_batch(vec![RawWrite::DeleteRange { start, end }], Vec::new())
             }
             8 => {
                 let keys: BTreeSet<Bytes> = (0..count).map(|_| some(&mut self.cluster)).collect();
@@ -134,7 +134,7 @@ impl Run {
         }
     }
 
-    fn begin_batch(&self, write: Vec<Mutation>, keys: Vec<Bytes>) -> Operation {
+    fn begin_batch(&self, write: Vec<RawWrite>, keys: Vec<Bytes>) -> Operation {
         let request = match keys.is_empty() {
             true => Request::Write(write.clone()),
             false => Request::BatchGet { keys: keys.clone() },
@@ -169,7 +169,7 @@ impl Run {
         caller: &mut Caller,
         mut batch: Batch,
         mut calls: Vec<RunningCall>,
-        (write, keys): (Vec<Mutation>, Vec<Bytes>),
+        (write, keys): (Vec<RawWrite>, Vec<Bytes>),
     ) {
         match batch.next(&mut self.core.regions) {
             batch::Next::Missing(wanted) => {
@@ -286,7 +286,7 @@ impl Run {
         &mut self,
         caller: &mut Caller,
         outcome: client::Result<Vec<Reply>>,
-        write: &[Mutation],
+        write: &[RawWrite],
         keys: &[Bytes],
     ) {
         let replies = match outcome {
@@ -312,7 +312,7 @@ impl Run {
 
     /// Handles a failed write. After a definite failure nothing was applied; after `Undetermined`
     /// the keys are not compared any more.
-    fn on_error(&mut self, caller: &mut Caller, write: &[Mutation], error: &Error) {
+    fn on_error(&mut self, caller: &mut Caller, write: &[RawWrite], error: &Error) {
         if error.is_retryable() {
             self.counts.failed += 1;
             return;
@@ -321,7 +321,7 @@ impl Run {
         self.counts.undetermined += 1;
         for mutation in write {
             match mutation {
-                Mutation::DeleteRange { start, end } => {
+                RawWrite::DeleteRange { start, end } => {
                     let all = (0..u64::from(KEYS)).map(|n| key(caller.prefix, n));
                     caller.uncertain.extend(all.filter(|key| key >= start && key < end));
                 }

@@ -9,14 +9,14 @@ use super::batch::ApplyBatch;
 use super::error::ApplyError;
 use super::hash::StateHash;
 use super::region::{Context, RegionApply};
-use crate::command::{Mutation, WriteResult};
+use crate::command::{RegionWrite, WriteResult};
 use crate::keys::{Family, RawCf};
 use crate::raw_value::{self, RawValue, UnixMs};
 
 impl RegionApply {
     pub(super) fn mutate(
         &mut self,
-        mutations: Vec<Mutation>,
+        mutations: Vec<RegionWrite>,
         hash: &mut StateHash,
         context: &mut Context<'_>,
     ) -> Result<WriteResult, ApplyError> {
@@ -46,7 +46,7 @@ impl RegionApply {
 /// caller excludes other writers, and syncs the engine.
 pub fn mutate_unreplicated(
     engine: &dyn Engine,
-    mutations: Vec<Mutation>,
+    mutations: Vec<RegionWrite>,
 ) -> Result<WriteResult, MutateError> {
     let all_keys = metapb::Region::default();
     let mut batch = ApplyBatch::default();
@@ -84,40 +84,40 @@ impl<'a> Staging<'a> {
     /// The inner error is the result of a refused request, whose operations must be dropped.
     fn stage(
         &mut self,
-        mutations: Vec<Mutation>,
+        mutations: Vec<RegionWrite>,
     ) -> Result<Result<WriteResult, WriteResult>, MutateError> {
         let mut result = WriteResult::Applied;
         for mutation in mutations {
             match mutation {
-                Mutation::Put { cf: Family::Raw(cf), key, value } => {
+                RegionWrite::Put { cf: Family::Raw(cf), key, value } => {
                     self.put_raw(cf, &key, value, None)?;
                 }
-                Mutation::PutExpiring { cf, key, value, expires_at } => {
+                RegionWrite::PutExpiring { cf, key, value, expires_at } => {
                     self.put_raw(cf, &key, value, Some(expires_at))?;
                 }
-                Mutation::Put { cf, key, value } => {
+                RegionWrite::Put { cf, key, value } => {
                     let (cf, key) = self.engine_key(cf, &key)?;
                     self.batch.stage(Op::Put { cf, key, value });
                 }
-                Mutation::Delete { cf, key } => {
+                RegionWrite::Delete { cf, key } => {
                     let (cf, key) = self.engine_key(cf, &key)?;
                     self.batch.stage(Op::Delete { cf, key });
                 }
-                Mutation::DeleteRange { cf, start, end } => {
+                RegionWrite::DeleteRange { cf, start, end } => {
                     let (start, end) = self.engine_range(cf, start, end);
                     self.batch.stage(Op::DeleteRange { cf: cf.cf(), start, end });
                 }
-                Mutation::RaiseSafePoint { safe_point: raised } => {
+                RegionWrite::RaiseSafePoint { safe_point: raised } => {
                     self.safe_point = self.safe_point.max(Some(raised));
                 }
-                Mutation::DeleteExpired { cf, key, now } => {
+                RegionWrite::DeleteExpired { cf, key, now } => {
                     let (engine_cf, engine_key) = self.engine_key(cf.into(), &key)?;
                     let old = self.read_raw(&engine_key)?;
                     if old.is_some_and(|old| old.is_expired(now)) {
                         self.batch.stage(Op::Delete { cf: engine_cf, key: engine_key });
                     }
                 }
-                Mutation::Append { cf, key, value, now } => {
+                RegionWrite::Append { cf, key, value, now } => {
                     let old = self.read_alive(cf, &key, now)?;
                     let expires_at = old.as_ref().and_then(|old| old.expires_at);
                     match appended(old.map(|old| old.value), &value) {
@@ -129,7 +129,7 @@ impl<'a> Staging<'a> {
                         Err(reason) => return Ok(Err(WriteResult::Refused { reason })),
                     }
                 }
-                Mutation::CompareAndSwap { cf, key, expected, value, expires_at, now } => {
+                RegionWrite::CompareAndSwap { cf, key, expected, value, expires_at, now } => {
                     let compared = if now == UnixMs::MAX {
                         let (_, engine_key) = self.engine_key(cf.into(), &key)?;
                         self.read_raw(&engine_key)?.filter(|old| old.expires_at == expires_at)

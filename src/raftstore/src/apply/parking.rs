@@ -16,7 +16,7 @@ use super::error::ApplyError;
 use super::prefetch::{Prefetch, Read};
 use super::region::{Content, Parked, Parking, RegionApply};
 use super::task::ApplyOutput;
-use crate::command::{Command, Mutation, Request};
+use crate::command::{Command, RegionWrite, Request};
 use crate::keys::{self, Key};
 
 /// An entry is parked this often. If its data are missing again, the applier waits for them.
@@ -128,22 +128,22 @@ impl RegionApply {
         record.into_iter().chain(mutations.iter().filter_map(|mutation| self.read_of(mutation)))
     }
 
-    fn read_of(&self, mutation: &Mutation) -> Option<Read> {
+    fn read_of(&self, mutation: &RegionWrite) -> Option<Read> {
         match mutation {
-            Mutation::Append { cf, key, .. }
-            | Mutation::CompareAndSwap { cf, key, .. }
-            | Mutation::DeleteExpired { cf, key, .. } => {
+            RegionWrite::Append { cf, key, .. }
+            | RegionWrite::CompareAndSwap { cf, key, .. }
+            | RegionWrite::DeleteExpired { cf, key, .. } => {
                 Some(Read::Key(Cf::Raw, keys::raw(*cf, key)))
             }
             // The engine deletes a small range key by key if it has the keys in memory.
-            Mutation::DeleteRange { cf, start, end } => {
+            RegionWrite::DeleteRange { cf, start, end } => {
                 let (start, end) = cf.bounds(start.max(&self.region().start_key), end);
                 Some(Read::FirstKey(cf.cf(), engine::KeyRange::new(start, end)))
             }
-            Mutation::Put { .. }
-            | Mutation::PutExpiring { .. }
-            | Mutation::Delete { .. }
-            | Mutation::RaiseSafePoint { .. } => None,
+            RegionWrite::Put { .. }
+            | RegionWrite::PutExpiring { .. }
+            | RegionWrite::Delete { .. }
+            | RegionWrite::RaiseSafePoint { .. } => None,
         }
     }
 }

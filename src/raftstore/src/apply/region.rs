@@ -16,7 +16,8 @@ use super::session::{RequestCheck, Sessions};
 use super::task::{Effect, Growth, Proposal, ReplyWithResult};
 use crate::apply_state::ApplyState;
 use crate::command::{
-    BY_MAJORITY, CLOSE_SESSIONS, Command, Epoch, Mutation, RENUMBER_SESSIONS, Request, WriteResult,
+    BY_MAJORITY, CLOSE_SESSIONS, Command, Epoch, RENUMBER_SESSIONS, RegionWrite, Request,
+    WriteResult,
 };
 use crate::error::RegionError;
 use crate::keys::Key;
@@ -353,7 +354,7 @@ impl RegionApply {
         &mut self,
         index: LogIndex,
         session: Session,
-        mutations: Vec<Mutation>,
+        mutations: Vec<RegionWrite>,
         hash: &mut StateHash,
         context: &mut Context<'_>,
     ) -> Result<WriteResult, ApplyError> {
@@ -445,10 +446,10 @@ fn kept(result: &WriteResult) -> WriteResult {
 }
 
 /// The result for a retry, from what the session remembers of the first attempt.
-fn repeated(kept: WriteResult, mutations: Vec<Mutation>) -> WriteResult {
+fn repeated(kept: WriteResult, mutations: Vec<RegionWrite>) -> WriteResult {
     let WriteResult::Swapped { swapped: true, previous: None } = kept else { return kept };
     let large = mutations.into_iter().rev().find_map(|mutation| match mutation {
-        Mutation::CompareAndSwap { expected, .. } => expected,
+        RegionWrite::CompareAndSwap { expected, .. } => expected,
         _ => None,
     });
     let previous = large.filter(|value| value.len() > KEPT_VALUE_BYTES_MAX);

@@ -15,7 +15,7 @@
 //! Tests: `command/tests.rs`.
 
 mod admin;
-mod mutation;
+mod region_write;
 #[cfg(test)]
 mod tests;
 
@@ -32,7 +32,7 @@ use raft::{LogIndex, Term};
 use crate::error::RegionError;
 use crate::keys::Family;
 pub use crate::session::{ClientId, Session};
-pub use mutation::Mutation;
+pub use region_write::RegionWrite;
 
 /// The version of a region's description. Both numbers only grow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -69,7 +69,7 @@ pub enum Request {
     /// Mutations that take effect together or, if refused, not at all.
     Mutate {
         /// Later mutations see the effect of earlier ones.
-        mutations: Vec<Mutation>,
+        mutations: Vec<RegionWrite>,
         /// The session of a request that must be applied exactly once.
         session: Option<Session>,
     },
@@ -220,18 +220,19 @@ impl Request {
     pub fn transactional(deleted: Option<KeyRange>, ops: Vec<Op>, safe_point: u64) -> Request {
         let deletions = deleted.into_iter().flat_map(|KeyRange { lower, upper }| {
             let end = upper.unwrap_or_default();
-            let delete = |cf| Mutation::DeleteRange { cf, start: lower.clone(), end: end.clone() };
+            let delete =
+                |cf| RegionWrite::DeleteRange { cf, start: lower.clone(), end: end.clone() };
             [Family::Lock, Family::Write, Family::Default].map(delete)
         });
         let family = |cf| Family::transactional(cf).expect("commands change no other family");
         let changes = ops.into_iter().map(|op| match op {
-            Op::Put { cf, key, value } => Mutation::Put { cf: family(cf), key, value },
-            Op::Delete { cf, key } => Mutation::Delete { cf: family(cf), key },
+            Op::Put { cf, key, value } => RegionWrite::Put { cf: family(cf), key, value },
+            Op::Delete { cf, key } => RegionWrite::Delete { cf: family(cf), key },
             Op::DeleteRange { cf, start, end } => {
-                Mutation::DeleteRange { cf: family(cf), start, end }
+                RegionWrite::DeleteRange { cf: family(cf), start, end }
             }
         });
-        let raise = (safe_point != 0).then_some(Mutation::RaiseSafePoint { safe_point });
+        let raise = (safe_point != 0).then_some(RegionWrite::RaiseSafePoint { safe_point });
         Request::Mutate {
             mutations: deletions.chain(changes).chain(raise).collect(),
             session: None,
@@ -283,10 +284,10 @@ pub(crate) fn is_write(mut data: &[u8]) -> bool {
 }
 
 /// Checks the mutations of one request against the limits of the protocol.
-pub fn validate(mutations: &[Mutation]) -> Result<(), LimitExceeded> {
+pub fn validate(mutations: &[RegionWrite]) -> Result<(), LimitExceeded> {
     check("number of mutations in a request", mutations.len(), BATCH_OPS_MAX)?;
-    mutations.iter().try_for_each(Mutation::validate)?;
-    let total = mutations.iter().map(Mutation::payload_bytes).sum();
+    mutations.iter().try_for_each(RegionWrite::validate)?;
+    let total = mutations.iter().map(RegionWrite::payload_bytes).sum();
     check("size of a request in bytes", total, WRITE_BYTES_MAX)
 }
 
@@ -355,7 +356,7 @@ impl TryFrom<flotillapb::Request> for Request {
             _ if open_session => Err(UnknownPart::OpenSession),
             _ => {
                 let mutations =
-                    mutations.into_iter().map(Mutation::try_from).collect::<Result<_, _>>()?;
+                    mutations.into_iter().map(RegionWrite::try_from).collect::<Result<_, _>>()?;
                 Ok(Request::Mutate { mutations, session })
             }
         }

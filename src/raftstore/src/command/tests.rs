@@ -27,25 +27,25 @@ fn time() -> impl Strategy<Value = UnixMs> {
     any::<u64>().prop_map(UnixMs)
 }
 
-fn mutation() -> impl Strategy<Value = Mutation> {
+fn mutation() -> impl Strategy<Value = RegionWrite> {
     prop_oneof![
-        (family(), bytes(), bytes()).prop_map(|(cf, key, value)| Mutation::Put { cf, key, value }),
-        (family(), bytes()).prop_map(|(cf, key)| Mutation::Delete { cf, key }),
-        (family(), bytes(), bytes()).prop_map(|(cf, start, end)| Mutation::DeleteRange {
+        (family(), bytes(), bytes()).prop_map(|(cf, key, value)| RegionWrite::Put {
+            cf,
+            key,
+            value
+        }),
+        (family(), bytes()).prop_map(|(cf, key)| RegionWrite::Delete { cf, key }),
+        (family(), bytes(), bytes()).prop_map(|(cf, start, end)| RegionWrite::DeleteRange {
             cf,
             start,
             end
         }),
-        (raw_cf(), bytes(), bytes(), time()).prop_map(|(cf, key, value, now)| Mutation::Append {
-            cf,
-            key,
-            value,
-            now
-        }),
+        (raw_cf(), bytes(), bytes(), time())
+            .prop_map(|(cf, key, value, now)| RegionWrite::Append { cf, key, value, now }),
         (raw_cf(), bytes(), bytes(), time()).prop_map(|(cf, key, value, expires_at)| {
-            Mutation::PutExpiring { cf, key, value, expires_at }
+            RegionWrite::PutExpiring { cf, key, value, expires_at }
         }),
-        (raw_cf(), bytes(), time()).prop_map(|(cf, key, now)| Mutation::DeleteExpired {
+        (raw_cf(), bytes(), time()).prop_map(|(cf, key, now)| RegionWrite::DeleteExpired {
             cf,
             key,
             now
@@ -58,9 +58,9 @@ fn mutation() -> impl Strategy<Value = Mutation> {
             time()
         )
             .prop_map(|(cf, [key, value], expected, expires_at, now)| {
-                Mutation::CompareAndSwap { cf, key, expected, value, expires_at, now }
+                RegionWrite::CompareAndSwap { cf, key, expected, value, expires_at, now }
             }),
-        any::<u64>().prop_map(|safe_point| Mutation::RaiseSafePoint { safe_point }),
+        any::<u64>().prop_map(|safe_point| RegionWrite::RaiseSafePoint { safe_point }),
     ]
 }
 
@@ -223,23 +223,23 @@ fn an_administrative_command_is_complete_or_refused() {
 
 #[test]
 fn limits_are_checked_and_named() {
-    let put = |key_bytes, value_bytes| Mutation::Put {
+    let put = |key_bytes, value_bytes| RegionWrite::Put {
         cf: RawCf::Default.into(),
         key: vec![0; key_bytes].into(),
         value: vec![0; value_bytes].into(),
     };
     assert_eq!(validate(&[put(KEY_BYTES_MAX, VALUE_BYTES_MAX)]), Ok(()));
-    let field = |mutations: &[Mutation]| validate(mutations).map_err(|e| e.field);
+    let field = |mutations: &[RegionWrite]| validate(mutations).map_err(|e| e.field);
     assert_eq!(field(&[put(KEY_BYTES_MAX + 1, 0)]), Err("key size in bytes"));
     let version = codec::encoded_len(KEY_BYTES_MAX) + 8;
-    let txn = |key_bytes| Mutation::Delete { cf: Family::Write, key: vec![0; key_bytes].into() };
+    let txn = |key_bytes| RegionWrite::Delete { cf: Family::Write, key: vec![0; key_bytes].into() };
     assert_eq!(field(&[txn(version)]), Ok(()), "the longest user key, encoded, and a timestamp");
     assert_eq!(field(&[txn(version + 1)]), Err("key size in bytes"));
     assert_eq!(field(&[put(1, VALUE_BYTES_MAX + 1)]), Err("value size in bytes"));
     assert_eq!(field(&[put(1, 5 << 20), put(1, 5 << 20)]), Err("size of a request in bytes"));
     let many = vec![put(0, 0); BATCH_OPS_MAX + 1];
     assert_eq!(field(&many), Err("number of mutations in a request"));
-    let range = Mutation::DeleteRange {
+    let range = RegionWrite::DeleteRange {
         cf: RawCf::Lock.into(),
         start: Bytes::new(),
         end: vec![0; 9000].into(),

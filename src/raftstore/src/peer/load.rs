@@ -221,11 +221,11 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::command::Mutation;
+    use crate::command::RegionWrite;
 
     fn write(load: &mut RegionLoad, requests: u64) {
         for number in 0..requests {
-            let mutation = Mutation::Put {
+            let mutation = RegionWrite::Put {
                 cf: crate::keys::RawCf::Default.into(),
                 key: format!("{:02}-key", number % 100).into(),
                 value: Bytes::from_static(b"v"),

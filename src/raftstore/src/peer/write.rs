@@ -15,7 +15,7 @@ use proto::limits::ENTRY_BYTES_MAX;
 use raft::Error;
 
 use super::{Context, Peer};
-use crate::command::{Command, Epoch, Mutation, Request, WriteResult};
+use crate::command::{Command, Epoch, RegionWrite, Request, WriteResult};
 use crate::config::{MERGED_BYTES_MAX, MERGED_REQUESTS_MAX, QUEUED_WRITES_BYTES_MAX};
 use crate::error::RegionError;
 use crate::keys::Family;
@@ -132,7 +132,7 @@ impl WriteQueue {
 pub(crate) fn entry_bytes(request: &Request) -> usize {
     match request {
         Request::Mutate { mutations, .. } => {
-            let parts = mutations.iter().map(Mutation::payload_bytes);
+            let parts = mutations.iter().map(RegionWrite::payload_bytes);
             parts.sum::<usize>() + PART_OVERHEAD_BYTES * (1 + mutations.len())
         }
         Request::OpenSession { .. } => PART_OVERHEAD_BYTES,
@@ -207,7 +207,7 @@ impl Peer {
     fn announce_safe_point(&mut self, request: &Request) {
         let Request::Mutate { mutations, .. } = request else { return };
         let raised = mutations.iter().filter_map(|mutation| match mutation {
-            Mutation::RaiseSafePoint { safe_point } => Some(*safe_point),
+            RegionWrite::RaiseSafePoint { safe_point } => Some(*safe_point),
             _ => None,
         });
         if let Some(safe_point) = raised.max() {
@@ -218,7 +218,7 @@ impl Peer {
     pub(super) fn check_keys(&self, request: &Request) -> Result<(), RegionError> {
         let Request::Mutate { mutations, .. } = request else { return Ok(()) };
         // Only the first key of a range: the applier clips ranges to the region.
-        let mut keys = mutations.iter().filter_map(Mutation::position);
+        let mut keys = mutations.iter().filter_map(RegionWrite::position);
         keys.try_for_each(|key| self.region.check_key(key))
     }
 
@@ -260,7 +260,7 @@ fn deleted_raw_ranges(request: &Request) -> impl Iterator<Item = (&Bytes, &Bytes
         _ => &[],
     };
     mutations.iter().filter_map(|mutation| match mutation {
-        Mutation::DeleteRange { cf: Family::Raw(_), start, end } => Some((start, end)),
+        RegionWrite::DeleteRange { cf: Family::Raw(_), start, end } => Some((start, end)),
         _ => None,
     })
 }
@@ -274,7 +274,7 @@ mod tests {
     fn put(value_bytes: usize) -> Request {
         let cf = crate::keys::RawCf::Default.into();
         let value = vec![0; value_bytes].into();
-        let mutation = Mutation::Put { cf, key: Bytes::from_static(b"k"), value };
+        let mutation = RegionWrite::Put { cf, key: Bytes::from_static(b"k"), value };
         Request::Mutate { mutations: vec![mutation], session: None }
     }
 

@@ -1,13 +1,13 @@
 //! Finds expired raw values, one batch of a region at a time.
 //!
-//! The result is only a hint: [`Mutation::DeleteExpired`] checks again when it is
+//! The result is only a hint: [`RegionWrite::DeleteExpired`] checks again when it is
 //! applied. So any state of any peer may be scanned.
 
 use bytes::Bytes;
 use engine::Snapshot;
 use proto::metapb;
 
-use crate::command::{Mutation, Request};
+use crate::command::{RegionWrite, Request};
 use crate::keys::{self, Family, RawCf};
 use crate::raw_value::{self, UnixMs};
 use crate::summary::rows_of;
@@ -21,9 +21,9 @@ pub const EXPIRED_KEYS_MAX: usize = 256;
 /// value counts as several, because a batch holds fewer of them.
 pub fn expiry_work(request: &Request) -> u64 {
     let Request::Mutate { mutations, .. } = request else { return 0 };
-    let work = |mutation: &Mutation| match mutation {
-        Mutation::PutExpiring { key, value, .. }
-        | Mutation::CompareAndSwap { key, value, expires_at: Some(_), .. } => {
+    let work = |mutation: &RegionWrite| match mutation {
+        RegionWrite::PutExpiring { key, value, .. }
+        | RegionWrite::CompareAndSwap { key, value, expires_at: Some(_), .. } => {
             1 + (key.len() + value.len()) / (BATCH_BYTES / EXPIRED_KEYS_MAX)
         }
         _ => 0,

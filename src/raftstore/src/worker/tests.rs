@@ -16,7 +16,7 @@ use raft::LogIndex;
 
 use super::router::RAFT_MESSAGES_QUEUED_MAX;
 use super::*;
-use crate::command::{Mutation, Request, WriteResult};
+use crate::command::{RegionWrite, Request, WriteResult};
 use crate::config::Config;
 use crate::error::RegionError;
 use crate::keys::{self, RawCf};
@@ -164,7 +164,7 @@ fn reply<T: Send + 'static>() -> (Reply<T>, Receiver<Result<T, RegionError>>) {
 
 fn put(router: &Router, key: &str, value: &str) -> Receiver<Result<WriteResult, RegionError>> {
     let (reply, answer) = reply();
-    let mutation = Mutation::Put {
+    let mutation = RegionWrite::Put {
         cf: RawCf::Default.into(),
         key: Bytes::copy_from_slice(key.as_bytes()),
         value: Bytes::copy_from_slice(value.as_bytes()),

@@ -12,7 +12,7 @@ use proto::ids::{PeerId, RegionId, StoreId};
 use proto::metapb;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::apply::ApplyError;
-use raftstore::command::{ClientId, Mutation, Request, Session, WriteResult};
+use raftstore::command::{ClientId, RegionWrite, Request, Session, WriteResult};
 use raftstore::keys::{self, RawCf};
 use raftstore::msg::{LogWrite, SnapshotSend};
 use raftstore::raw_value::UnixMs;
@@ -157,14 +157,14 @@ pub(crate) fn header() -> RequestHeader {
 pub(crate) fn put(key: &str, value: &str) -> Request {
     let key = Bytes::copy_from_slice(key.as_bytes());
     let value = Bytes::copy_from_slice(value.as_bytes());
-    let mutations = vec![Mutation::Put { cf: RawCf::Default.into(), key, value }];
+    let mutations = vec![RegionWrite::Put { cf: RawCf::Default.into(), key, value }];
     Request::Mutate { mutations, session: None }
 }
 
 pub(crate) fn append(key: &str, value: &str, client: u64, sequence: u64) -> Request {
     let key = Bytes::copy_from_slice(key.as_bytes());
     let value = Bytes::copy_from_slice(value.as_bytes());
-    let mutations = vec![Mutation::Append { cf: RawCf::Default, key, value, now: UnixMs(0) }];
+    let mutations = vec![RegionWrite::Append { cf: RawCf::Default, key, value, now: UnixMs(0) }];
     Request::Mutate { mutations, session: Some(Session { client: ClientId(client), sequence }) }
 }
 

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use engine::{Cf, Engine, KeyRange, WriteBatch};
 use proto::codec;
-use raftstore::command::{Mutation, Request, WriteResult};
+use raftstore::command::{RegionWrite, Request, WriteResult};
 use raftstore::keys::{Family, Key, RawCf};
 use raftstore::{RegionError, StoreMsg};
 
@@ -22,9 +22,9 @@ fn key(family: Family, user: &str, timestamp: u64) -> Bytes {
     key.into()
 }
 
-fn set(cf: Family, user: &str, timestamp: u64, value_bytes: usize) -> Mutation {
+fn set(cf: Family, user: &str, timestamp: u64, value_bytes: usize) -> RegionWrite {
     let value = Bytes::from(vec![timestamp as u8; value_bytes]);
-    Mutation::Put { cf, key: key(cf, user, timestamp), value }
+    RegionWrite::Put { cf, key: key(cf, user, timestamp), value }
 }
 
 /// The writes of a transaction for one version of `user`, and a lock for the next one.
@@ -73,9 +73,9 @@ fn all_families_of_a_request_reach_every_peer() {
         assert_eq!(stored(&cluster, store), expected, "store {store}");
         assert_eq!(cluster.stored(store, "k").as_deref(), Some("raw"));
     }
-    let delete = Mutation::Delete { cf: Family::Lock, key: key(Family::Lock, "k", 0) };
+    let delete = RegionWrite::Delete { cf: Family::Lock, key: key(Family::Lock, "k", 0) };
     let range =
-        Mutation::DeleteRange { cf: Family::Write, start: split_key("a"), end: Bytes::new() };
+        RegionWrite::DeleteRange { cf: Family::Write, start: split_key("a"), end: Bytes::new() };
     write(&mut cluster, Request::Mutate { mutations: vec![delete, range], session: None });
     assert_eq!(stored(&cluster, 1), expected[..1]);
     assert_eq!(cluster.stored(1, "k").as_deref(), Some("raw"));
@@ -114,7 +114,7 @@ fn a_snapshot_contains_all_families() {
         write(&mut cluster, version(&format!("k{i:03}"), i, 300));
     }
     let everything =
-        Mutation::DeleteRange { cf: Family::Write, start: split_key("a"), end: split_key("k") };
+        RegionWrite::DeleteRange { cf: Family::Write, start: split_key("a"), end: split_key("k") };
     write(&mut cluster, Request::Mutate { mutations: vec![everything], session: None });
     cluster.tick(30);
     assert!(cluster.status(1).raft.first_index > cluster.status(3).raft.last_index);
@@ -266,8 +266,9 @@ fn a_queued_write_is_not_proposed_in_a_later_term() {
 fn raw_and_transactional_families_of_the_same_name_are_separate() {
     let mut cluster = Cluster::led_by(1);
     let encoded = key(Family::Lock, "k", 0);
-    let raw = Mutation::Put { cf: RawCf::Lock.into(), key: encoded.clone(), value: "raw".into() };
-    let txn = Mutation::Put { cf: Family::Lock, key: encoded.clone(), value: "txn".into() };
+    let raw =
+        RegionWrite::Put { cf: RawCf::Lock.into(), key: encoded.clone(), value: "raw".into() };
+    let txn = RegionWrite::Put { cf: Family::Lock, key: encoded.clone(), value: "txn".into() };
     write(&mut cluster, Request::Mutate { mutations: vec![raw, txn], session: None });
     let get = |cf, key: &[u8]| cluster.nodes[0].engine.get(cf, key).unwrap();
     assert_eq!(get(Cf::Lock, &encoded).as_deref(), Some(&b"txn"[..]));

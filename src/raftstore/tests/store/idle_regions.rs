@@ -1,7 +1,7 @@
 //! The cost of many idle regions, for one tick and when a store fails.
 
 use proto::ids::PeerId;
-use raftstore::command::{Mutation, Request};
+use raftstore::command::{RegionWrite, Request};
 use raftstore::keys::RawCf;
 use raftstore::raw_value::UnixMs;
 use raftstore::summary::GarbageKind;
@@ -71,7 +71,7 @@ fn upkeep_is_told_only_of_the_led_regions_whose_garbage_is_old_enough() {
     let mut cluster = all_idle(REGIONS);
     let led = cluster.regions(1).into_iter().find(|status| status.raft.role == raft::Role::Leader);
     let region = led.expect("store 1 leads a region").region;
-    let expiring = Mutation::PutExpiring {
+    let expiring = RegionWrite::PutExpiring {
         cf: RawCf::Default,
         key: format!("{:06}x", region.id).into(),
         value: "v".into(),

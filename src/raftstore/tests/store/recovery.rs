@@ -6,7 +6,7 @@ use engine::Engine;
 use engine::mem::MemEngine;
 use proto::flotillapb::{RecoveryFence, RecoveryPlan, RegionPeer};
 use proto::metapb;
-use raftstore::command::{ClientId, Mutation, Request, WriteResult};
+use raftstore::command::{ClientId, RegionWrite, Request, WriteResult};
 use raftstore::recovery::{self, ExecuteError, PlanError, fence_of};
 use raftstore::{MemFiles, StoreMsg};
 
@@ -93,7 +93,7 @@ fn the_longer_log_of_two_survivors_is_applied_with_sessions_and_safe_point() {
     cluster.isolate(5);
     cluster.node(4).stall_apply = true;
     cluster.send_anywhere("k", Request::OpenSession { client: ClientId(7) });
-    let mutations = vec![Mutation::RaiseSafePoint { safe_point: 33 }];
+    let mutations = vec![RegionWrite::RaiseSafePoint { safe_point: 33 }];
     cluster.send_anywhere("k", Request::Mutate { mutations, session: None });
     let appended = Some(Ok(WriteResult::Appended { value_bytes: 2 }));
     assert_eq!(cluster.send_anywhere("k", append("k", "b", 7, 1)), appended);

@@ -1,7 +1,7 @@
 //! The safe point of a region: it reaches every peer and survives splits, snapshots and restarts.
 //! Readers know it before any data are deleted because of it.
 
-use raftstore::command::{Mutation, Request, WriteResult};
+use raftstore::command::{RegionWrite, Request, WriteResult};
 use raftstore::{ReadMiss, ReadRequest, RegionError, StoreMsg};
 
 use super::cluster::{Cluster, Slot, header};
@@ -10,7 +10,7 @@ use super::merges::{check_merged, request_merge, two_regions};
 use super::snapshots::small_log;
 
 fn raise(safe_point: u64) -> Request {
-    Request::Mutate { mutations: vec![Mutation::RaiseSafePoint { safe_point }], session: None }
+    Request::Mutate { mutations: vec![RegionWrite::RaiseSafePoint { safe_point }], session: None }
 }
 
 fn send(cluster: &mut Cluster, id: u64, safe_point: u64) -> Slot<WriteResult> {

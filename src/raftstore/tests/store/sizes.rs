@@ -1,7 +1,7 @@
 //! Leaders report the size of their regions, and request a split if a region is too large or too
 //! busy.
 
-use raftstore::command::{Mutation, Request};
+use raftstore::command::{RegionWrite, Request};
 use raftstore::keys::RawCf;
 use raftstore::msg::SplitRequest;
 use raftstore::raw_value::UnixMs;
@@ -91,10 +91,13 @@ fn the_expiry_of_one_large_value_is_noticed_by_a_size_check() {
     let cf = RawCf::Default;
     let value = vec![0; 5000].into();
     let now = UnixMs(1);
-    mutate(&mut cluster, Mutation::PutExpiring { cf, key: "large".into(), value, expires_at: now });
+    mutate(
+        &mut cluster,
+        RegionWrite::PutExpiring { cf, key: "large".into(), value, expires_at: now },
+    );
     assert_eq!(next_expiry(&mut cluster), Some(now.0));
     assert!(cluster.status(1).approximate_bytes > 7000);
-    mutate(&mut cluster, Mutation::DeleteExpired { cf, key: "large".into(), now });
+    mutate(&mut cluster, RegionWrite::DeleteExpired { cf, key: "large".into(), now });
     assert_eq!(cluster.status(1).approximate_bytes, 2000);
 }
 

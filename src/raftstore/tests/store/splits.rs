@@ -234,7 +234,7 @@ fn a_store_unreachable_for_long_gets_snapshots_of_all_regions() {
     let part = cluster.region_with("zebra").id;
     let header = cluster.header_of(part);
     let leader = cluster.leader_of(part).unwrap();
-    let mutations = vec![raftstore::command::Mutation::Delete {
+    let mutations = vec![raftstore::command::RegionWrite::Delete {
         cf: raftstore::keys::RawCf::Default.into(),
         key: Bytes::from_static(b"zebra"),
     }];

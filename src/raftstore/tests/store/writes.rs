@@ -6,7 +6,7 @@ use proto::ids::{PeerId, RegionId, StoreId};
 use proto::limits::ENTRY_BYTES_MAX;
 use proto::metapb;
 use raft::Term;
-use raftstore::command::{ClientId, Command, Mutation, Request, WriteResult};
+use raftstore::command::{ClientId, Command, RegionWrite, Request, WriteResult};
 use raftstore::keys::RawCf;
 use raftstore::{RegionError, RequestHeader};
 
@@ -123,7 +123,7 @@ fn requests_that_cannot_succeed_are_refused_at_once() {
 fn writes_that_are_too_large_are_refused_at_once() {
     let mut cluster = Cluster::led_by(1);
     let value = Bytes::from(vec![0; ENTRY_BYTES_MAX / 8]);
-    let mutation = |i: u8| Mutation::Put {
+    let mutation = |i: u8| RegionWrite::Put {
         cf: RawCf::Default.into(),
         key: vec![i].into(),
         value: value.clone(),
@@ -141,7 +141,7 @@ fn writes_that_are_too_large_are_refused_at_once() {
 #[test]
 fn a_write_of_the_most_keys_that_a_message_holds_is_queued() {
     let mut cluster = Cluster::led_by(1);
-    let delete = Mutation::Delete { cf: RawCf::Default.into(), key: "8 bytes.".into() };
+    let delete = RegionWrite::Delete { cf: RawCf::Default.into(), key: "8 bytes.".into() };
     let request = Request::Mutate { mutations: vec![delete; 1 << 20], session: None };
     assert_eq!(cluster.write(1, request).take(), None);
 }

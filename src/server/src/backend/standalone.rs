@@ -23,7 +23,7 @@ use proto::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use proto::metapb;
 use raftstore::apply::mutate_unreplicated;
 use raftstore::cluster_clock::TimeBounds;
-use raftstore::command::{Mutation, Request, WriteResult};
+use raftstore::command::{RegionWrite, Request, WriteResult};
 use raftstore::raw_changes::ChangeNotes;
 use raftstore::summary::ChangeIndex;
 use raftstore::worker::{WorkQueue, WorkSender};
@@ -50,7 +50,7 @@ pub(crate) struct StandaloneBackend {
 }
 
 struct Write {
-    mutations: Vec<Mutation>,
+    mutations: Vec<RegionWrite>,
     reply: Reply<WriteResult>,
 }
 
@@ -231,8 +231,8 @@ mod tests {
 
     use super::*;
 
-    fn swap(value: &Bytes) -> Vec<Mutation> {
-        vec![Mutation::CompareAndSwap {
+    fn swap(value: &Bytes) -> Vec<RegionWrite> {
+        vec![RegionWrite::CompareAndSwap {
             cf: RawCf::Default,
             key: Bytes::from_static(b"k"),
             expected: None,

@@ -11,7 +11,7 @@ use proto::flotillapb::StoreStatusResponse;
 use proto::ids::StoreId;
 use proto::kvrpcpb::DiskFullOpt;
 use raftstore::RegionError;
-use raftstore::command::{Mutation, Request};
+use raftstore::command::{RegionWrite, Request};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use txn::RegionSnapshot;
@@ -116,17 +116,17 @@ impl SpaceCheck {
         let mut bytes = 0;
         for mutation in mutations {
             match mutation {
-                Mutation::Put { .. }
-                | Mutation::PutExpiring { .. }
-                | Mutation::CompareAndSwap { .. } => {
+                RegionWrite::Put { .. }
+                | RegionWrite::PutExpiring { .. }
+                | RegionWrite::CompareAndSwap { .. } => {
                     bytes += mutation.payload_bytes() + RECORD_BYTES;
                 }
                 // It writes the whole value again, whose size is not known here.
-                Mutation::Append { .. } => return false,
-                Mutation::Delete { .. }
-                | Mutation::DeleteExpired { .. }
-                | Mutation::DeleteRange { .. }
-                | Mutation::RaiseSafePoint { .. } => {}
+                RegionWrite::Append { .. } => return false,
+                RegionWrite::Delete { .. }
+                | RegionWrite::DeleteExpired { .. }
+                | RegionWrite::DeleteRange { .. }
+                | RegionWrite::RaiseSafePoint { .. } => {}
             }
         }
         bytes == 0 || self.asks_for_reserve() && self.charge(bytes)

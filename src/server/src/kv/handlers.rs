@@ -17,7 +17,7 @@ use proto::errorpb;
 use proto::flotillapb::{HistoryRequest, Registrations};
 use proto::kvrpcpb::{Context, DiskFullOpt, GetHealthFeedbackResponse, HealthFeedback};
 use raftstore::cluster_clock::TimeBounds;
-use raftstore::command::{ClientId, Mutation, Request, WriteResult};
+use raftstore::command::{ClientId, RegionWrite, Request, WriteResult};
 use raftstore::keys::{Family, RawCf};
 use raftstore::scan::expiry_work;
 use raftstore::{ReadPermit, RegionError, Reply, RequestHeader};
@@ -177,7 +177,7 @@ impl RangeDeletion {
     /// Returns `None` for any other request.
     fn of(header: &RequestHeader, request: &Request) -> Option<RangeDeletion> {
         let Request::Mutate { mutations, .. } = request else { return None };
-        let [Mutation::DeleteRange { cf: Family::Raw(cf), .. }] = mutations[..] else {
+        let [RegionWrite::DeleteRange { cf: Family::Raw(cf), .. }] = mutations[..] else {
             return None;
         };
         Some(RangeDeletion { cf: client_cf(cf), header: Box::new(header.clone()) })
@@ -190,9 +190,9 @@ fn depends_on_time(request: &Request) -> bool {
     mutations.iter().any(|mutation| {
         matches!(
             mutation,
-            Mutation::PutExpiring { .. }
-                | Mutation::Append { .. }
-                | Mutation::CompareAndSwap { .. }
+            RegionWrite::PutExpiring { .. }
+                | RegionWrite::Append { .. }
+                | RegionWrite::CompareAndSwap { .. }
         )
     })
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use client::KeyRange;
 use parking_lot::Mutex;
-use raftstore::command::{Mutation, Request};
+use raftstore::command::{RegionWrite, Request};
 use tokio::time::Instant;
 
 /// The promise is 100 ms. The difference is for a timer that is late.
@@ -123,9 +123,9 @@ impl RawHolds {
     }
 }
 
-fn changes(mutation: &Mutation, keys: &KeyRange) -> bool {
+fn changes(mutation: &RegionWrite, keys: &KeyRange) -> bool {
     match mutation {
-        Mutation::DeleteRange { start, end, .. } => {
+        RegionWrite::DeleteRange { start, end, .. } => {
             keys.overlaps(&KeyRange { start: start.clone(), end: end.clone() })
         }
         other => other.first_key().is_some_and(|key| keys.contains(key)),
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     fn is_held(holds: &RawHolds, key: &'static str) -> bool {
-        let delete = Mutation::Delete { cf: RawCf::Default.into(), key: key.into() };
+        let delete = RegionWrite::Delete { cf: RawCf::Default.into(), key: key.into() };
         holds.is_held(&Request::Mutate { mutations: vec![delete], session: None })
     }
 

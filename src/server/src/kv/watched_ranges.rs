@@ -16,7 +16,7 @@ use engine::KeyRange;
 use parking_lot::RwLock;
 use proto::codec;
 use proto::limits::WAIT_FOR_WRITE_MS;
-use raftstore::command::{Mutation, Request};
+use raftstore::command::{RegionWrite, Request};
 use tokio::sync::watch;
 
 use crate::wall_clock::unix_now;
@@ -58,14 +58,14 @@ impl Written {
         let Request::Mutate { mutations, .. } = request else {
             return Written::RawKeys(Vec::new());
         };
-        let key = |mutation: &Mutation| match mutation {
-            Mutation::Put { key, .. }
-            | Mutation::Delete { key, .. }
-            | Mutation::Append { key, .. }
-            | Mutation::PutExpiring { key, .. }
-            | Mutation::CompareAndSwap { key, .. }
-            | Mutation::DeleteExpired { key, .. } => Some(key.clone()),
-            Mutation::DeleteRange { .. } | Mutation::RaiseSafePoint { .. } => None,
+        let key = |mutation: &RegionWrite| match mutation {
+            RegionWrite::Put { key, .. }
+            | RegionWrite::Delete { key, .. }
+            | RegionWrite::Append { key, .. }
+            | RegionWrite::PutExpiring { key, .. }
+            | RegionWrite::CompareAndSwap { key, .. }
+            | RegionWrite::DeleteExpired { key, .. } => Some(key.clone()),
+            RegionWrite::DeleteRange { .. } | RegionWrite::RaiseSafePoint { .. } => None,
         };
         let keys: Option<Vec<Bytes>> = mutations.iter().map(key).collect();
         match keys {

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use engine::Engine;
 use proto::metapb;
-use raftstore::command::{Mutation, Request, WriteResult};
+use raftstore::command::{RegionWrite, Request, WriteResult};
 use raftstore::keys::RawCf;
 use raftstore::raw_value::UnixMs;
 use raftstore::scan::{Cursor, ExpiredBatch, find_expired};
@@ -125,8 +125,10 @@ impl TtlChecker {
         expired: Vec<(RawCf, bytes::Bytes)>,
         now: UnixMs,
     ) -> Deletion {
-        let mutations =
-            expired.into_iter().map(|(cf, key)| Mutation::DeleteExpired { cf, key, now }).collect();
+        let mutations = expired
+            .into_iter()
+            .map(|(cf, key)| RegionWrite::DeleteExpired { cf, key, now })
+            .collect();
         let request = Request::Mutate { mutations, session: None };
         let (sender, deletion) = oneshot::channel();
         let reply = Reply::new(move |outcome: Result<WriteResult, RegionError>| {

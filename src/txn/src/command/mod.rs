@@ -47,7 +47,7 @@ pub use heart_beat::TxnHeartBeat;
 pub use outcome::{Done, LockWait, Next, Outcome, ReleasedLock, Repeat, WaitTimeout};
 pub use pessimistic_lock::{PessimisticLock, Report};
 pub use prewrite::{
-    Checks, Guard, Mutation, MutationOp, PessimisticAction, Prewrite, ReadKeys, ReadRange,
+    Checks, Guard, MutationOp, PessimisticAction, Prewrite, ReadKeys, ReadRange, TxnWrite,
 };
 pub use rollback::{BatchRollback, Cleanup, PessimisticRollback};
 

@@ -351,8 +351,8 @@ pub(crate) fn put(value: &str) -> MutationOp {
     MutationOp::Put(bytes(value))
 }
 
-fn mutation(key: &str, op: MutationOp) -> Mutation {
-    Mutation {
+fn mutation(key: &str, op: MutationOp) -> TxnWrite {
+    TxnWrite {
         key: k(key),
         op,
         assertion: Assertion::None,

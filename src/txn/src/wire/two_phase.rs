@@ -14,7 +14,7 @@ use super::validation::{
 };
 use super::{ParsedRequest, Rpc, guards, key_error, mismatched};
 use crate::command::{
-    BatchRollback, Command, Commit, Mutation, MutationOp, PessimisticAction, Prewrite, Reply,
+    BatchRollback, Command, Commit, MutationOp, PessimisticAction, Prewrite, Reply, TxnWrite,
 };
 use crate::key_error::KeyError;
 
@@ -106,7 +106,7 @@ fn mutation(
     request: kvrpcpb::Mutation,
     action: Option<i32>,
     is_pessimistic: bool,
-) -> Result<Mutation, InvalidRequest> {
+) -> Result<TxnWrite, InvalidRequest> {
     let key = key("mutations.key", &request.key)?;
     let len = request.value.len();
     if len > VALUE_BYTES_MAX {
@@ -148,7 +148,7 @@ fn mutation(
         ));
     }
     let assertion = assertion(request.assertion)?;
-    Ok(Mutation { key, op, assertion, pessimistic_action, guard: request.guard.map(guards::guard) })
+    Ok(TxnWrite { key, op, assertion, pessimistic_action, guard: request.guard.map(guards::guard) })
 }
 
 impl Rpc for CommitRequest {

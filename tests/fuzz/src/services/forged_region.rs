@@ -11,7 +11,7 @@ use proto::flotillapb::snapshot_chunk::{Header, Part};
 use proto::flotillapb::{RaftBatch, SnapshotChunk};
 use proto::metapb::RegionEpoch;
 use proto::raft_serverpb::RaftMessage;
-use raftstore::command::{Command, Mutation, Request};
+use raftstore::command::{Command, RegionWrite, Request};
 
 use crate::generator::{Generator, ReceiverState, RegionState};
 use crate::random::Random;
@@ -81,7 +81,7 @@ impl ForgedRegion {
 
     /// Makes an entry empty unless it only writes inside the region.
     fn restrict(&self, data: &mut Bytes) {
-        let is_inside = |mutation: &Mutation| {
+        let is_inside = |mutation: &RegionWrite| {
             mutation.cf().zip(mutation.first_key()).is_none_or(|(family, key)| {
                 key.starts_with(&self.region().region.start_key) && family.is_well_formed(key)
             })

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use client::core::{Attempt, Mutation, Pair, Payload, Reply, Request};
+use client::core::{Attempt, Pair, Payload, RawWrite, Reply, Request};
 use proto::errorpb;
 
 use super::{Cluster, contains, region_error};
@@ -46,7 +46,7 @@ impl Cluster {
             Request::BatchGet { keys } => keys.iter().all(|key| contains(region, key)),
             Request::Scan(page) => range_fits(&page.start, &page.end),
             Request::Write(mutations) => mutations.iter().all(|mutation| match mutation {
-                Mutation::DeleteRange { start, end } => range_fits(start, end),
+                RawWrite::DeleteRange { start, end } => range_fits(start, end),
                 other => contains(region, other.key()),
             }),
             Request::Txn(_) => unreachable!("a command is no raw request"),
@@ -136,14 +136,14 @@ pub(crate) fn range(
 }
 
 /// Applies mutations in order.
-pub(crate) fn write(data: &mut BTreeMap<Bytes, Bytes>, mutations: &[Mutation]) -> Reply {
+pub(crate) fn write(data: &mut BTreeMap<Bytes, Bytes>, mutations: &[RawWrite]) -> Reply {
     let mut reply = Reply::Written;
     for mutation in mutations {
         match mutation {
-            Mutation::Put { key, value } | Mutation::PutFor { key, value, .. } => {
+            RawWrite::Put { key, value } | RawWrite::PutFor { key, value, .. } => {
                 data.insert(key.clone(), value.clone());
             }
-            Mutation::CompareAndSwap { key, expected, value, .. } => {
+            RawWrite::CompareAndSwap { key, expected, value, .. } => {
                 let previous = data.get(key).cloned();
                 let swapped = previous == *expected;
                 reply = Reply::Swapped { swapped, previous };
@@ -151,16 +151,16 @@ pub(crate) fn write(data: &mut BTreeMap<Bytes, Bytes>, mutations: &[Mutation]) -
                     data.insert(key.clone(), value.clone());
                 }
             }
-            Mutation::Delete { key } => {
+            RawWrite::Delete { key } => {
                 data.remove(key);
             }
-            Mutation::Append { key, suffix } => {
+            RawWrite::Append { key, suffix } => {
                 let old = data.get(key).cloned().unwrap_or_default();
                 let value = Bytes::from([&old[..], &suffix[..]].concat());
                 reply = Reply::Appended { length_bytes: value.len() as u64 };
                 data.insert(key.clone(), value);
             }
-            Mutation::DeleteRange { start, end } => {
+            RawWrite::DeleteRange { start, end } => {
                 data.retain(|key, _| key < start || (!end.is_empty() && key >= end));
             }
         }

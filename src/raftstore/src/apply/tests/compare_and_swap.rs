@@ -3,9 +3,14 @@
 use super::*;
 use crate::raw_value;
 
-fn expiring(key: &'static str, value: &'static str, expires_at: u64) -> Mutation {
+fn expiring(key: &'static str, value: &'static str, expires_at: u64) -> RegionWrite {
     let expires_at = UnixMs(expires_at);
-    Mutation::PutExpiring { cf: RawCf::Default, key: key.into(), value: value.into(), expires_at }
+    RegionWrite::PutExpiring {
+        cf: RawCf::Default,
+        key: key.into(),
+        value: value.into(),
+        expires_at,
+    }
 }
 
 fn swap(
@@ -13,8 +18,8 @@ fn swap(
     expected: Option<&'static str>,
     value: &'static str,
     now: u64,
-) -> Mutation {
-    Mutation::CompareAndSwap {
+) -> RegionWrite {
+    RegionWrite::CompareAndSwap {
         cf: RawCf::Default,
         key: key.into(),
         expected: expected.map(Bytes::from),
@@ -54,7 +59,7 @@ fn a_failed_swap_cancels_its_whole_request() {
 fn expiry_is_decided_by_the_time_in_the_command() {
     let mut fixture = Fixture::new();
     let one = |mutation| mutate(vec![mutation]);
-    let append_at = |now| Mutation::Append {
+    let append_at = |now| RegionWrite::Append {
         cf: RawCf::Default,
         key: "k".into(),
         value: "+".into(),
@@ -69,7 +74,7 @@ fn expiry_is_decided_by_the_time_in_the_command() {
     assert_eq!(fixture.one(one(append_at(99))), WriteResult::Appended { value_bytes: 2 });
     assert_eq!(stored(&fixture), Some(("v+".to_owned(), Some(UnixMs(100)))), "it keeps its expiry");
     let remove =
-        |now| Mutation::DeleteExpired { cf: RawCf::Default, key: "k".into(), now: UnixMs(now) };
+        |now| RegionWrite::DeleteExpired { cf: RawCf::Default, key: "k".into(), now: UnixMs(now) };
     fixture.one(one(remove(99)));
     assert!(stored(&fixture).is_some(), "not yet");
     assert_eq!(fixture.one(one(append_at(100))), WriteResult::Appended { value_bytes: 1 });
@@ -87,7 +92,7 @@ fn a_swap_that_keeps_an_expiry_fails_for_any_other() {
     for (stored, expected) in [(99, false), (100, true), (101, false)] {
         let mut fixture = Fixture::new();
         fixture.one(mutate(vec![expiring("k", "1", stored)]));
-        let keeping = mutate(vec![Mutation::CompareAndSwap {
+        let keeping = mutate(vec![RegionWrite::CompareAndSwap {
             cf: RawCf::Default,
             key: "k".into(),
             expected: Some("1".into()),

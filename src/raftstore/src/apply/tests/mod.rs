@@ -12,7 +12,7 @@ use proto::metapb;
 use raft::{ConfState, Entry, EntryKind, LogIndex, Term};
 
 use super::*;
-use crate::command::{ClientId, Command, Epoch, Mutation, Request, Session, WriteResult};
+use crate::command::{ClientId, Command, Epoch, RegionWrite, Request, Session, WriteResult};
 use crate::error::RegionError;
 use crate::keys::{self, Family, Key, RawCf};
 use crate::raw_value::UnixMs;
@@ -142,23 +142,23 @@ fn reply() -> (Reply<WriteResult>, Outcome) {
     (Reply::new(move |outcome| drop(sender.send(outcome))), receiver)
 }
 
-fn put(key: &'static str, value: &'static str) -> Mutation {
-    Mutation::Put { cf: RawCf::Default.into(), key: key.into(), value: value.into() }
+fn put(key: &'static str, value: &'static str) -> RegionWrite {
+    RegionWrite::Put { cf: RawCf::Default.into(), key: key.into(), value: value.into() }
 }
 
-fn append(key: &'static str, value: &'static str) -> Mutation {
-    Mutation::Append { cf: RawCf::Default, key: key.into(), value: value.into(), now: UnixMs(0) }
+fn append(key: &'static str, value: &'static str) -> RegionWrite {
+    RegionWrite::Append { cf: RawCf::Default, key: key.into(), value: value.into(), now: UnixMs(0) }
 }
 
-fn delete_range(start: &'static str, end: &'static str) -> Mutation {
-    Mutation::DeleteRange { cf: RawCf::Default.into(), start: start.into(), end: end.into() }
+fn delete_range(start: &'static str, end: &'static str) -> RegionWrite {
+    RegionWrite::DeleteRange { cf: RawCf::Default.into(), start: start.into(), end: end.into() }
 }
 
-fn mutate(mutations: Vec<Mutation>) -> Request {
+fn mutate(mutations: Vec<RegionWrite>) -> Request {
     Request::Mutate { mutations, session: None }
 }
 
-fn once(client: u64, sequence: u64, mutation: Mutation) -> Request {
+fn once(client: u64, sequence: u64, mutation: RegionWrite) -> Request {
     let session = Some(Session { client: ClientId(client), sequence });
     Request::Mutate { mutations: vec![mutation], session }
 }
@@ -173,7 +173,7 @@ fn requests_are_applied_in_order_and_answered_one_by_one() {
     let outcomes = fixture.write(vec![
         mutate(vec![put("k", "1"), put("l", "1")]),
         mutate(vec![append("k", "2")]),
-        mutate(vec![Mutation::Delete { cf: RawCf::Default.into(), key: "l".into() }]),
+        mutate(vec![RegionWrite::Delete { cf: RawCf::Default.into(), key: "l".into() }]),
     ]);
     let applied = || Ok(WriteResult::Applied);
     assert_eq!(outcomes, [applied(), Ok(WriteResult::Appended { value_bytes: 2 }), applied()]);
@@ -185,7 +185,7 @@ fn requests_are_applied_in_order_and_answered_one_by_one() {
 #[test]
 fn column_families_are_separate() {
     let mut fixture = Fixture::new();
-    let lock = Mutation::Put { cf: RawCf::Lock.into(), key: "k".into(), value: "lock".into() };
+    let lock = RegionWrite::Put { cf: RawCf::Lock.into(), key: "k".into(), value: "lock".into() };
     fixture.one(mutate(vec![put("k", "default"), lock, delete_range("", "")]));
     assert_eq!(fixture.get("k"), None);
     let stored = fixture.engine.get(Cf::Raw, &keys::raw(RawCf::Lock, b"k")).expect("get");
@@ -194,7 +194,7 @@ fn column_families_are_separate() {
 
 #[test]
 fn a_safe_point_rises_with_its_request_and_never_falls() {
-    let raise = |safe_point| Mutation::RaiseSafePoint { safe_point };
+    let raise = |safe_point| RegionWrite::RaiseSafePoint { safe_point };
     let mut fixture = Fixture::new();
     let before = fixture.state().state_hash;
     fixture.one(mutate(vec![raise(70), put("k", "v"), raise(50)]));
@@ -202,7 +202,7 @@ fn a_safe_point_rises_with_its_request_and_never_falls() {
     assert_ne!(fixture.state().state_hash, before);
     fixture.one(mutate(vec![raise(69)]));
     assert_eq!(fixture.state().gc_safe_point, 70);
-    let too_long = Mutation::Append {
+    let too_long = RegionWrite::Append {
         cf: RawCf::Default,
         key: "k".into(),
         value: vec![0; VALUE_BYTES_MAX].into(),
@@ -292,7 +292,7 @@ fn a_range_deletion_stays_inside_the_region() {
 #[test]
 fn a_refused_request_does_not_affect_the_others() {
     let mut fixture = Fixture::new();
-    let huge = Mutation::Put {
+    let huge = RegionWrite::Put {
         cf: RawCf::Default.into(),
         key: "k".into(),
         value: vec![b'v'; VALUE_BYTES_MAX].into(),

@@ -47,34 +47,34 @@ impl Model {
         }
     }
 
-    fn mutate(&mut self, mutations: &[Mutation]) -> WriteResult {
+    fn mutate(&mut self, mutations: &[RegionWrite]) -> WriteResult {
         let before = self.data.clone();
         let mut result = WriteResult::Applied;
         for mutation in mutations {
             match mutation {
-                Mutation::Put { cf, key, value } => {
+                RegionWrite::Put { cf, key, value } => {
                     self.data.insert((*cf, key.to_vec()), (value.to_vec(), None));
                 }
-                Mutation::PutExpiring { cf, key, value, expires_at } => {
+                RegionWrite::PutExpiring { cf, key, value, expires_at } => {
                     let place = (Family::Raw(*cf), key.to_vec());
                     self.data.insert(place, (value.to_vec(), Some(*expires_at)));
                 }
-                Mutation::Delete { cf, key } => {
+                RegionWrite::Delete { cf, key } => {
                     self.data.remove(&(*cf, key.to_vec()));
                 }
-                Mutation::DeleteRange { cf, start, end } => {
+                RegionWrite::DeleteRange { cf, start, end } => {
                     let gone = |key: &[u8]| key >= &start[..] && (end.is_empty() || key < &end[..]);
                     self.data.retain(|(in_cf, key), _| in_cf != cf || !gone(key));
                 }
-                Mutation::RaiseSafePoint { .. } => {}
-                Mutation::DeleteExpired { cf, key, now } => self.expire(*cf, key, *now),
-                Mutation::Append { cf, key, value, now } => {
+                RegionWrite::RaiseSafePoint { .. } => {}
+                RegionWrite::DeleteExpired { cf, key, now } => self.expire(*cf, key, *now),
+                RegionWrite::Append { cf, key, value, now } => {
                     self.expire(*cf, key, *now);
                     let (old, _) = self.data.entry((Family::Raw(*cf), key.to_vec())).or_default();
                     old.extend_from_slice(value);
                     result = WriteResult::Appended { value_bytes: old.len() as u64 };
                 }
-                Mutation::CompareAndSwap { cf, key, expected, value, expires_at, now } => {
+                RegionWrite::CompareAndSwap { cf, key, expected, value, expires_at, now } => {
                     let place = (Family::Raw(*cf), key.to_vec());
                     let alive = |at: &Option<UnixMs>| at.is_none_or(|at| at > *now);
                     let old = self.data.get(&place).filter(|(_, at)| alive(at));
@@ -137,25 +137,25 @@ fn expected() -> impl Strategy<Value = Option<Bytes>> {
     proptest::option::of(vec(b'0'..=b'1', 0..2).prop_map(Bytes::from))
 }
 
-fn mutation() -> impl Strategy<Value = Mutation> {
+fn mutation() -> impl Strategy<Value = RegionWrite> {
     let bound = prop_oneof![key(), Just(Bytes::new())];
     prop_oneof![
         3 => (place(), value())
-            .prop_map(|((cf, key), value)| Mutation::Put { cf, key, value }),
-        1 => place().prop_map(|(cf, key)| Mutation::Delete { cf, key }),
+            .prop_map(|((cf, key), value)| RegionWrite::Put { cf, key, value }),
+        1 => place().prop_map(|(cf, key)| RegionWrite::Delete { cf, key }),
         1 => (place(), bound.clone(), bound)
-            .prop_map(|((cf, _), start, end)| Mutation::DeleteRange { cf, start, end }),
+            .prop_map(|((cf, _), start, end)| RegionWrite::DeleteRange { cf, start, end }),
         3 => (raw_cf(), key(), value(), time())
-            .prop_map(|(cf, key, value, now)| Mutation::Append { cf, key, value, now }),
+            .prop_map(|(cf, key, value, now)| RegionWrite::Append { cf, key, value, now }),
         2 => (raw_cf(), key(), value(), time()).prop_map(|(cf, key, value, expires_at)| {
-            Mutation::PutExpiring { cf, key, value, expires_at }
+            RegionWrite::PutExpiring { cf, key, value, expires_at }
         }),
         1 => (raw_cf(), key(), time())
-            .prop_map(|(cf, key, now)| Mutation::DeleteExpired { cf, key, now }),
+            .prop_map(|(cf, key, now)| RegionWrite::DeleteExpired { cf, key, now }),
         2 => (raw_cf(), key(), [expected(), expected()], proptest::option::of(time()), time())
             .prop_map(|(cf, key, [expected, value], expires_at, now)| {
                 let value = value.unwrap_or_default();
-                Mutation::CompareAndSwap { cf, key, expected, value, expires_at, now }
+                RegionWrite::CompareAndSwap { cf, key, expected, value, expires_at, now }
             }),
     ]
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn write(mutation: Mutation) -> Bytes {
+fn write(mutation: RegionWrite) -> Bytes {
     Command::Write { epoch: EPOCH, requests: vec![mutate(vec![mutation])] }.encode()
 }
 
@@ -13,7 +13,7 @@ impl Fixture {
         fixture
     }
 
-    fn commit(&mut self, mutations: Vec<Mutation>) -> ApplyOutput {
+    fn commit(&mut self, mutations: Vec<RegionWrite>) -> ApplyOutput {
         let entries = mutations.into_iter().map(|mutation| self.entry(write(mutation))).collect();
         self.handle(entries, Vec::new())
     }

@@ -17,7 +17,7 @@ impl Fixture {
 
     fn put_expiring(&mut self, unix_ms: u64) {
         let expires_at = UnixMs(unix_ms);
-        self.one(mutate(vec![Mutation::PutExpiring {
+        self.one(mutate(vec![RegionWrite::PutExpiring {
             cf: RawCf::Default,
             key: "k".into(),
             value: "v".into(),

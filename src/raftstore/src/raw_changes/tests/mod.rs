@@ -11,7 +11,7 @@ use self::replicas::{Cost, Reader, Replicas};
 use super::PageRequest;
 use super::followed::QUERY_PERIOD;
 use super::page::PAGE_BYTES_MAX;
-use crate::command::Mutation;
+use crate::command::RegionWrite;
 use crate::keys::RawCf;
 
 const AMPLE_BYTES: usize = 16 << 20;
@@ -35,7 +35,7 @@ fn the_work_of_the_engine_follows_the_changes() {
     for distance in [30, 1] {
         let reader = Reader::new(replicas.view(0), "");
         (0..3_000).for_each(|write| replicas.put(key(write % 100 * distance), write.to_string()));
-        let deletion = Mutation::Delete { cf: RawCf::Default.into(), key: key(50 * distance) };
+        let deletion = RegionWrite::Delete { cf: RawCf::Default.into(), key: key(50 * distance) };
         replicas.write(b"", vec![deletion]);
         assert_eq!(cost(&reader, &replicas, 0), without_rescan(100));
         let before = replicas.stores[0].engine.read_cost();
@@ -151,7 +151,8 @@ fn many_deleted_ranges_take_several_pages() {
     let reader = Reader::new(replicas.view(0), "");
     for start in (0..100).map(key) {
         let end = [&start[..], &[1; 2_000]].concat().into();
-        replicas.write(b"", vec![Mutation::DeleteRange { cf: RawCf::Default.into(), start, end }]);
+        replicas
+            .write(b"", vec![RegionWrite::DeleteRange { cf: RawCf::Default.into(), start, end }]);
     }
     replicas.put(key(70), "new");
     assert!(replicas.view(0).page(&reader.request).0.deleted_ranges.len() < 50);

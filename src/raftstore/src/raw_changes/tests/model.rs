@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::replicas::{NOW, Reader, Replicas};
-use crate::command::Mutation;
+use crate::command::RegionWrite;
 use crate::keys::RawCf;
 use crate::raw_changes::followed::QUERY_PERIOD;
 use crate::raw_value::UnixMs;
@@ -64,20 +64,25 @@ prop_compose! {
     }
 }
 
-fn mutation(step: Step, value: Bytes) -> Mutation {
+fn mutation(step: Step, value: Bytes) -> RegionWrite {
     let Step { cf, key, end, .. } = step;
     let later = UnixMs(NOW.0 + 1);
     match step.mutation {
-        0 => Mutation::Delete { cf: cf.into(), key },
-        1 => Mutation::DeleteRange { cf: cf.into(), start: key, end },
-        2 => Mutation::Append { cf, key, value, now: NOW },
-        3 => Mutation::PutExpiring { cf, key, value, expires_at: NOW },
-        4 => Mutation::PutExpiring { cf, key, value, expires_at: later },
-        5 => Mutation::DeleteExpired { cf, key, now: later },
-        6 => {
-            Mutation::CompareAndSwap { cf, key, expected: None, value, expires_at: None, now: NOW }
-        }
-        _ => Mutation::Put { cf: cf.into(), key, value },
+        0 => RegionWrite::Delete { cf: cf.into(), key },
+        1 => RegionWrite::DeleteRange { cf: cf.into(), start: key, end },
+        2 => RegionWrite::Append { cf, key, value, now: NOW },
+        3 => RegionWrite::PutExpiring { cf, key, value, expires_at: NOW },
+        4 => RegionWrite::PutExpiring { cf, key, value, expires_at: later },
+        5 => RegionWrite::DeleteExpired { cf, key, now: later },
+        6 => RegionWrite::CompareAndSwap {
+            cf,
+            key,
+            expected: None,
+            value,
+            expires_at: None,
+            now: NOW,
+        },
+        _ => RegionWrite::Put { cf: cf.into(), key, value },
     }
 }
 

@@ -12,7 +12,7 @@ use proto::metapb::{Peer, Region, RegionEpoch};
 use raft::{Entry, LogIndex};
 
 use crate::apply::{Applier, ApplyState, ApplyTask, Effect};
-use crate::command::{Command, Epoch, Mutation, NewRegion, Request};
+use crate::command::{Command, Epoch, NewRegion, RegionWrite, Request};
 use crate::keys::{self, Key, RawCf};
 use crate::raw_changes::{ChangeNotes, PageRequest, read_page};
 use crate::raw_value::{self, RawValue, UnixMs};
@@ -70,7 +70,7 @@ impl Replicas {
     }
 
     /// The store's data change without its applier, as they do by a Raft snapshot.
-    pub(super) fn write_by_snapshot(&mut self, store: usize, key: &[u8], mutation: Mutation) {
+    pub(super) fn write_by_snapshot(&mut self, store: usize, key: &[u8], mutation: RegionWrite) {
         let notes = self.stores[store].notes.clone();
         self.replace_applier(store, ChangeNotes::new(0));
         self.write(key, vec![mutation]);
@@ -114,7 +114,7 @@ impl Replicas {
     }
 
     /// Applies one request in the region of `key`.
-    pub(super) fn write(&mut self, key: &[u8], mutations: Vec<Mutation>) {
+    pub(super) fn write(&mut self, key: &[u8], mutations: Vec<RegionWrite>) {
         let region = self.region(key);
         let requests = vec![Request::Mutate { mutations, session: None }];
         self.apply(&region, Command::Write { epoch: epoch(&region), requests });
@@ -123,7 +123,7 @@ impl Replicas {
     pub(super) fn put(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         let key = key.into();
         let cf = RawCf::Default.into();
-        self.write(&key, vec![Mutation::Put { cf, key: key.clone(), value: value.into() }]);
+        self.write(&key, vec![RegionWrite::Put { cf, key: key.clone(), value: value.into() }]);
     }
 
     pub(super) fn split(&mut self, key: impl Into<Bytes>) {

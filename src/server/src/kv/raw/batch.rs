@@ -10,7 +10,7 @@ use proto::kvrpcpb::{
 };
 use raftstore::RequestHeader;
 use raftstore::cluster_clock::TimeBounds;
-use raftstore::command::{Mutation, Request, WriteResult};
+use raftstore::command::{RegionWrite, Request, WriteResult};
 use raftstore::keys::{self, RawCf};
 
 use super::point::{error_text, put};
@@ -122,7 +122,7 @@ impl WriteHandler for BatchDelete {
         let cf = check_cf(&cf)?.into();
         let mut mutations = Vec::with_capacity(keys.len());
         for key in keys {
-            mutations.push(Mutation::Delete { cf, key: encoding.encode_key("keys[]", key)? });
+            mutations.push(RegionWrite::Delete { cf, key: encoding.encode_key("keys[]", key)? });
         }
         Ok((header, Request::Mutate { mutations, session: None }))
     }
@@ -148,7 +148,7 @@ impl WriteHandler for DeleteRange {
         let (start, end) = check_range(encoding, start_key, end_key)?;
         let cf = check_cf(&cf)?;
         let header = header.with_raw_ranges([(&start, &end)]);
-        let range = Mutation::DeleteRange { cf: cf.into(), start, end };
+        let range = RegionWrite::DeleteRange { cf: cf.into(), start, end };
         Ok((header, Request::Mutate { mutations: vec![range], session: None }))
     }
 

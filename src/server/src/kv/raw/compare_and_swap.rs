@@ -9,7 +9,7 @@ use proto::flotillapb::{CompareAndSwapRequest, CompareAndSwapResponse};
 use proto::kvrpcpb::{RawCasRequest, RawCasResponse};
 use raftstore::RequestHeader;
 use raftstore::cluster_clock::TimeBounds;
-use raftstore::command::{Mutation, Request, WriteResult};
+use raftstore::command::{RegionWrite, Request, WriteResult};
 use raftstore::raw_value::UnixMs;
 
 use super::point::error_text;
@@ -49,7 +49,7 @@ impl WriteHandler for RawSwap {
         check_value("previous_value", &previous_value)?;
         let (value, expires_at) =
             if delete { (Bytes::new(), EXPIRED) } else { (value, now.expiry_after(ttl)) };
-        let swap = Mutation::CompareAndSwap {
+        let swap = RegionWrite::CompareAndSwap {
             cf: check_cf(&cf)?,
             key: encoding.encode_key("key", key)?,
             expected: (!previous_not_exist).then_some(previous_value),
@@ -90,7 +90,7 @@ impl WriteHandler for CompareAndSwap {
         if let Some(expected) = &expected {
             check_value("expected", expected)?;
         }
-        let swap = Mutation::CompareAndSwap {
+        let swap = RegionWrite::CompareAndSwap {
             cf: check_family(cf)?,
             key: encoding.encode_key("key", key)?,
             expected,

@@ -11,7 +11,7 @@ use proto::kvrpcpb::{
 };
 use raftstore::RequestHeader;
 use raftstore::cluster_clock::TimeBounds;
-use raftstore::command::{Mutation, Request, WriteResult};
+use raftstore::command::{RegionWrite, Request, WriteResult};
 use raftstore::keys::RawCf;
 use raftstore::raw_value::UnixMs;
 
@@ -108,8 +108,10 @@ impl WriteHandler for Delete {
     ) -> Result<(RequestHeader, Request), InvalidRequest> {
         let RawDeleteRequest { context, key, cf, for_cas: _ } = request;
         let (header, encoding) = parse_context(context)?;
-        let delete =
-            Mutation::Delete { cf: check_cf(&cf)?.into(), key: encoding.encode_key("key", key)? };
+        let delete = RegionWrite::Delete {
+            cf: check_cf(&cf)?.into(),
+            key: encoding.encode_key("key", key)?,
+        };
         Ok((header, Request::Mutate { mutations: vec![delete], session: None }))
     }
 
@@ -119,10 +121,10 @@ impl WriteHandler for Delete {
 }
 
 /// Sets a value, with an expiry time if given.
-pub(crate) fn put(cf: RawCf, key: Bytes, value: Bytes, expires_at: Option<UnixMs>) -> Mutation {
+pub(crate) fn put(cf: RawCf, key: Bytes, value: Bytes, expires_at: Option<UnixMs>) -> RegionWrite {
     match expires_at {
-        None => Mutation::Put { cf: cf.into(), key, value },
-        Some(expires_at) => Mutation::PutExpiring { cf, key, value, expires_at },
+        None => RegionWrite::Put { cf: cf.into(), key, value },
+        Some(expires_at) => RegionWrite::PutExpiring { cf, key, value, expires_at },
     }
 }
 

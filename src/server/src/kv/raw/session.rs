@@ -24,7 +24,7 @@ use proto::flotillapb::{
 use proto::{codec, metapb};
 use raftstore::RequestHeader;
 use raftstore::cluster_clock::TimeBounds;
-use raftstore::command::{ClientId, Mutation, Request, Session, WriteResult};
+use raftstore::command::{ClientId, RegionWrite, Request, Session, WriteResult};
 use raftstore::keys::{Family, RawCf};
 use raftstore::raw_value::UnixMs;
 use ring::digest::{SHA256, digest};
@@ -72,7 +72,7 @@ impl WriteHandler for Write {
             let expires_at = now.expiry_after(ttls.get(at).copied().unwrap_or(0));
             let mut mutation = check_mutation(encoding, op, now.earliest)?;
             if expires_at.is_some() {
-                let Mutation::Put { cf: Family::Raw(cf), key, value } = mutation else {
+                let RegionWrite::Put { cf: Family::Raw(cf), key, value } = mutation else {
                     return Err(unsupported("a ttl of anything but a put"));
                 };
                 mutation = put(cf, key, value, expires_at);
@@ -150,28 +150,29 @@ fn check_mutation(
     encoding: KeyEncoding,
     op: wire::mutation::Op,
     now: UnixMs,
-) -> Result<Mutation, InvalidRequest> {
+) -> Result<RegionWrite, InvalidRequest> {
     use wire::mutation::{Append, CompareAndSwap, Delete, DeleteRange, Op, Put};
     Ok(match op {
         Op::Put(Put { cf, key, value }) => {
             check_value("value", &value)?;
-            Mutation::Put {
+            RegionWrite::Put {
                 cf: check_family(cf)?.into(),
                 key: encoding.encode_key("key", key)?,
                 value,
             }
         }
-        Op::Delete(Delete { cf, key }) => {
-            Mutation::Delete { cf: check_family(cf)?.into(), key: encoding.encode_key("key", key)? }
-        }
+        Op::Delete(Delete { cf, key }) => RegionWrite::Delete {
+            cf: check_family(cf)?.into(),
+            key: encoding.encode_key("key", key)?,
+        },
         Op::DeleteRange(DeleteRange { cf, start_key, end_key }) => {
             let (start, end) = check_range(encoding, start_key, end_key)?;
-            Mutation::DeleteRange { cf: check_family(cf)?.into(), start, end }
+            RegionWrite::DeleteRange { cf: check_family(cf)?.into(), start, end }
         }
         // The timestamp is set by this store, not by the client.
         Op::Append(Append { cf, key, value, now_ms: _ }) => {
             check_value("value", &value)?;
-            Mutation::Append {
+            RegionWrite::Append {
                 cf: check_family(cf)?,
                 key: encoding.encode_key("key", key)?,
                 value,
@@ -184,7 +185,7 @@ fn check_mutation(
                 check_value("expected", expected)?;
             }
             let (expires_at, now) = swap_times(expires_at_ms.map(UnixMs), UnixMs(now_ms), now);
-            Mutation::CompareAndSwap {
+            RegionWrite::CompareAndSwap {
                 cf: check_family(cf)?,
                 key: encoding.encode_key("key", key)?,
                 expected,
@@ -200,7 +201,7 @@ fn check_mutation(
     })
 }
 
-/// Returns `expires_at` and `now` of a [`Mutation::CompareAndSwap`].
+/// Returns `expires_at` and `now` of a [`RegionWrite::CompareAndSwap`].
 ///
 /// A client may require that the old value lives until a later time than this store's. If that is
 /// just before the expiry of the new value, it means to keep the expiry.

@@ -1,6 +1,6 @@
 //! The plain calls that write. One that spans regions is not atomic.
 
-use client::Mutation;
+use client::RawWrite;
 use proto::kvrpcpb::{
     KvPair, RawBatchDeleteRequest, RawBatchDeleteResponse, RawBatchPutRequest, RawBatchPutResponse,
     RawCasRequest, RawCasResponse, RawDeleteRangeRequest, RawDeleteRangeResponse, RawDeleteRequest,
@@ -29,7 +29,7 @@ pub(super) async fn batch_put(
     let mut puts = Vec::with_capacity(pairs.len());
     for (at, KvPair { key, value, .. }) in pairs.into_iter().enumerate() {
         let ttl_seconds = *ttls.get(at).or(ttls.first()).unwrap_or(&ttl);
-        puts.push(Mutation::PutFor { key, value, ttl_seconds });
+        puts.push(RawWrite::PutFor { key, value, ttl_seconds });
     }
     execution.client(context, &cf).await?.write(puts).await?;
     Ok(RawBatchPutResponse::default())

@@ -10,7 +10,7 @@
 //! A request is a repetition if the transaction has made the same change of the key. It gets the
 //! same reply, whatever other transactions did since. A different change is an error.
 
-use super::{KeyCheck, Mutation, MutationOp, PessimisticAction, Prewrite};
+use super::{KeyCheck, MutationOp, PessimisticAction, Prewrite, TxnWrite};
 use crate::command::pessimistic_lock::{already_committed, below_safe_point, has_value};
 use crate::concurrency::Concurrency;
 use crate::error::Error;
@@ -26,7 +26,7 @@ impl Prewrite {
     pub(super) fn check(
         &self,
         reader: &mut MvccReader<'_>,
-        mutation: &Mutation,
+        mutation: &TxnWrite,
         concurrency: &dyn Concurrency,
     ) -> CheckResult<KeyCheck> {
         if let Some(guard) = mutation.guard {
@@ -83,7 +83,7 @@ impl Prewrite {
     fn check_prewritten(
         &self,
         reader: &mut MvccReader<'_>,
-        mutation: &Mutation,
+        mutation: &TxnWrite,
         should_not_exist: bool,
         lock: Lock,
     ) -> CheckResult<KeyCheck> {
@@ -107,7 +107,7 @@ impl Prewrite {
         Ok(Ok(KeyCheck::Locked { min_commit_ts, follows: TimeStamp::ZERO }))
     }
 
-    fn locked_error(&self, mutation: &Mutation, lock: Lock) -> KeyError {
+    fn locked_error(&self, mutation: &TxnWrite, lock: Lock) -> KeyError {
         if mutation.pessimistic_action == PessimisticAction::DoPessimisticCheck {
             self.lost_lock_error(&mutation.key)
         } else {
@@ -127,7 +127,7 @@ impl Prewrite {
     fn check_unlocked(
         &self,
         reader: &mut MvccReader<'_>,
-        mutation: &Mutation,
+        mutation: &TxnWrite,
         should_not_exist: bool,
     ) -> CheckResult<Option<KeyCheck>> {
         let key = &mutation.key;
@@ -161,7 +161,7 @@ impl Prewrite {
     fn committed_or_error(
         &self,
         reader: &mut MvccReader<'_>,
-        mutation: &Mutation,
+        mutation: &TxnWrite,
         error: KeyError,
     ) -> CheckResult<KeyCheck> {
         let key = &mutation.key;
@@ -199,7 +199,7 @@ impl Prewrite {
     fn check_pessimistic(
         &self,
         reader: &mut MvccReader<'_>,
-        mutation: &Mutation,
+        mutation: &TxnWrite,
         (commit_ts, write): (TimeStamp, Write),
     ) -> CheckResult<()> {
         let key = &mutation.key;
@@ -256,7 +256,7 @@ impl Prewrite {
         }
     }
 
-    fn check_assertion(&self, reader: &mut MvccReader<'_>, mutation: &Mutation) -> CheckResult<()> {
+    fn check_assertion(&self, reader: &mut MvccReader<'_>, mutation: &TxnWrite) -> CheckResult<()> {
         if !self.check_assertions || mutation.assertion == Assertion::None {
             return Ok(Ok(()));
         }
@@ -280,7 +280,7 @@ impl Prewrite {
 /// Whether `write` is what committing the mutation writes.
 fn is_same_change(
     reader: &mut MvccReader<'_>,
-    mutation: &Mutation,
+    mutation: &TxnWrite,
     write: &Write,
 ) -> Result<bool, Error> {
     Ok(match &mutation.op {

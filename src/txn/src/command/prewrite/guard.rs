@@ -16,7 +16,7 @@ use bytes::Bytes;
 use proto::counter;
 
 use super::check::CheckResult;
-use super::{Guard, KeyCheck, Mutation, MutationOp, Prewrite};
+use super::{Guard, KeyCheck, MutationOp, Prewrite, TxnWrite};
 use crate::command::pessimistic_lock::below_safe_point;
 use crate::error::Error;
 use crate::key::Key;
@@ -51,7 +51,7 @@ impl Prewrite {
     pub(super) fn check_guarded(
         &self,
         reader: &mut MvccReader<'_>,
-        mutation: &Mutation,
+        mutation: &TxnWrite,
         guard: Guard,
     ) -> CheckResult<KeyCheck> {
         let key = &mutation.key;
@@ -99,7 +99,7 @@ impl Prewrite {
     fn check_newest_version(
         &self,
         reader: &mut MvccReader<'_>,
-        Mutation { key, op, .. }: &Mutation,
+        TxnWrite { key, op, .. }: &TxnWrite,
         guard: Guard,
     ) -> CheckResult<Option<Bytes>> {
         if guard == Guard::default() && !matches!(op, MutationOp::Add(_)) {

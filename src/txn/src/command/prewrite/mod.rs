@@ -47,7 +47,7 @@ use crate::time_stamp::TimeStamp;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Prewrite {
     /// If a key occurs more than once, its last mutation counts.
-    pub mutations: Vec<Mutation>,
+    pub mutations: Vec<TxnWrite>,
     pub primary: Bytes,
     pub start_ts: TimeStamp,
     /// Lock TTL in milliseconds after the start timestamp, see [`lock_ttl`].
@@ -104,7 +104,7 @@ pub struct Guard {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mutation {
+pub struct TxnWrite {
     pub key: Key,
     pub op: MutationOp,
     pub assertion: Assertion,
@@ -289,7 +289,7 @@ impl Prewrite {
         self.mutations.first().is_some_and(|mutation| mutation.guard.is_some())
     }
 
-    fn last_of_each_key(&self) -> impl Iterator<Item = &Mutation> {
+    fn last_of_each_key(&self) -> impl Iterator<Item = &TxnWrite> {
         let mut last: BTreeMap<&Key, usize> = BTreeMap::new();
         for (at, mutation) in self.mutations.iter().enumerate() {
             last.insert(&mutation.key, at);
@@ -310,7 +310,7 @@ impl Prewrite {
 
     fn guarded_lock<'a>(
         &self,
-        mutation: &'a Mutation,
+        mutation: &'a TxnWrite,
         follows: TimeStamp,
         sum: Option<Bytes>,
         now: TimeStamp,
@@ -328,7 +328,7 @@ impl Prewrite {
 
     fn new_lock<'a>(
         &self,
-        mutation: &'a Mutation,
+        mutation: &'a TxnWrite,
         pessimistic: Option<Lock>,
         now: TimeStamp,
     ) -> NewLock<'a> {

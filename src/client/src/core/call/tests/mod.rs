@@ -10,7 +10,7 @@ use bytes::Bytes;
 use proto::errorpb;
 
 use super::super::backoff::Jitter;
-use super::super::request::Mutation;
+use super::super::request::RawWrite;
 use super::super::session::SessionPool;
 use super::super::txn_command::Command;
 use super::*;
@@ -32,7 +32,7 @@ fn region(id: u64, start: &'static str, end: &'static str, version: u64) -> Regi
 }
 
 fn put() -> Arc<Request> {
-    Arc::new(Request::Write(vec![Mutation::Put { key: "k".into(), value: "v".into() }]))
+    Arc::new(Request::Write(vec![RawWrite::Put { key: "k".into(), value: "v".into() }]))
 }
 
 fn get() -> Arc<Request> {
@@ -246,7 +246,7 @@ fn a_session_whose_opening_got_no_response_is_retired() {
 fn a_write_over_a_split_region_is_regrouped_with_new_sequence_numbers() {
     let mut core = core(WriteMode::ExactlyOnce);
     let mut now = Instant(0);
-    let key = |key: &'static str| Mutation::Delete { key: key.into() };
+    let key = |key: &'static str| RawWrite::Delete { key: key.into() };
     known_session(&mut core);
     let both = Arc::new(Request::Write(vec![key("a"), key("x")]));
     let mut call = Call::new(both, &core.settings, now);
@@ -294,7 +294,7 @@ fn an_ambiguous_write_over_a_split_region_is_undetermined() {
     let mut core = core(WriteMode::ExactlyOnce);
     let mut now = Instant(0);
     known_session(&mut core);
-    let key = |key: &'static str| Mutation::Delete { key: key.into() };
+    let key = |key: &'static str| RawWrite::Delete { key: key.into() };
     let both = Arc::new(Request::Write(vec![key("a"), key("x")]));
     let mut call = Call::new(both, &core.settings, now);
     next_send(&mut call, &mut core, &mut now);

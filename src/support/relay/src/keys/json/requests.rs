@@ -81,7 +81,7 @@ struct Add {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Mutation {
+enum JsonWrite {
     Put(Object<Put>),
     Delete(Object<Range>),
     Add(Object<Add>),
@@ -93,7 +93,7 @@ struct Commit {
     at: String,
     reads: List<Object<Range>>,
     conditions: List<Object<Condition>>,
-    mutations: List<Mutation>,
+    mutations: List<JsonWrite>,
     id: String,
 }
 
@@ -174,14 +174,14 @@ fn range(Object(range): Object<Range>) -> Parsed<keyspb::Range> {
     })
 }
 
-fn mutation(mutation: Mutation) -> Parsed<keyspb::Mutation> {
+fn mutation(mutation: JsonWrite) -> Parsed<keyspb::Mutation> {
     let kind = match mutation {
-        Mutation::Put(Object(Put { key, key_b64, value, value_b64 })) => Kind::Put(keyspb::Put {
+        JsonWrite::Put(Object(Put { key, key_b64, value, value_b64 })) => Kind::Put(keyspb::Put {
             key: required("key", key, key_b64)?,
             value: required("value", value, value_b64)?,
         }),
-        Mutation::Delete(deleted) => Kind::Delete(range(deleted)?),
-        Mutation::Add(Object(Add { key, key_b64, amount })) => {
+        JsonWrite::Delete(deleted) => Kind::Delete(range(deleted)?),
+        JsonWrite::Add(Object(Add { key, key_b64, amount })) => {
             Kind::Add(keyspb::Add { key: required("key", key, key_b64)?, amount: amount.0 })
         }
     };

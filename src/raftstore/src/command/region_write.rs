@@ -11,7 +11,7 @@ use crate::raw_value::UnixMs;
 /// One change of a region's data. Keys have the format of their family: user keys for raw data,
 /// engine keys for transactional data.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Mutation {
+pub enum RegionWrite {
     Put {
         cf: Family,
         key: Bytes,
@@ -74,22 +74,22 @@ pub enum Mutation {
     },
 }
 
-impl Mutation {
+impl RegionWrite {
     /// The family, if the mutation changes data.
     pub fn cf(&self) -> Option<Family> {
         match self {
-            Mutation::Put { cf, .. }
-            | Mutation::Delete { cf, .. }
-            | Mutation::DeleteRange { cf, .. } => Some(*cf),
-            Mutation::Append { cf, .. }
-            | Mutation::PutExpiring { cf, .. }
-            | Mutation::CompareAndSwap { cf, .. }
-            | Mutation::DeleteExpired { cf, .. } => Some(Family::Raw(*cf)),
-            Mutation::RaiseSafePoint { .. } => None,
+            RegionWrite::Put { cf, .. }
+            | RegionWrite::Delete { cf, .. }
+            | RegionWrite::DeleteRange { cf, .. } => Some(*cf),
+            RegionWrite::Append { cf, .. }
+            | RegionWrite::PutExpiring { cf, .. }
+            | RegionWrite::CompareAndSwap { cf, .. }
+            | RegionWrite::DeleteExpired { cf, .. } => Some(Family::Raw(*cf)),
+            RegionWrite::RaiseSafePoint { .. } => None,
         }
     }
 
-    /// The [`Family::position`] of [`Mutation::first_key`].
+    /// The [`Family::position`] of [`RegionWrite::first_key`].
     pub fn position(&self) -> Option<&[u8]> {
         Some(self.cf()?.position(self.first_key()?))
     }
@@ -97,41 +97,43 @@ impl Mutation {
     /// The key, or the start of the range; `None` if the mutation concerns the whole region.
     pub fn first_key(&self) -> Option<&Bytes> {
         match self {
-            Mutation::Put { key, .. }
-            | Mutation::Delete { key, .. }
-            | Mutation::Append { key, .. }
-            | Mutation::PutExpiring { key, .. }
-            | Mutation::CompareAndSwap { key, .. }
-            | Mutation::DeleteExpired { key, .. }
-            | Mutation::DeleteRange { start: key, .. } => Some(key),
-            Mutation::RaiseSafePoint { .. } => None,
+            RegionWrite::Put { key, .. }
+            | RegionWrite::Delete { key, .. }
+            | RegionWrite::Append { key, .. }
+            | RegionWrite::PutExpiring { key, .. }
+            | RegionWrite::CompareAndSwap { key, .. }
+            | RegionWrite::DeleteExpired { key, .. }
+            | RegionWrite::DeleteRange { start: key, .. } => Some(key),
+            RegionWrite::RaiseSafePoint { .. } => None,
         }
     }
 
     /// Size of its keys and values.
     pub fn payload_bytes(&self) -> usize {
         match self {
-            Mutation::Put { key, value, .. }
-            | Mutation::Append { key, value, .. }
-            | Mutation::PutExpiring { key, value, .. } => key.len() + value.len(),
-            Mutation::CompareAndSwap { key, expected, value, .. } => {
+            RegionWrite::Put { key, value, .. }
+            | RegionWrite::Append { key, value, .. }
+            | RegionWrite::PutExpiring { key, value, .. } => key.len() + value.len(),
+            RegionWrite::CompareAndSwap { key, expected, value, .. } => {
                 key.len() + expected.as_ref().map_or(0, Bytes::len) + value.len()
             }
-            Mutation::Delete { key, .. } | Mutation::DeleteExpired { key, .. } => key.len(),
-            Mutation::DeleteRange { start, end, .. } => start.len() + end.len(),
-            Mutation::RaiseSafePoint { .. } => 0,
+            RegionWrite::Delete { key, .. } | RegionWrite::DeleteExpired { key, .. } => key.len(),
+            RegionWrite::DeleteRange { start, end, .. } => start.len() + end.len(),
+            RegionWrite::RaiseSafePoint { .. } => 0,
         }
     }
 
     pub(super) fn validate(&self) -> Result<(), LimitExceeded> {
         let (keys, value): ([&[u8]; 2], &[u8]) = match self {
-            Mutation::Put { key, value, .. }
-            | Mutation::Append { key, value, .. }
-            | Mutation::PutExpiring { key, value, .. }
-            | Mutation::CompareAndSwap { key, value, .. } => ([key, &[]], value),
-            Mutation::Delete { key, .. } | Mutation::DeleteExpired { key, .. } => ([key, &[]], &[]),
-            Mutation::DeleteRange { start, end, .. } => ([start, end], &[]),
-            Mutation::RaiseSafePoint { .. } => ([&[], &[]], &[]),
+            RegionWrite::Put { key, value, .. }
+            | RegionWrite::Append { key, value, .. }
+            | RegionWrite::PutExpiring { key, value, .. }
+            | RegionWrite::CompareAndSwap { key, value, .. } => ([key, &[]], value),
+            RegionWrite::Delete { key, .. } | RegionWrite::DeleteExpired { key, .. } => {
+                ([key, &[]], &[])
+            }
+            RegionWrite::DeleteRange { start, end, .. } => ([start, end], &[]),
+            RegionWrite::RaiseSafePoint { .. } => ([&[], &[]], &[]),
         };
         let max = self.cf().map_or(0, Family::key_bytes_max);
         for key in keys {
@@ -143,28 +145,30 @@ impl Mutation {
 
 // ---- conversion to and from flotillapb ----------------------------------------------------
 
-impl From<Mutation> for flotillapb::Mutation {
-    fn from(mutation: Mutation) -> flotillapb::Mutation {
+impl From<RegionWrite> for flotillapb::Mutation {
+    fn from(mutation: RegionWrite) -> flotillapb::Mutation {
         use flotillapb::mutation as pb;
         let number = |cf: Family| i32::from(cf.number());
         let op = match mutation {
-            Mutation::Put { cf, key, value } => pb::Op::Put(pb::Put { cf: number(cf), key, value }),
-            Mutation::Delete { cf, key } => pb::Op::Delete(pb::Delete { cf: number(cf), key }),
-            Mutation::DeleteRange { cf, start, end } => pb::Op::DeleteRange(pb::DeleteRange {
+            RegionWrite::Put { cf, key, value } => {
+                pb::Op::Put(pb::Put { cf: number(cf), key, value })
+            }
+            RegionWrite::Delete { cf, key } => pb::Op::Delete(pb::Delete { cf: number(cf), key }),
+            RegionWrite::DeleteRange { cf, start, end } => pb::Op::DeleteRange(pb::DeleteRange {
                 cf: number(cf),
                 start_key: start,
                 end_key: end,
             }),
-            Mutation::Append { cf, key, value, now } => {
+            RegionWrite::Append { cf, key, value, now } => {
                 let cf = number(cf.into());
                 pb::Op::Append(pb::Append { cf, key, value, now_ms: now.0 })
             }
-            Mutation::PutExpiring { cf, key, value, expires_at } => {
+            RegionWrite::PutExpiring { cf, key, value, expires_at } => {
                 let cf = number(cf.into());
                 let expires_at_ms = expires_at.0;
                 pb::Op::PutExpiring(pb::PutExpiring { cf, key, value, expires_at_ms })
             }
-            Mutation::CompareAndSwap { cf, key, expected, value, expires_at, now } => {
+            RegionWrite::CompareAndSwap { cf, key, expected, value, expires_at, now } => {
                 pb::Op::CompareAndSwap(pb::CompareAndSwap {
                     cf: number(cf.into()),
                     key,
@@ -174,11 +178,11 @@ impl From<Mutation> for flotillapb::Mutation {
                     now_ms: now.0,
                 })
             }
-            Mutation::DeleteExpired { cf, key, now } => {
+            RegionWrite::DeleteExpired { cf, key, now } => {
                 let cf = number(cf.into());
                 pb::Op::DeleteExpired(pb::DeleteExpired { cf, key, now_ms: now.0 })
             }
-            Mutation::RaiseSafePoint { safe_point } => {
+            RegionWrite::RaiseSafePoint { safe_point } => {
                 pb::Op::RaiseSafePoint(pb::RaiseSafePoint { safe_point })
             }
         };
@@ -186,36 +190,36 @@ impl From<Mutation> for flotillapb::Mutation {
     }
 }
 
-impl TryFrom<flotillapb::Mutation> for Mutation {
+impl TryFrom<flotillapb::Mutation> for RegionWrite {
     type Error = UnknownPart;
 
-    fn try_from(mutation: flotillapb::Mutation) -> Result<Mutation, UnknownPart> {
+    fn try_from(mutation: flotillapb::Mutation) -> Result<RegionWrite, UnknownPart> {
         use flotillapb::mutation::Op;
         Ok(match mutation.op.ok_or(UnknownPart::Mutation)? {
             Op::Put(put) => {
-                Mutation::Put { cf: Family::try_from(put.cf)?, key: put.key, value: put.value }
+                RegionWrite::Put { cf: Family::try_from(put.cf)?, key: put.key, value: put.value }
             }
             Op::Delete(delete) => {
-                Mutation::Delete { cf: Family::try_from(delete.cf)?, key: delete.key }
+                RegionWrite::Delete { cf: Family::try_from(delete.cf)?, key: delete.key }
             }
-            Op::DeleteRange(range) => Mutation::DeleteRange {
+            Op::DeleteRange(range) => RegionWrite::DeleteRange {
                 cf: Family::try_from(range.cf)?,
                 start: range.start_key,
                 end: range.end_key,
             },
-            Op::Append(append) => Mutation::Append {
+            Op::Append(append) => RegionWrite::Append {
                 cf: RawCf::try_from(append.cf)?,
                 key: append.key,
                 value: append.value,
                 now: UnixMs(append.now_ms),
             },
-            Op::PutExpiring(put) => Mutation::PutExpiring {
+            Op::PutExpiring(put) => RegionWrite::PutExpiring {
                 cf: RawCf::try_from(put.cf)?,
                 key: put.key,
                 value: put.value,
                 expires_at: UnixMs(put.expires_at_ms),
             },
-            Op::CompareAndSwap(swap) => Mutation::CompareAndSwap {
+            Op::CompareAndSwap(swap) => RegionWrite::CompareAndSwap {
                 cf: RawCf::try_from(swap.cf)?,
                 key: swap.key,
                 expected: swap.expected,
@@ -223,12 +227,14 @@ impl TryFrom<flotillapb::Mutation> for Mutation {
                 expires_at: swap.expires_at_ms.map(UnixMs),
                 now: UnixMs(swap.now_ms),
             },
-            Op::DeleteExpired(delete) => Mutation::DeleteExpired {
+            Op::DeleteExpired(delete) => RegionWrite::DeleteExpired {
                 cf: RawCf::try_from(delete.cf)?,
                 key: delete.key,
                 now: UnixMs(delete.now_ms),
             },
-            Op::RaiseSafePoint(raise) => Mutation::RaiseSafePoint { safe_point: raise.safe_point },
+            Op::RaiseSafePoint(raise) => {
+                RegionWrite::RaiseSafePoint { safe_point: raise.safe_point }
+            }
         })
     }
 }
