@@ -8,11 +8,11 @@ use proto::ids::{RegionId, StoreId};
 use proto::metapb::{Peer, Region};
 use security::Security;
 
-use crate::connections::{Connections, Driver};
-use crate::core::txn::physical_ms;
 use crate::core::{Settings, WriteMode};
 use crate::error::{Error, Result};
-use crate::scheduler::{Scheduler, SchedulerError};
+use crate::grpc::scheduler::{Scheduler, SchedulerError};
+use crate::grpc::{Connections, Driver};
+use crate::timestamp::physical_ms;
 
 /// The calls for tools: regions, stores, history and garbage collection. Programs read and write
 /// through a [`crate::Database`], which converts from a client.

@@ -11,7 +11,7 @@ use proto::scheduler_calls::SchedulerCall;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::scheduler::{Retry, Scheduler, SchedulerError};
+use crate::grpc::scheduler::{Retry, Scheduler, SchedulerError};
 
 impl Scheduler {
     /// Makes the call of [`Client::history`] with the request's own header, within `budget`.

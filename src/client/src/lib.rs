@@ -32,64 +32,58 @@
 #![warn(missing_docs)]
 
 mod background;
-mod changed_ranges;
 mod client;
-mod clock;
-mod connections;
 #[doc(hidden)]
 pub mod core;
 pub mod database;
-#[doc(hidden)]
-pub mod driver;
-mod entries;
 mod error;
+mod grpc;
 mod history;
 mod key_range;
 mod key_value;
-mod link;
-mod lock_status;
-mod maintenance;
-#[cfg(test)]
-mod own_node_tests;
-mod raw_calls;
-mod raw_changes;
+mod raw;
 mod readers;
+#[doc(hidden)]
+pub mod region;
 mod scanner;
-pub mod scheduler;
-mod status;
-mod stores;
+#[cfg(test)]
+mod test_driver;
 #[cfg(test)]
 mod test_server;
-mod transaction;
-mod tso;
-mod watch;
+pub mod timestamp;
+#[doc(hidden)]
+pub mod transport;
+#[doc(hidden)]
+pub mod txn;
+#[doc(hidden)]
+pub mod watch;
 
-#[doc(inline)]
-pub use self::core::txn::resolve_locks::{ResolveLocksOptions, ResolveLocksReport, StuckLock};
-#[doc(inline)]
-pub use self::core::txn::watch::Change;
 #[doc(inline)]
 pub use self::core::{Pair, RawWrite, Settings, WriteMode};
 pub use bytes::Bytes;
-pub use changed_ranges::ChangedRanges;
 pub use client::Client;
 pub use database::Database;
-pub use entries::{Entry, EntryScanner};
 pub use error::{AbortCause, Class, Conflict, Error, ErrorKind, Result};
+pub use grpc::scheduler;
+pub use grpc::status::{ClusterStatus, MemberStatus, RegionRow, StoreRow};
 pub use key_range::KeyRange;
-#[doc(hidden)]
-pub use lock_status::LockStatus;
 pub use proto::flotillapb::RawCf;
 pub use proto::kvrpcpb::DiskFullOpt;
-pub use raw_changes::RawChanges;
+pub use raw::changes::RawChanges;
+pub use raw::entries::{Entry, EntryScanner};
 pub use readers::Barrier;
 pub use scanner::ScanOptions;
 pub use security::{Security, SecurityConfig, SecurityError};
-pub use status::{ClusterStatus, MemberStatus, RegionRow, StoreRow};
 #[doc(hidden)]
-pub use transaction::{Keys, PageOptions, RowPage};
-pub use transaction::{Mode, Snapshot, SpaceOutcome, Transaction, TxnOptions};
-pub use watch::{Watch, WriteSignal};
+pub use txn::lock_status::LockStatus;
+#[doc(inline)]
+pub use txn::resolve_locks::{ResolveLocksOptions, ResolveLocksReport, StuckLock};
+#[doc(hidden)]
+pub use txn::transaction::{Keys, PageOptions, RowPage};
+#[doc(inline)]
+pub use txn::transaction::{Mode, Snapshot, SpaceOutcome, Transaction, TxnOptions};
+#[doc(inline)]
+pub use watch::{Watch, WriteSignal, changed_ranges::ChangedRanges, feed::Change};
 
 /// The README's program must compile.
 #[cfg(doctest)]

@@ -19,9 +19,9 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::core::txn::physical_ms;
 use crate::error::Result;
-use crate::scheduler::{Retry, Scheduler};
+use crate::grpc::scheduler::{Retry, Scheduler};
+use crate::timestamp::physical_ms;
 
 /// The age from which a reader is long. Together with [`CHECK_INTERVAL`] it must stay below the
 /// shortest life time of versions, one second.

@@ -4,9 +4,9 @@ use bytes::Bytes;
 
 use crate::core::scan::{Next, Scan};
 use crate::core::{Instant, Page, Pair, Reply, Request, Settings};
-use crate::driver::{Driver, Transport};
 use crate::error::{Error, Result};
 use crate::key_range::KeyRange;
+use crate::region::{Driver, Transport};
 
 /// Range and options of a scan. A [`KeyRange`] converts into it, and so does each of Rust's ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

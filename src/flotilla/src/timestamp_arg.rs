@@ -15,7 +15,7 @@ pub(crate) use admin::TimestampArg;
 pub(crate) use admin::text::{age_ms, time as show};
 use admin::{Clock, SystemClock};
 use chrono::DateTime;
-use client::core::txn::{LOGICAL_BITS, physical_ms};
+use client::timestamp::{LOGICAL_BITS, physical_ms};
 use proto::cursor::Cursor;
 
 /// Parses any argument that names a moment.

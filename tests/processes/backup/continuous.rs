@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use client::Client;
-use client::core::txn::physical_ms;
+use client::timestamp::physical_ms;
 use nix::sys::signal::Signal;
 use security::Security;
 use serde_json::Value;

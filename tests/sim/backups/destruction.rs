@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::core::txn::Command;
+use client::txn::Command;
 use futures::future::join_all;
 use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::history_request::OpenBreak;

@@ -17,7 +17,7 @@ use crate::scheduler::{Requester, SchedulerCall, SchedulerRequest};
 use crate::time::Nanos;
 use client::core::cache::RegionCache;
 use client::core::{Core, RouteKey, Settings, StoreRequest, WriteMode};
-use client::driver::RegionAndLeader;
+use client::region::RegionAndLeader;
 use client::scheduler::REQUEST_TIMEOUT;
 use proto::boundary::View;
 use raftstore::command::WriteResult;

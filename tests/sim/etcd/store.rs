@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::core::txn::LOGICAL_BITS;
+use client::timestamp::LOGICAL_BITS;
 use client::{Pair, ScanOptions};
 use etcd::core::{Append, Error, Page, Result, Row, Space, Store, Transaction};
 use futures::channel::{mpsc, oneshot};

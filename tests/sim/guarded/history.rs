@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 
-use client::core::txn::guarded::Request;
+use client::txn::request::Request;
 use client::{Error, ErrorKind, KeyRange};
 use proto::kvrpcpb::KvPair;
 

@@ -5,12 +5,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use client::core::Instant;
-use client::core::txn::buffer::Buffer;
-use client::core::txn::commit::{Commit, CommitOutcome, Plan};
-use client::core::txn::cursor::Cursor;
-use client::core::txn::guarded::{Attempt, Prepared, Request, Write};
-use client::core::txn::{Answer, Command, Execution, Machine};
-use client::driver::Transport;
+use client::region::Transport;
+use client::txn::buffer::Buffer;
+use client::txn::commit::{Commit, CommitOutcome, Plan};
+use client::txn::cursor::Cursor;
+use client::txn::request::{Attempt, Prepared, Request, Write};
+use client::txn::{Answer, Command, Execution, Machine};
 use client::{Error, KeyRange, Result};
 use proto::kvrpcpb::{KvPair, ScanRequest};
 

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use client::core::txn::guarded::{Request, Write};
+use client::txn::request::{Request, Write};
 
 use crate::checkers::replay::{Change, Versions};
 use crate::failure::Failure;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use client::KeyRange;
-use client::core::txn::guarded::{Request, Write};
+use client::txn::request::{Request, Write};
 use proto::keys::successor;
 use txn::record::SHORT_VALUE_BYTES_MAX;
 

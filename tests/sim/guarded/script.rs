@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use client::KeyRange;
-use client::core::txn::guarded::{Request, Write};
+use client::txn::request::{Request, Write};
 use futures::channel::oneshot;
 use futures::future::{Either, join, join_all, select};
 

@@ -1,4 +1,4 @@
-//! The client library in the simulator. Its own [`client::driver::Driver`] runs every call and
+//! The client library in the simulator. Its own [`client::region::Driver`] runs every call and
 //! every state machine, with its retries, time limits and inquiries about silent stores.
 //!
 //! A seed draws its election timeout, and the clock of the raw clients is scaled so that this

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use client::core::silence::SHORT_SILENCE_MIN;
 use client::core::{Attempt, Instant, LookupRange, Reply, RouteKey, Settings, StoreRequest};
-use client::driver::{NoResponse, RawExtension, RegionAndLeader, Response, SentRequest, Transport};
+use client::region::{NoResponse, RawExtension, RegionAndLeader, Response, SentRequest, Transport};
 use client::scheduler::TIMESTAMP_RETRY_PAUSE;
 use client::{Error, RawCf, RawChanges};
 use futures::channel::oneshot;
@@ -23,7 +23,7 @@ pub const NO_SCHEDULER: &str = "the scheduler does not answer";
 /// Time must pass in every sleep, because a real clock never stands still.
 const SLEEP_MIN: Duration = Duration::from_micros(1);
 
-pub type Driver = client::driver::Driver<VirtualTransport>;
+pub type Driver = client::region::Driver<VirtualTransport>;
 
 /// What a client needs from the network, the scheduler or the clock.
 #[derive(Clone, Debug)]

@@ -9,7 +9,7 @@ use crate::request::ClientReply;
 use crate::run::Run;
 use crate::txn::wire::{RequestBody, TxnAnswer};
 use bytes::Bytes;
-use client::core::txn::{Answer, Command};
+use client::txn::{Answer, Command};
 use proto::kvrpcpb::prewrite_request::PessimisticAction;
 use proto::kvrpcpb::{
     CheckTxnStatusRequest, DeleteRangeRequest, Mutation, Op, PessimisticLockRequest,

@@ -7,9 +7,9 @@
 
 use crate::library::{ClientProcess, IoEvent, IoRequests, RequestId};
 use bytes::Bytes;
-use client::core::txn::Machine;
-use client::core::txn::resolve_locks::{ResolveLocks, ResolveLocksOptions};
 use client::core::{Instant, Settings};
+use client::txn::Machine;
+use client::txn::resolve_locks::{ResolveLocks, ResolveLocksOptions};
 use proto::metapb;
 use std::collections::VecDeque;
 use std::rc::Rc;

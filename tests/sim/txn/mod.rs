@@ -1,6 +1,6 @@
 //! Transactions in the simulator: real clients against real stores, with faults in between.
 //!
-//! Clients run the state machines of the client library (`client::core::txn`) with its driver,
+//! Clients run the state machines of the client library (`client::txn`) with its driver,
 //! whose requests and timers go through the event queue. Every store runs the real executor
 //! (`txn::executor`) and loses it when the process crashes, as in production.
 //!

@@ -9,7 +9,7 @@ use crate::config::TxnConfig;
 use crate::rng::Rng;
 use crate::tables::{rows_after, some_rows};
 use bytes::Bytes;
-use client::core::txn::Command;
+use client::txn::Command;
 use proto::kvrpcpb::DeleteRangeRequest;
 use std::collections::BTreeSet;
 use txn::record::SHORT_VALUE_BYTES_MAX;

@@ -3,7 +3,7 @@
 //! Requests travel as values; the store validates and converts them with the same code as its real
 //! service (`txn::wire`).
 
-use client::core::txn::{Answer, Command};
+use client::txn::{Answer, Command};
 use engine::KeyRange;
 use proto::codec;
 use proto::flotillapb::ChangesRequest;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use client::Result;
-use client::core::txn::commit::{Commit, CommitOutcome};
-use client::core::txn::execution::Outcome;
-use client::core::txn::heart_beat::HeartBeat;
-use client::core::txn::{Acquire, Execution, acquire};
 use client::core::{Instant, Settings};
-use client::driver::Transport;
+use client::region::Transport;
+use client::txn::commit::{Commit, CommitOutcome};
+use client::txn::execution::Outcome;
+use client::txn::heart_beat::HeartBeat;
+use client::txn::{Acquire, Execution, acquire};
 
 use crate::library::Driver;
 

@@ -162,7 +162,7 @@ fn split(
 }
 
 /// Groups keys or mutations by region, into parts with a limited number of items and bytes.
-pub(super) struct Parts<T> {
+pub(crate) struct Parts<T> {
     items_max: usize,
     bytes_max: usize,
     parts: Vec<(RegionId, Vec<T>)>,
@@ -174,12 +174,12 @@ pub(super) struct Parts<T> {
 }
 
 impl<T> Parts<T> {
-    pub(super) fn new(items_max: usize, bytes_max: usize) -> Parts<T> {
+    pub(crate) fn new(items_max: usize, bytes_max: usize) -> Parts<T> {
         Parts { items_max, bytes_max, parts: Vec::new(), last: BTreeMap::new(), missing: None }
     }
 
     /// Adds an item of `bytes` bytes to the region of `key`, which is compared with the boundaries.
-    pub(super) fn add(&mut self, regions: &mut RegionCache, key: &Bytes, bytes: usize, item: T) {
+    pub(crate) fn add(&mut self, regions: &mut RegionCache, key: &Bytes, bytes: usize, item: T) {
         let Some(region) = regions.locate(key).map(|route| route.id()) else {
             return self.add_missing(key, successor(key));
         };
@@ -210,7 +210,7 @@ impl<T> Parts<T> {
     }
 
     /// Returns the parts, or the range whose regions have to be looked up first.
-    pub(super) fn finish(self) -> std::result::Result<Vec<(RegionId, Vec<T>)>, LookupRange> {
+    pub(crate) fn finish(self) -> std::result::Result<Vec<(RegionId, Vec<T>)>, LookupRange> {
         self.missing.map_or(Ok(self.parts), Err)
     }
 }
@@ -242,7 +242,7 @@ const _: () = assert!(KEYS_MAX <= BATCH_GET_KEYS_MAX, "servers accept at least a
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::test_driver::{self, region};
+    use crate::test_driver::{self, region};
 
     fn regions() -> RegionCache {
         test_driver::regions(["g", "p"].map(Bytes::from))

@@ -33,10 +33,7 @@ pub mod session;
 pub mod silence;
 mod space_waits;
 pub mod state;
-#[cfg(test)]
-mod test_driver;
 pub mod time;
-pub mod txn;
 pub mod txn_command;
 pub mod txn_status;
 pub mod wire;

@@ -13,7 +13,7 @@ use super::request::{Page, Pair};
 use super::route_key::{LookupRange, RouteKey};
 
 /// Limit of the first page; later ones adapt to the size of the pairs.
-pub(super) const PAGE_PAIRS_FIRST: u32 = 256;
+pub(crate) const PAGE_PAIRS_FIRST: u32 = 256;
 
 /// Highest limit of a page.
 const PAGE_PAIRS_MAX: u32 = 4_096;
@@ -168,7 +168,7 @@ impl Scan {
 
 /// The limit of the page after one with this `limit` and these `pairs`: as many pairs of their
 /// average size as fit the target size, but at most twice as many as before.
-pub(super) fn next_page_limit(limit: u32, pairs: &[Pair]) -> u32 {
+pub(crate) fn next_page_limit(limit: u32, pairs: &[Pair]) -> u32 {
     let bytes: usize = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
     let Some(average) = bytes.checked_div(pairs.len()) else { return limit };
     let fitting = u32::try_from(PAGE_BYTES_TARGET / average.max(1)).unwrap_or(u32::MAX);
@@ -182,7 +182,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::core::test_driver::regions;
+    use crate::test_driver::regions;
 
     fn cache_of(boundaries: &[u8]) -> RegionCache {
         regions(BTreeSet::from_iter(boundaries).into_iter().map(|byte| vec![*byte].into()))

@@ -132,7 +132,7 @@ impl Command {
 
     /// Lets a read ignore the locks of these transactions: they will commit above its timestamp or
     /// not at all.
-    pub(super) fn ignore_locks_of(&mut self, pushed: &BTreeSet<u64>) {
+    pub(crate) fn ignore_locks_of(&mut self, pushed: &BTreeSet<u64>) {
         if let Some(context) = self.context_of_read() {
             context.resolved_locks = pushed.iter().copied().collect();
         }
@@ -158,14 +158,14 @@ impl Command {
 
     /// Limits the time that a store may wait for a lock to half of `left`, so that the answer,
     /// which names the lock, arrives before the call times out.
-    pub(super) fn limit_lock_wait(&mut self, left: Duration) {
+    pub(crate) fn limit_lock_wait(&mut self, left: Duration) {
         let Command::PessimisticLock(request) = self else { return };
         let wait = (left / 2).min(WAIT_MAX).max(Duration::from_millis(1));
         request.wait_timeout = i64::try_from(wait.as_millis()).unwrap_or(i64::MAX);
     }
 
     /// Whether the command locks the primary key of its transaction.
-    pub(super) fn locks_primary(&self) -> bool {
+    pub(crate) fn locks_primary(&self) -> bool {
         let (mutations, primary) = match self {
             Command::Prewrite(r) => (&r.mutations, &r.primary_lock),
             Command::PessimisticLock(r) => (&r.mutations, &r.primary_lock),
@@ -175,7 +175,7 @@ impl Command {
     }
 
     /// Returns a copy of the command whose locks live longer; `None` if it writes no locks.
-    pub(super) fn extend_lock_ttl(&self, by: Duration) -> Option<Command> {
+    pub(crate) fn extend_lock_ttl(&self, by: Duration) -> Option<Command> {
         let by_ms = u64::try_from(by.as_millis()).unwrap_or(u64::MAX);
         match self.clone() {
             Command::Prewrite(mut r) => {
@@ -280,7 +280,7 @@ impl Command {
 }
 
 /// Approximate size of a mutation on the wire.
-pub(super) fn mutation_bytes(mutation: &kvrpcpb::Mutation) -> usize {
+pub(crate) fn mutation_bytes(mutation: &kvrpcpb::Mutation) -> usize {
     const FIELD_BYTES: usize = 12;
     mutation.key.len() + mutation.value.len() + FIELD_BYTES
 }

@@ -29,8 +29,8 @@ use crate::core::Settings;
 pub use crate::error::{Error, ErrorKind, Result};
 pub use crate::key_range::KeyRange;
 pub use crate::key_value::{KeyValue, Row};
-use crate::transaction::{Attempts, TxnOptions, note_waiting};
-pub use crate::transaction::{Mode, Snapshot, Transaction};
+use crate::txn::transaction::{Attempts, TxnOptions, note_waiting};
+pub use crate::txn::transaction::{Mode, Snapshot, Transaction};
 
 /// A connection to a cluster. Clones are cheap, share the connections, and may be used by many
 /// tasks at once.

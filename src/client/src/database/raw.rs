@@ -10,10 +10,10 @@ use super::scan::Scan;
 use super::watch::{self, RawChange};
 use crate::client::Client;
 use crate::core::RawWrite;
-use crate::entries::Entry;
 use crate::error::{Error, Result};
 use crate::key_range::KeyRange;
 use crate::key_value::{KeyValue, all_owned, named, owned};
+use crate::raw::entries::Entry;
 use crate::scanner::ScanOptions;
 
 /// The raw keys of a cluster, which transactions do not see. Each key is linearizable, and a write

@@ -11,7 +11,7 @@ use crate::core::{self, Pair};
 use crate::error::Result;
 use crate::key_value::{KeyValue, named};
 use crate::scanner::ScanOptions;
-use crate::transaction::{Snapshot, Transaction, TransactionScanner};
+use crate::txn::transaction::{Snapshot, Transaction, TransactionScanner};
 
 /// A scan of a range. Await it to get all pairs at once, or turn it into a stream, which
 /// keeps one page in memory. The timeout applies to each page.

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use futures::stream;
 
 use super::results::Results;
-use crate::core::txn::watch::Change;
 use crate::error::{Error, Result};
+use crate::watch::feed::Change;
 use crate::watch::{RawWatch, Watch};
 
 /// The next commits of a [watch](super::Database::watch).

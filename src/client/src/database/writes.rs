@@ -1,8 +1,8 @@
 //! [`Writes`]: mutations and conditions that are committed together.
 
-use crate::core::txn::guarded::{Request, Write};
 use crate::key_range::KeyRange;
 use crate::key_value::owned;
+use crate::txn::request::{Request, Write};
 
 /// Mutations of transactional keys for [`Database::commit`](super::Database::commit). They apply in
 /// the order of the calls, and only if all conditions hold before the first one.

@@ -3,6 +3,8 @@
 //!
 //! Tests: `tests/processes/watch.rs`.
 
+pub(crate) mod changed_ranges;
+pub mod feed;
 mod raw;
 mod round;
 mod signal;
@@ -21,10 +23,10 @@ use crate::client::Client;
 use crate::core::Instant;
 use crate::core::arguments::check_bound;
 use crate::core::breaks::check_watch;
-use crate::core::txn::watch::{Change, Feed};
 use crate::error::{Error, Result};
 use crate::key_range::KeyRange;
 use crate::readers::{Reader, ReaderKind};
+use crate::watch::feed::{Change, Feed};
 
 /// A batch ends with the commit timestamp at which it has this many changes.
 const BATCH_CHANGES: usize = 1024;

@@ -5,10 +5,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 
+use super::feed::until_multiple;
 use super::wakeups::Wakeups;
 use crate::client::Client;
 use crate::core::Instant;
-use crate::core::txn::watch::until_multiple;
 use crate::error::{Error, Result};
 use crate::key_range::KeyRange;
 use crate::{RawCf, ScanOptions};

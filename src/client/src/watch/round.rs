@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::changed_ranges::ChangedRanges;
-use crate::connections::Driver;
+use super::changed_ranges::ChangedRanges;
+use super::feed::{Change, Feed, PAGES_MAX, Round};
 use crate::core::Settings;
-use crate::core::txn::Machine;
-use crate::core::txn::region_fanout::{MissingRegions, end_within};
-use crate::core::txn::watch::{Change, Feed, PAGES_MAX, Round};
-use crate::driver::machine_run::MachineRun;
 use crate::error::Result;
+use crate::grpc::Driver;
 use crate::key_range::KeyRange;
+use crate::region::machine_run::MachineRun;
+use crate::txn::Machine;
+use crate::txn::region_fanout::{MissingRegions, end_within};
 
 /// A round can read this many regions at once, so it would only lose time by asking the stores.
 const FEW_REGIONS: usize = PAGES_MAX;

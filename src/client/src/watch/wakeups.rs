@@ -18,8 +18,8 @@ use proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
 use proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
 
 use crate::client::Client;
-use crate::connections::Driver;
 use crate::core::Instant;
+use crate::grpc::Driver;
 use crate::key_range::KeyRange;
 
 const TIMEOUT: Duration = Duration::from_millis(2 * WAIT_FOR_WRITE_MS);

@@ -18,13 +18,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use client::Error;
-use client::core::txn::acquire::{Acquire, AcquireOutcome, LockRequest};
-use client::core::txn::buffer::Buffer;
-use client::core::txn::commit::{Commit, CommitOutcome, Plan};
-use client::core::txn::cursor::Cursor;
-use client::core::txn::execution::Outcome;
-use client::core::txn::{Answer, Command, Execution, Machine};
 use client::core::{Core, Pair};
+use client::txn::acquire::{Acquire, AcquireOutcome, LockRequest};
+use client::txn::buffer::Buffer;
+use client::txn::commit::{Commit, CommitOutcome, Plan};
+use client::txn::cursor::Cursor;
+use client::txn::execution::Outcome;
+use client::txn::{Answer, Command, Execution, Machine};
 use proto::codec::encode;
 
 use crate::cluster::driver::{MachineDriver, settings};

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::Change;
-use client::core::txn::Machine;
-use client::core::txn::watch::{Feed, Round};
 use client::core::{Core, Instant};
+use client::txn::Machine;
+use client::watch::feed::{Feed, Round};
 use proto::codec::encode;
 use proto::kvrpcpb::{CommitRequest, Context, Mutation, PrewriteRequest};
 use proto::tikvpb::batch_commands_request::request::Cmd;

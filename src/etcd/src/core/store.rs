@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::core::txn::LOGICAL_BITS;
+use client::timestamp::LOGICAL_BITS;
 use client::{Pair, ScanOptions};
 use futures::future::BoxFuture;
 use proto::flotillapb::HistoryBreaks;

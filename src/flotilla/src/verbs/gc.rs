@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use admin::{Deadline, SystemClock, setting};
 use client::ClusterStatus;
-use client::core::txn::{LOGICAL_BITS, physical_ms};
+use client::timestamp::{LOGICAL_BITS, physical_ms};
 use proto::barriers::{COLLECTOR, of_backup};
 use proto::flotillapb::barriers::Barrier;
 use proto::flotillapb::gc_request::{Change, SetBarrier};

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use client::Client;
-use client::core::txn::physical_ms;
+use client::timestamp::physical_ms;
 use proto::kvrpcpb::{MvccInfo, MvccLock, MvccValue, MvccWrite, Op};
 use serde_json::{Map, Value, json};
 

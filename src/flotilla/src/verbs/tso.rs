@@ -1,6 +1,6 @@
 //! `tso`: a timestamp from the scheduler (timestamp oracle), and its parts.
 
-use client::core::txn::{LOGICAL_BITS, physical_ms};
+use client::timestamp::{LOGICAL_BITS, physical_ms};
 use serde_json::json;
 
 use crate::context::Context;

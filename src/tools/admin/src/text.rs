@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use chrono::{DateTime, SecondsFormat, Utc};
-use client::core::txn::physical_ms;
+use client::timestamp::physical_ms;
 use indicatif::{BinaryBytes, HumanCount};
 use proto::escape::show;
 use proto::flotillapb::Damage;

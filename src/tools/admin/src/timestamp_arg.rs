@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::core::txn::{LOGICAL_BITS, physical_ms};
+use client::timestamp::{LOGICAL_BITS, physical_ms};
 use proto::catch_ups::{CLOCK_ERROR_MS, timestamp_ms_at};
 use proto::cursor::Cursor;
 use proto::flotillapb::HistoryResponse;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use admin::text;
 use bytes::Bytes;
-use client::core::txn::physical_ms;
+use client::timestamp::physical_ms;
 
 use crate::continuous::Directory;
 pub use crate::continuous::coverage::Span;

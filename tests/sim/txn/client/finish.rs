@@ -8,9 +8,9 @@ use crate::txn::probe::ProbedChange;
 use crate::txn::work::Work;
 use bytes::Bytes;
 use client::Error;
-use client::core::txn::Command;
-use client::core::txn::buffer::Buffer;
-use client::core::txn::commit::{self, Commit, Plan};
+use client::txn::Command;
+use client::txn::buffer::Buffer;
+use client::txn::commit::{self, Commit, Plan};
 use std::collections::BTreeSet;
 
 impl Client {

@@ -16,9 +16,9 @@ use crate::library::{ClientProcess, IoEvent, IoRequest, JobId, RequestId};
 use crate::record::Recorder;
 use crate::rng::Rng;
 use bytes::Bytes;
-use client::core::txn::cursor::Cursor;
-use client::core::txn::{Command, Execution, ReadSet};
 use client::core::{Instant, Payload, Request, Settings};
+use client::txn::cursor::Cursor;
+use client::txn::{Command, Execution, ReadSet};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 

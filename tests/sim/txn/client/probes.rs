@@ -8,8 +8,8 @@ use crate::txn::operation::{Change, TxnOp};
 use crate::txn::probe::{Probe, ProbedChange};
 use crate::txn::work::Work;
 use client::Result;
-use client::core::txn::execution::Outcome;
-use client::core::txn::{Answer, Command};
+use client::txn::execution::Outcome;
+use client::txn::{Answer, Command};
 use proto::kvrpcpb::DeleteRangeRequest;
 use std::collections::VecDeque;
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use client::Result;
 use client::core::batch::PartOutput;
-use client::core::txn::{Machine, Next, Task, TaskId, TaskOutput};
 use client::core::{
     Call, Core, Instant, Reply, Request, RouteKey, SchedulerRequest, Settings, Step, StoreRequest,
 };
+use client::txn::{Machine, Next, Task, TaskId, TaskOutput};
 
 use super::Cluster;
 

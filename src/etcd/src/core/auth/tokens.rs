@@ -11,7 +11,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use bytes::Bytes;
-use client::core::txn::physical_ms;
+use client::timestamp::physical_ms;
 use lru::LruCache;
 use parking_lot::Mutex;
 use prost::Message;

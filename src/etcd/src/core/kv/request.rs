@@ -1,6 +1,6 @@
 //! The requests that pass the log, and what each does to a draft.
 
-use client::core::txn::physical_ms;
+use client::timestamp::physical_ms;
 
 use super::check::check_lengths;
 use super::prefetch::rows_of_op;

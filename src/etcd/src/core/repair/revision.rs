@@ -9,7 +9,7 @@
 //!
 //! Without such a lead, the revision stays below 10^14, which Lua's JSON still holds.
 
-use client::core::txn::physical_ms;
+use client::timestamp::physical_ms;
 
 use crate::core::error::{Error, Result, require};
 use crate::core::state::record::Head;
@@ -85,7 +85,7 @@ impl Floor {
 
 #[cfg(test)]
 mod tests {
-    use client::core::txn::LOGICAL_BITS;
+    use client::timestamp::LOGICAL_BITS;
 
     use super::*;
 

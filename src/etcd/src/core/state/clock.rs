@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use client::core::txn::physical_ms;
+use client::timestamp::physical_ms;
 
 use super::record::Moment;
 use super::view::View;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::ScanOptions;
-use client::core::txn::physical_ms;
+use client::timestamp::physical_ms;
 use prost::Message;
 
 use super::deletion::Deletion;

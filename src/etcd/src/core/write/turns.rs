@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::Pair;
-use client::core::txn::physical_ms;
+use client::timestamp::physical_ms;
 use prost::Message;
 
 use crate::core::keys;
@@ -253,7 +253,7 @@ impl Turns {
 
 #[cfg(test)]
 mod tests {
-    use client::core::txn::LOGICAL_BITS;
+    use client::timestamp::LOGICAL_BITS;
 
     use super::*;
 

@@ -7,7 +7,7 @@ use backup::format::{Section, Summary};
 use backup::list::{Listed, Span};
 use backup::verify::Verified;
 use backup::{Notice, Observer, Progress};
-use client::core::txn::{LOGICAL_BITS, physical_ms};
+use client::timestamp::{LOGICAL_BITS, physical_ms};
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use admission::{Caller, Deadline, ResultMemory};
 use bytes::Bytes;
-use client::core::txn::guarded::{KEYS_MAX, Request, Write};
+use client::txn::request::{KEYS_MAX, Request, Write};
 use client::{Client, KeyRange, Keys, PageOptions, RawCf};
 use prost::Message;
 use proto::cursor::Cursor;

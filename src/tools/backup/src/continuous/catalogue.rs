@@ -8,7 +8,7 @@
 //! backup process that finds no catalogue writes a new one, and removes nothing for a whole period
 //! of `--keep`.
 
-use client::core::txn::physical_ms;
+use client::timestamp::physical_ms;
 use serde::{Deserialize, Serialize};
 
 use super::wall_times::WallTimes;

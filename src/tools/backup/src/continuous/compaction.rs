@@ -13,7 +13,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use client::core::txn::physical_ms;
+use client::timestamp::physical_ms;
 
 use super::directory::Directory;
 use super::merge::{self, ChangesFile};

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use admin::text;
-use client::core::txn::{LOGICAL_BITS, physical_ms};
+use client::timestamp::{LOGICAL_BITS, physical_ms};
 use etcd::core::EARLY_COMMIT_MAX;
 
 use super::catalogue::Catalogue;

@@ -1,7 +1,7 @@
 //! Writes the head and the catalogue of a directory, in the files that [`super::records`]
 //! describes.
 
-use client::core::txn::physical_ms;
+use client::timestamp::physical_ms;
 
 use super::catalogue::Catalogue;
 use super::directory::Directory;

@@ -6,7 +6,7 @@
 
 use std::ops::RangeInclusive;
 
-use client::core::txn::physical_ms;
+use client::timestamp::physical_ms;
 use proto::limits::LOGICAL_BITS;
 
 use super::catalogue::Outage;

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use admin::{TimestampArg, text};
 use bytes::Bytes;
-use client::core::txn::{LOGICAL_BITS, physical_ms};
+use client::timestamp::{LOGICAL_BITS, physical_ms};
 
 use crate::continuous::Directory;
 use crate::error::{Error, Result};

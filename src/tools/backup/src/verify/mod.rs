@@ -17,7 +17,7 @@ use std::sync::Arc;
 use admin::placement::Divider;
 use admin::{TimestampArg, text};
 use bytes::Bytes;
-use client::core::txn::physical_ms;
+use client::timestamp::physical_ms;
 use etcd::core::log_around;
 use proto::escape::show;
 

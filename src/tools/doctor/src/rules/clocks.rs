@@ -1,7 +1,7 @@
 //! Rules for clocks. The right time is the median of the clocks of all servers and of this machine.
 
 use admin::text;
-use client::core::txn::physical_ms;
+use client::timestamp::physical_ms;
 
 use crate::facts::{Cluster, Facts, Interval, Server};
 use crate::finding::{Finding, Rule};

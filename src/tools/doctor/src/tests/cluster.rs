@@ -5,7 +5,7 @@ use std::future::{pending, ready};
 use std::time::Duration;
 
 use admin::Clock;
-use client::core::txn::LOGICAL_BITS;
+use client::timestamp::LOGICAL_BITS;
 use client::{ClusterStatus, MemberStatus, RegionRow, Settings, StoreRow};
 use futures::future::join_all;
 use proto::flotillapb::{

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use admin::Clock;
 use client::Settings;
-use client::core::txn::LOGICAL_BITS;
+use client::timestamp::LOGICAL_BITS;
 use proto::flotillapb::TransactionLocks;
 
 use self::cluster::{Request, SCHEDULERS, ScriptedCluster};

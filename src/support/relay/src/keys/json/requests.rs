@@ -10,7 +10,7 @@ use admission::Deadline;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use client::core::txn::guarded::KEYS_MAX;
+use client::txn::request::KEYS_MAX;
 use http_body_util::BodyExt;
 use proto::keyspb::{self, mutation::Kind};
 use proto::limits::WRITE_BYTES_MAX;

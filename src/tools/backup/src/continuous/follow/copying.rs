@@ -4,7 +4,7 @@
 //! as it is, the catalogue lacks it, and the backup's barrier holds the versions that the copy
 //! needs.
 
-use client::core::txn::physical_ms;
+use client::timestamp::physical_ms;
 use proto::flotillapb::HistoryResponse;
 
 use super::Follower;

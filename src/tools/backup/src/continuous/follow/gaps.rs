@@ -8,7 +8,7 @@
 //! The time between two moments of the raw data is a gap too, unless none of them have changed.
 
 use bytes::Bytes;
-use client::core::txn::physical_ms;
+use client::timestamp::physical_ms;
 use proto::flotillapb::history_break::Cause;
 use proto::flotillapb::{HistoryBreak, HistoryResponse};
 use rangemap::{RangeMap, RangeSet};

@@ -1,7 +1,7 @@
 //! What the backup process tells the scheduler: how far its backup reaches, and which versions it
 //! needs.
 
-use client::core::txn::physical_ms;
+use client::timestamp::physical_ms;
 use proto::barriers::of_backup;
 use proto::flotillapb::history_request::BackupReport;
 use proto::flotillapb::{BackupRegistration, HistoryRequest, HistoryResponse};

@@ -2,7 +2,7 @@
 //! one.
 
 use admin::text;
-use client::core::txn::physical_ms;
+use client::timestamp::physical_ms;
 use proto::flotillapb::HistoryResponse;
 
 use super::Follower;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use admin::Clock;
-use client::core::txn::physical_ms;
+use client::timestamp::physical_ms;
 use proto::flotillapb::HistoryResponse;
 
 use super::gaps;

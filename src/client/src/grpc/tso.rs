@@ -1,0 +1,226 @@
+//! Gets timestamps from the scheduler. Each one is unique and higher than all that were returned
+//! before it was requested.
+//!
+//! One stream to the leading scheduler member carries the requests of all calls. All calls that are
+//! waiting when the stream is free share one message, so batches grow under load. When a member
+//! loses leadership or falls silent, the client finds the next leader and asks it for the calls
+//! that still wait.
+//!
+//! Invariant: received timestamps only grow, across all streams. A response that violates this is
+//! refused with an error.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use proto::limits::TSO_COUNT_MAX;
+use proto::pdpb::{TsoRequest, TsoResponse};
+use tokio::sync::{mpsc, oneshot};
+
+use super::clock::Clock;
+use super::scheduler::requests::TimestampStream;
+use super::scheduler::{REQUEST_TIMEOUT, Scheduler, TIMESTAMP_RETRY_PAUSE};
+use crate::core::Instant;
+use crate::core::breaks::KnownRevision;
+use crate::error::{Error, Result};
+use crate::timestamp::LOGICAL_BITS;
+
+/// A call that waits for the last of some consecutive timestamps.
+struct Waiting {
+    count: u16,
+    reply: oneshot::Sender<Result<u64>>,
+}
+
+/// What the last response has told.
+#[derive(Debug, Default)]
+struct Latest {
+    timestamp: AtomicU64,
+    is_bootstrapped: AtomicBool,
+}
+
+/// A handle to the stream. Its task ends when the last clone is dropped.
+#[derive(Clone, Debug)]
+pub(crate) struct Tso {
+    sender: mpsc::UnboundedSender<Waiting>,
+    known_revision: Arc<Mutex<KnownRevision>>,
+    latest: Arc<Latest>,
+    /// Why the last attempt to open the stream has failed; `None` if it has succeeded.
+    open_failure: Arc<Mutex<Option<String>>>,
+}
+
+impl Tso {
+    /// Starts the task, which connects on the first request. Must be called within a tokio runtime.
+    pub(crate) fn start(scheduler: Arc<Scheduler>, clock: Clock) -> Tso {
+        let (sender, queue) = mpsc::unbounded_channel();
+        let (known_revision, latest, open_failure) = Default::default();
+        let tso = Tso { sender, known_revision, latest, open_failure };
+        let latest = Arc::clone(&tso.latest);
+        let known_revision = Arc::clone(&tso.known_revision);
+        let open_failure = Arc::clone(&tso.open_failure);
+        let waiting = Vec::new();
+        let task = Task { scheduler, queue, waiting, latest, known_revision, open_failure, clock };
+        tokio::spawn(task.run());
+        tso
+    }
+
+    /// What the last timestamp has told of the breaks in history.
+    pub(crate) fn known_revision(&self) -> KnownRevision {
+        *self.known_revision.lock()
+    }
+
+    /// The highest timestamp received so far, or 0.
+    pub(crate) fn latest(&self) -> u64 {
+        self.latest.timestamp.load(Ordering::Relaxed)
+    }
+
+    /// Whether the last response has come from a cluster that has its first regions.
+    pub(crate) fn is_bootstrapped(&self) -> bool {
+        self.latest.is_bootstrapped.load(Ordering::Relaxed)
+    }
+
+    /// See [`KnownRevision::doubt`].
+    pub(crate) fn doubt_revision(&self, now: Instant) {
+        self.known_revision.lock().doubt(now);
+    }
+
+    /// Gets the next timestamp; see [`crate::Client::timestamp`].
+    pub(crate) async fn next(&self, budget: Duration) -> Result<u64> {
+        self.last_of(1, budget).await
+    }
+
+    /// Allocates `count` consecutive timestamps, and returns the last.
+    pub(crate) async fn last_of(&self, count: u16, budget: Duration) -> Result<u64> {
+        let (reply, response) = oneshot::channel();
+        let ended = || Error::Unreachable("the timestamp stream has ended".to_owned());
+        self.sender.send(Waiting { count, reply }).map_err(|_| ended())?;
+        match tokio::time::timeout(budget, response).await {
+            Ok(response) => response.map_err(|_| ended())?,
+            Err(_) => {
+                let cause = self.open_failure.lock().as_ref().map(|cause| format!(": {cause}"));
+                let last =
+                    format!("no scheduler member returns timestamps{}", cause.unwrap_or_default());
+                Err(Error::Timeout { budget, last })
+            }
+        }
+    }
+}
+
+struct Task {
+    scheduler: Arc<Scheduler>,
+    queue: mpsc::UnboundedReceiver<Waiting>,
+    waiting: Vec<Waiting>,
+    latest: Arc<Latest>,
+    known_revision: Arc<Mutex<KnownRevision>>,
+    open_failure: Arc<Mutex<Option<String>>>,
+    clock: Clock,
+}
+
+impl Task {
+    async fn run(mut self) {
+        let mut stream: Option<TimestampStream> = None;
+        while self.collect_waiting().await {
+            if stream.as_ref().is_none_or(|open| self.scheduler.has_left(&open.member)) {
+                let opened = self.scheduler.timestamps().await;
+                *self.open_failure.lock() = opened.as_ref().err().map(ToString::to_string);
+                stream = opened.ok();
+            }
+            let Some(open) = &mut stream else {
+                tokio::time::sleep(TIMESTAMP_RETRY_PAUSE).await;
+                continue;
+            };
+            let asked_at = self.clock.now();
+            if let Some(response) = self.exchange(open).await {
+                self.known_revision.lock().on_timestamp(response.breaks_revision, asked_at);
+                self.latest.is_bootstrapped.store(response.is_bootstrapped, Ordering::Relaxed);
+                self.distribute(&response);
+            } else {
+                self.scheduler.report_failure(&open.member);
+                stream = None;
+                self.scheduler.leader().await;
+            }
+        }
+    }
+
+    /// Asks for the timestamps of the waiting calls. Returns `None` if the stream has failed.
+    async fn exchange(&self, stream: &mut TimestampStream) -> Option<TsoResponse> {
+        let TimestampStream { member, requests, responses } = stream;
+        let header = self.scheduler.header();
+        let count = self.wanted();
+        // The ids are taken after the last of these calls has begun.
+        let node = self.scheduler.security.own_node();
+        let support_ids = node.map(|node| node.scheduler_support.all()).unwrap_or_default();
+        let request = TsoRequest { header, count, support_ids, ..TsoRequest::default() };
+        requests.unbounded_send(request).ok()?;
+        let response = tokio::select! {
+            biased;
+            response = responses.message() => response.ok()??,
+            () = self.scheduler.until_replaced(member) => return None,
+            () = tokio::time::sleep(REQUEST_TIMEOUT) => return None,
+        };
+        member.note_answer();
+        Some(response)
+    }
+
+    /// Collects the waiting calls, up to the limit of one message, and waits for the first one.
+    /// Returns false when all handles have been dropped.
+    async fn collect_waiting(&mut self) -> bool {
+        self.waiting.retain(|waiting| !waiting.reply.is_closed());
+        if self.waiting.is_empty() {
+            match self.queue.recv().await {
+                Some(first) => self.waiting.push(first),
+                None => return false,
+            }
+        }
+        let mut wanted = self.wanted();
+        while wanted + u32::from(u16::MAX) <= TSO_COUNT_MAX
+            && let Ok(next) = self.queue.try_recv()
+        {
+            wanted += u32::from(next.count);
+            self.waiting.push(next);
+        }
+        true
+    }
+
+    /// The number of timestamps for all waiting calls.
+    fn wanted(&self) -> u32 {
+        self.waiting.iter().map(|waiting| u32::from(waiting.count)).sum()
+    }
+
+    fn distribute(&mut self, response: &TsoResponse) {
+        let outcome = self.check(response);
+        let mut left = u64::from(self.wanted());
+        for Waiting { count, reply } in std::mem::take(&mut self.waiting) {
+            left -= u64::from(count);
+            // A call may have stopped waiting.
+            let _ = reply.send(outcome.clone().map(|largest| largest - left));
+        }
+    }
+
+    /// Validates a response and returns the highest timestamp of its batch.
+    fn check(&mut self, response: &TsoResponse) -> Result<u64> {
+        let malformed = |what: String| Err(Error::Malformed(format!("timestamps: {what}")));
+        let count = u64::from(self.wanted());
+        if u64::from(response.count) != count {
+            return malformed(format!("{} instead of {count}", response.count));
+        }
+        let Some(timestamp) = &response.timestamp else {
+            return malformed("a response without a timestamp".to_owned());
+        };
+        let parts = (u64::try_from(timestamp.physical), u64::try_from(timestamp.logical));
+        let (Ok(physical), Ok(logical)) = parts else {
+            return malformed(format!("{timestamp:?} is negative"));
+        };
+        if logical >> LOGICAL_BITS != 0 || physical >> (64 - LOGICAL_BITS) != 0 {
+            return malformed(format!("{timestamp:?} is out of range"));
+        }
+        let largest = physical << LOGICAL_BITS | logical;
+        let last = self.latest.timestamp.fetch_max(largest, Ordering::Relaxed);
+        if largest.checked_sub(count).is_none_or(|below| below < last) {
+            return malformed(format!(
+                "a batch of {count} up to {largest} overlaps with the earlier {last}"
+            ));
+        }
+        Ok(largest)
+    }
+}

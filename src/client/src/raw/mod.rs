@@ -1,0 +1,5 @@
+//! The calls for raw keys, which have no versions and no transactions.
+
+mod calls;
+pub(crate) mod changes;
+pub(crate) mod entries;
