@@ -29,6 +29,7 @@ impl Server {
         let (stop, stopped) = oneshot::channel::<()>();
         let (tell_ready, ready) = oneshot::channel();
         let hooks = Hooks {
+            api: None,
             shutdown: Box::pin(async move {
                 let _ = stopped.await;
             }),

@@ -47,6 +47,8 @@ pub struct Environment {
     pub logger: Logger,
     /// Without a doctor, the status page has no findings.
     pub doctor: Option<Doctor>,
+    /// Without it, a port of its own does not serve the API for programs.
+    pub api: Option<relay::MountApi>,
 }
 
 /// The clock of the operating system.
@@ -86,6 +88,7 @@ impl Environment {
             clock_delays: Delays::default(),
             logger,
             doctor: None,
+            api: None,
         }
     }
 
@@ -118,6 +121,7 @@ impl Environment {
             clock_delays: Delays::default(),
             logger,
             doctor: None,
+            api: None,
         })
     }
 }

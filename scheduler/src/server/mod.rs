@@ -63,7 +63,7 @@ use proto::internalpb::placement_server::PlacementServer;
 use proto::internalpb::upgrade_server::UpgradeServer;
 use proto::keyspacepb::keyspace_server::KeyspaceServer;
 use proto::pdpb::pd_server::PdServer;
-use relay::Relay;
+use relay::{MountApi, Relay};
 use slog::{Logger, info, warn};
 use tonic::service::Routes;
 use tonic_health::pb::health_server::{Health, HealthServer};
@@ -121,7 +121,7 @@ async fn run(
     environment: Environment,
     shutdown: BoxFuture<'_, ()>,
 ) -> Result<(), Error> {
-    let Environment { engine, files, port, clock, clock_delays, logger, doctor } = environment;
+    let Environment { engine, files, port, clock, clock_delays, logger, doctor, api } = environment;
     let security = &config.security;
     let OpenPort { address, acceptor, mut port } =
         port.open(security, MemoryLimits::default(), &logger)?;
@@ -163,7 +163,7 @@ async fn run(
     let routes = routes(service, health_service, receiver, &acceptor, doctor, Arc::clone(&guess));
     info!(logger, "scheduler listens"; "name" => &config.name, "members" => members.len(),
         "address" => %address);
-    let serving = Box::pin(serve_on(port, routes, guess, &acceptor, &driver));
+    let serving = Box::pin(serve_on(port, routes, api, guess, &acceptor, &driver));
     let failed = async {
         match failed.await {
             Ok(reason) => reason,
@@ -183,6 +183,7 @@ async fn run(
 async fn serve_on(
     port: Port<Listener>,
     routes: Routes,
+    api: Option<MountApi>,
     guess: Arc<Guess>,
     acceptor: &Acceptor,
     driver: &Arc<Driver>,
@@ -210,6 +211,7 @@ async fn serve_on(
         Box::pin(async move { drop(driver.stopped().await) })
     };
     let relay = Relay::new(routes, None, schedulers, stopping, &driver.replica.security, acceptor)
+        .with_api(api)
         .with_gateways_for(move |uri, caller| guess.needs_relay_to_gateway(uri, caller));
     let service = Limit(Authorize(relay), &admission::CLUSTER_SCHEMA);
     let incoming = listener.start(readiness).map(std::io::Result::Ok).boxed();

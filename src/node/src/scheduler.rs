@@ -86,7 +86,7 @@ pub(crate) fn environment(
     logger: Logger,
 ) -> Result<Environment, Error> {
     let doctor = Some(doctor::for_status_page(config.security.clone(), restarts));
-    Ok(Environment { doctor, ..open(dir, port, logger)? })
+    Ok(Environment { doctor, api: Some(api::mount), ..open(dir, port, logger)? })
 }
 
 #[cfg(feature = "rocksdb")]

@@ -60,7 +60,7 @@ pub async fn run(
         return server::run_standalone(config, stop, logger).await.map_err(Error::failed);
     }
     let (stop, verdict) = old_servers::check(config.schedulers.clone(), &config.security, stop);
-    verdict.and(server::run_store(config, stop, logger).await.map_err(error_of))
+    verdict.and(server::run_store(config, Some(api::mount), stop, logger).await.map_err(error_of))
 }
 
 /// The error with which a store ends. A supervisor must not restart one on an older copy.

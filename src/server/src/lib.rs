@@ -45,6 +45,6 @@ pub use process::disk_reserve::release_reserve_if_needed;
 pub use process::port::NodePort;
 pub use process::scheduler_addresses::{load as saved_schedulers, saved_scheduler_count};
 pub use process::standalone::run_standalone_on;
-pub use process::store::{run_store_in_node, run_store_on, run_store_with_routes};
+pub use process::store::{NodeParts, run_store_in_node, run_store_on, run_store_with_routes};
 pub use process::{Hooks, OnReady, Ready, RunError};
 pub use process::{standalone::run_standalone, store::run_store};

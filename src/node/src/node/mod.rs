@@ -170,7 +170,8 @@ async fn run_store(
     let replicas = node.options.replicas.clone();
     let on_ready =
         Box::new(move |ready: &Ready| node.store.send_modify(|store| *store = Some(ready.clone())));
-    match server::run_store_in_node(config, port, replicas, on_ready, stop, log).await {
+    let parts = server::NodeParts { port, replicas, on_ready, api: api::mount };
+    match server::run_store_in_node(config, parts, stop, log).await {
         // A node that was removed must not be restarted by a supervisor.
         Err(error) if error.is_removed() => Err(Error::Invalid(error.to_string())),
         outcome => outcome.map_err(crate::store::error_of),

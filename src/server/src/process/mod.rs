@@ -80,6 +80,8 @@ pub struct Hooks {
     pub shutdown: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// The process calls this once, when it is ready.
     pub on_ready: OnReady,
+    /// Without it, a store of a cluster does not serve the API for programs.
+    pub api: Option<relay::MountApi>,
     pub log: slog::Logger,
 }
 
@@ -157,6 +159,7 @@ async fn on_own_thread(
             let _ = stopped.await;
         }),
         on_ready: Box::new(|_| {}),
+        api: None,
         log,
     };
     let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use admission::{Acceptor, Mount, NodeRole, OpenFiles, Readiness, Schema, SharedPort};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use relay::Relay;
+use relay::{MountApi, Relay};
 use security::OwnNode;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -82,6 +82,7 @@ pub(super) struct StorePort {
     pub(super) acceptor: Arc<Acceptor>,
     pub(super) link_runtime: Handle,
     pub(super) shutdown: Shutdown,
+    pub(super) api: Option<MountApi>,
     listener: Listener,
 }
 
@@ -101,6 +102,7 @@ impl Place {
     pub(super) fn open(
         &mut self,
         config: &Config,
+        api: Option<MountApi>,
         log: &slog::Logger,
     ) -> Result<StorePort, RunError> {
         match self {
@@ -113,6 +115,7 @@ impl Place {
                     acceptor: own.acceptor.clone(),
                     link_runtime: own.link_runtime(),
                     shutdown: own.shutdown.clone(),
+                    api,
                     listener: Listener::Own(Box::new(own)),
                 })
             }
@@ -121,6 +124,7 @@ impl Place {
                 acceptor: port.shared.acceptor.clone(),
                 link_runtime: port.runtimes.links.clone(),
                 shutdown: Shutdown::default(),
+                api,
                 listener: Listener::Node(port.clone()),
             }),
         }

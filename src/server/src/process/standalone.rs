@@ -53,7 +53,7 @@ pub fn run_standalone_on(
 }
 
 async fn serve(config: &Config, engine: Arc<dyn Engine>, hooks: Hooks) -> Result<(), RunError> {
-    let Hooks { shutdown, on_ready, log } = hooks;
+    let Hooks { shutdown, on_ready, log, .. } = hooks;
     let listener = NetworkListener::bind(config, &log)?;
     let address = listener.address();
     let backend = StandaloneBackend::new(engine.clone()).map_err(no_thread)?;

@@ -14,7 +14,7 @@ use proto::pdpb::ErrorType;
 use raftstore::StoreMsg;
 use raftstore::snapshot::{ReceiveLimits, SnapshotFiles};
 use raftstore::worker::{Clock, Router, StoreParts, Worker, WorkerOptions};
-use relay::{LocalStore, Relay};
+use relay::{LocalStore, MountApi, Relay};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
@@ -55,6 +55,7 @@ use crate::scheduler_client::SchedulerClient;
 /// Runs the store in `config.data_dir` until `shutdown` resolves or the store fails.
 pub async fn run_store(
     config: Config,
+    api: Option<MountApi>,
     shutdown: impl Future<Output = ()>,
     log: slog::Logger,
 ) -> Result<(), RunError> {
@@ -63,24 +64,30 @@ pub async fn run_store(
     OpenFiles::raise_limit(&log);
     super::on_own_thread("network-0", shutdown, log, move |hooks| {
         let engine = block_on(open_engine_with_probes(&config, &hooks.log))?;
-        run_store_on(&config, engine, open_files(&config)?, hooks)
+        run_store_on(&config, engine, open_files(&config)?, Hooks { api, ..hooks })
     })
     .await
+}
+
+/// What a node gives to its store.
+pub struct NodeParts {
+    pub port: NodePort,
+    pub replicas: LocalReplicas,
+    pub on_ready: OnReady,
+    pub api: MountApi,
 }
 
 /// Like [`run_store`], on the port of a node. `config` must be valid.
 pub async fn run_store_in_node(
     config: Config,
-    port: NodePort,
-    replicas: LocalReplicas,
-    on_ready: OnReady,
+    NodeParts { port, replicas, on_ready, api }: NodeParts,
     shutdown: impl Future<Output = ()>,
     log: slog::Logger,
 ) -> Result<(), RunError> {
     super::on_own_thread("store-upkeep", shutdown, log, move |hooks| {
         let engine = open_engine(&config, &hooks.log)?;
         replicas.attach(&engine);
-        let hooks = Hooks { on_ready, ..hooks };
+        let hooks = Hooks { on_ready, api: Some(api), ..hooks };
         run_at(Place::Node(port), &config, engine, open_files(&config)?, hooks, &|_, _| {})
     })
     .await
@@ -153,7 +160,7 @@ async fn run(
     let on_ready = std::mem::replace(&mut hooks.on_ready, Box::new(|_| {}));
     let mut shutdown = hooks.shutdown.as_mut();
     let log = hooks.log.clone();
-    let mut port = place.open(config, &log)?;
+    let mut port = place.open(config, hooks.api, &log)?;
     let listening = port.address;
     let own = OwnAddress { listening, advertised: config.advertised(listening) };
     advertised_address::check(config, &own.advertised)?;
@@ -530,6 +537,7 @@ fn behind_relay(
     let shutdown = port.shutdown.clone();
     let stopping = move || Box::pin(shutdown.begun()) as _;
     Relay::new(routes, Some(local), schedulers, stopping, &scheduler.security, &port.acceptor)
+        .with_api(port.api)
 }
 
 fn process_info(

@@ -40,7 +40,7 @@ async fn a_data_directory_in_use_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let _user = open(dir.path());
     let never = std::future::pending();
-    let line = startup_error(run_store(config(dir.path()), never, log())).await;
+    let line = startup_error(run_store(config(dir.path()), None, never, log())).await;
     assert!(line.contains("in use by another process"), "{line}");
 }
 
@@ -63,7 +63,7 @@ async fn a_port_in_use_and_an_invalid_setting_are_reported() {
     assert!(line.starts_with(&format!("cannot listen on {addr}: ")), "{line}");
     let mut bad = config(dir.path());
     bad.raftstore.election_timeout_ticks = 1;
-    let line = startup_error(run_store(bad, std::future::pending(), log())).await;
+    let line = startup_error(run_store(bad, None, std::future::pending(), log())).await;
     assert!(line.starts_with("setting `election_ticks` "), "{line}");
 }
 
@@ -73,7 +73,8 @@ async fn a_corrupt_database_is_rejected_with_the_missing_file() {
     drop(open(dir.path()));
     let current = dir.path().join("db").join("CURRENT");
     std::fs::write(&current, "MANIFEST-999999\n").unwrap();
-    let line = startup_error(run_store(config(dir.path()), std::future::pending(), log())).await;
+    let line =
+        startup_error(run_store(config(dir.path()), None, std::future::pending(), log())).await;
     assert!(line.contains("MANIFEST-999999"), "{line}");
 }
 
@@ -81,7 +82,7 @@ async fn a_corrupt_database_is_rejected_with_the_missing_file() {
 async fn a_stopped_process_releases_its_data_directory() {
     let dir = tempfile::tempdir().unwrap();
     run_standalone(config(dir.path()), std::future::ready(()), log()).await.unwrap();
-    let unreachable = run_store(config(dir.path()), std::future::ready(()), log()).await;
+    let unreachable = run_store(config(dir.path()), None, std::future::ready(()), log()).await;
     assert!(unreachable.is_ok(), "stopped while it waits for a scheduler: {unreachable:?}");
     open(dir.path());
 }

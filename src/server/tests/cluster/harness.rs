@@ -330,6 +330,7 @@ async fn launch(
     let (tell_ready, ready) = oneshot::channel();
     let (tell_ended, mut ended) = oneshot::channel();
     let hooks = Hooks {
+        api: None,
         shutdown: Box::pin(async move {
             // Dropping the sender, at the end of a test, stops the store as well.
             let _ = stopped.await;

@@ -1,11 +1,10 @@
 //! What a relay knows of its cluster: a client for each caller, and the addresses of the servers.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use admission::{Caller, CallerId, TunnelTargets};
-use bytes::Bytes;
 use client::scheduler::REQUEST_TIMEOUT;
 use client::{Client, RawCf, Settings};
 use futures::future::BoxFuture;
@@ -13,7 +12,7 @@ use parking_lot::Mutex;
 use proto::flotillapb::{GatewayRegistration, HistoryRequest};
 use security::{Address, Principal, Security, connect_tcp, host_port};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 
@@ -30,10 +29,11 @@ pub(crate) type Schedulers = Box<dyn Fn() -> Vec<String> + Send + Sync>;
 /// Returns a future that ends when the relay's server stops.
 pub(crate) type Stopping = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
-pub(crate) struct Cluster {
+/// What the calls that one server relays or executes have in common.
+pub struct Cluster {
     pub(crate) security: Security,
     pub(crate) schedulers: Schedulers,
-    pub(crate) server_stopping: Stopping,
+    pub server_stopping: Stopping,
     /// Each client has the time of its last use.
     clients: Mutex<BTreeMap<(Principal, RawCf), (Client, Instant)>>,
     /// It is held while a client connects, so that a burst of first calls makes one connection.
@@ -41,8 +41,6 @@ pub(crate) struct Cluster {
     stores: Mutex<KnownStores>,
     /// The registrations, and when they were read.
     gateways: Mutex<Option<(Vec<GatewayRegistration>, Instant)>>,
-    /// The prefixes of all registrations, for as long as a task keeps them current.
-    gateway_prefixes: Mutex<Option<Vec<Bytes>>>,
     /// The address of the gateway that was reached last, which is tried first.
     pub(crate) last_gateway: Mutex<String>,
 }
@@ -71,14 +69,13 @@ impl Cluster {
             connecting: tokio::sync::Mutex::default(),
             stores: Mutex::default(),
             gateways: Mutex::default(),
-            gateway_prefixes: Mutex::default(),
             last_gateway: Mutex::default(),
         }
     }
 
     /// A client whose calls count as those of `caller`. All callers without a name share their
     /// connections, so each of their requests carries the address.
-    pub(crate) async fn client_for(&self, caller: &Caller, cf: RawCf) -> client::Result<Client> {
+    pub async fn client_for(&self, caller: &Caller, cf: RawCf) -> client::Result<Client> {
         let client = self.client(caller.principal(), cf).await?;
         Ok(match *caller.client_id() {
             CallerId::Address(address) => {
@@ -122,7 +119,7 @@ impl Cluster {
 
     /// Drops the clients of another cluster. The id of a scheduler's cluster changes when it is
     /// recovered. All others stay, because they go on serving while no scheduler answers.
-    pub(crate) async fn drop_outdated_clients(&self) {
+    pub async fn drop_outdated_clients(&self) {
         let security = self.security.on_behalf_of(Principal::OwnClient);
         let schedulers = (self.schedulers)();
         if let Ok(new) = Client::connect_with(&schedulers, Settings::default(), &security).await {
@@ -219,42 +216,12 @@ impl Cluster {
         }
     }
 
-    /// The prefixes under which gateways keep their data, whether they run or not. Only the first
-    /// call waits for the scheduler: from then on, they are read again in the background.
-    pub(crate) async fn gateway_prefixes(self: &Arc<Cluster>) -> client::Result<Vec<Bytes>> {
-        if let Some(prefixes) = self.gateway_prefixes.lock().clone() {
-            return Ok(prefixes);
-        }
-        let prefixes = Box::pin(self.read_gateway_prefixes()).await?;
-        if self.gateway_prefixes.lock().replace(prefixes.clone()).is_none() {
-            tokio::spawn(Cluster::follow_gateway_prefixes(Arc::downgrade(self)));
-        }
-        Ok(prefixes)
-    }
-
-    /// Ends when a read fails. The prefixes are then forgotten, so that no call uses outdated ones.
-    async fn follow_gateway_prefixes(cluster: Weak<Cluster>) {
-        loop {
-            sleep(ADDRESSES_AGE_MAX / 2).await;
-            let Some(cluster) = cluster.upgrade() else { return };
-            let prefixes = cluster.read_gateway_prefixes().await.ok();
-            let has_failed = prefixes.is_none();
-            *cluster.gateway_prefixes.lock() = prefixes;
-            if has_failed {
-                return;
-            }
-        }
-    }
-
-    async fn read_gateway_prefixes(&self) -> client::Result<Vec<Bytes>> {
-        Ok(self.read_gateways().await?.into_iter().map(|gateway| gateway.prefix).collect())
-    }
-
     pub(crate) fn forget_gateways(&self) {
         *self.gateways.lock() = None;
     }
 
-    async fn read_gateways(&self) -> client::Result<Vec<GatewayRegistration>> {
+    /// Asks the scheduler for the registrations of the gateways.
+    pub async fn read_gateways(&self) -> client::Result<Vec<GatewayRegistration>> {
         let history = self.own_client().await?.history(HistoryRequest::default()).await;
         if history.is_err() {
             self.drop_outdated_clients().await;

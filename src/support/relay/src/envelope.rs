@@ -124,7 +124,7 @@ impl AnyCommand {
 }
 
 /// Encodes a message with its prefix. The limits of requests and results keep it below 4 GiB.
-pub(crate) fn frame(message: &impl Message) -> Bytes {
+pub fn frame(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut data = Vec::with_capacity(PREFIX_BYTES + length);
     data.put_u8(0);
@@ -133,12 +133,13 @@ pub(crate) fn frame(message: &impl Message) -> Bytes {
     data.into()
 }
 
-pub(crate) fn unary_response(message: &impl Message) -> Response<Body> {
+/// A response of gRPC with one message.
+pub fn unary_response(message: &impl Message) -> Response<Body> {
     streaming_response(stream::iter([Ok(frame(message))]))
 }
 
 /// A response of gRPC that ends with its frames, or with their first error.
-pub(crate) fn streaming_response(
+pub fn streaming_response(
     frames: impl Stream<Item = Result<Bytes, Status>> + Send + Unpin + 'static,
 ) -> Response<Body> {
     let with_trailers = stream::unfold(Some(frames), |frames| async move {

@@ -2,8 +2,8 @@
 //!
 //! | request | what happens | module |
 //! |---|---|---|
-//! | a call of the API for transactional keys | the client library executes it | `keys` |
-//! | a raw call without a region | the same | `plain` |
+//! | a call of the API for programs | the mounted [`Api`] serves it | `service` |
+//! | a raw call without a region | the client library executes it | `plain` |
 //! | a raw scan whose client would overlook its region error | the same | `python_scans` |
 //! | a call that names another store | it is passed on to that store | `service` |
 //! | a call whose metadata name a store's address | it is passed on to that store | `service` |
@@ -28,12 +28,14 @@ mod batches;
 mod cluster;
 mod envelope;
 mod gateways;
-mod keys;
 mod plain;
 mod python_scans;
 mod service;
 mod upstream;
 
+pub use self::cluster::Cluster;
+pub use self::envelope::{frame, streaming_response, unary_response};
 pub use self::plain::checksum::add_to_checksum;
-pub use self::service::{LocalStore, Relay, SharedConnection};
+pub use self::plain::status;
+pub use self::service::{Api, LocalStore, MountApi, Relay, SharedConnection};
 pub use self::upstream::{Failure, Upstream};

@@ -20,7 +20,7 @@ use tonic::service::Routes;
 use crate::cluster::Cluster;
 use crate::envelope::{AnyRequest, unary_response};
 use crate::upstream::{Failure, Upstream};
-use crate::{batches, gateways, keys, plain, python_scans};
+use crate::{batches, gateways, plain, python_scans};
 
 /// The store of the process in which a relay runs.
 pub struct LocalStore {
@@ -51,6 +51,14 @@ impl LocalStore {
 #[derive(Clone, Copy)]
 pub struct SharedConnection;
 
+/// Serves a call of the API for programs.
+pub type Api =
+    Arc<dyn Fn(Caller, Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
+
+/// Creates the API of one server. Servers get this from their caller, so that they do not depend
+/// on the API's crate.
+pub type MountApi = fn(Arc<Cluster>) -> Api;
+
 type CallFilter = dyn Fn(&Uri, &Caller) -> bool + Send + Sync;
 
 /// The routes of a server, behind its relay.
@@ -60,15 +68,16 @@ pub struct Relay {
     cluster: Arc<Cluster>,
     local: Option<Arc<LocalStore>>,
     needs_gateway: Option<Arc<CallFilter>>,
+    api: Option<Api>,
 }
 
-enum Kind {
+enum Kind<'a> {
     /// The routes serve the call, whatever its messages are.
     Own,
     /// The request of a unary call for data says where it goes.
     Unary,
     Batches,
-    Keys,
+    Api(&'a Api),
     /// TiKV's clients for Java and Go name a leader that they cannot reach in [`FORWARD_KEY`].
     ForNamedStore,
     ForScheduler,
@@ -89,7 +98,13 @@ impl Relay {
         let cluster = Cluster::new(security.clone(), Box::new(schedulers), Box::new(stopping));
         let cluster = Arc::new(cluster);
         acceptor.open_tunnels_to(Arc::<Cluster>::downgrade(&cluster));
-        Relay { routes: routes.prepare(), cluster, local: local.map(Arc::new), needs_gateway: None }
+        let local = local.map(Arc::new);
+        Relay { routes: routes.prepare(), cluster, local, needs_gateway: None, api: None }
+    }
+
+    /// Serves the API for programs too, if there is one.
+    pub fn with_api(self, mount: Option<MountApi>) -> Relay {
+        Relay { api: mount.map(|mount| mount(Arc::clone(&self.cluster))), ..self }
     }
 
     /// Passes those calls of etcd's API on to a gateway which `filter` selects.
@@ -107,10 +122,10 @@ impl Relay {
             && request.extensions().get().is_some_and(|caller| needs_gateway(request.uri(), caller))
     }
 
-    fn kind(&self, request: &Request<Body>) -> Kind {
+    fn kind(&self, request: &Request<Body>) -> Kind<'_> {
         let Some(declared) = declaration(request.uri().path()) else { return Kind::Own };
         if declared.forwarding == Forwarding::ByLibrary {
-            return Kind::Keys;
+            return self.api.as_ref().map_or(Kind::Own, Kind::Api);
         }
         let local = self.local.as_deref();
         if !matches!(declared.forwarding, Forwarding::ByContext | Forwarding::ByCommand) {
@@ -327,8 +342,8 @@ impl Service<Request<Body>> for Relay {
         Either::Right(match self.kind(&request) {
             Kind::Own => return Either::Left(self.routes.call(request)),
             Kind::Unary => self.clone().unary(request).map(finish).boxed(),
-            Kind::Keys => match caller(request.extensions()) {
-                Ok(caller) => keys::serve(self.cluster.clone(), caller, request).map(Ok).boxed(),
+            Kind::Api(api) => match caller(request.extensions()) {
+                Ok(caller) => api(caller, request).map(Ok).boxed(),
                 Err(status) => std::future::ready(finish(Err(status))).boxed(),
             },
             Kind::Batches => self.clone().batches(request).map(finish).boxed(),

@@ -56,7 +56,10 @@ impl Scheduler {
                 let _ = tell.send(listener.local_addr().expect("an address"));
                 let config =
                     Config { initial_stores, cluster_id_seed: Some(1), ..Config::default() };
-                let environment = Environment::in_memory(listener, log());
+                let environment = Environment {
+                    api: Some(api::mount),
+                    ..Environment::in_memory(listener, log())
+                };
                 serve(config, environment, stopped.map(drop)).await.expect("the scheduler runs");
             });
         });
@@ -100,7 +103,12 @@ impl Scheduler {
         let (tell_routes, routes) = watch::channel(None);
         let running = Running::start(move |stopped| {
             let on_ready = Box::new(|ready: &Ready| drop(tell_ready.send(ready.clone())));
-            let hooks = Hooks { shutdown: Box::pin(stopped.map(drop)), on_ready, log: log() };
+            let hooks = Hooks {
+                shutdown: Box::pin(stopped.map(drop)),
+                on_ready,
+                api: Some(api::mount),
+                log: log(),
+            };
             let engine = Arc::new(MemEngine::new());
             let files = Arc::new(MemFiles::new());
             let on_routes = |routes: Routes, acceptor: &admission::Acceptor| {

@@ -169,7 +169,7 @@ impl Execution<'_> {
 }
 
 /// Only `UNKNOWN` means that a write may have been applied.
-pub(crate) fn status(error: &client::Error) -> Status {
+pub fn status(error: &client::Error) -> Status {
     let text = error.to_string();
     match (error, error.class()) {
         (client::Error::Refused(reason), _) if is_denial(reason) => Status::permission_denied(text),

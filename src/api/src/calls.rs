@@ -16,11 +16,12 @@ use proto::keyspb::{
     CommitRequest, CommitResponse, Mutation, Range, ReadRequest, ReadResponse, Row,
 };
 use proto::limits::KEY_BYTES_MAX;
+use relay::Cluster;
 use ring::digest::{SHA256, digest};
 use tonic::Status;
 
 use super::{failure, patience};
-use crate::cluster::Cluster;
+use crate::gateway_prefixes::GatewayPrefixes;
 
 /// The rows of a page whose request has no limit.
 const ROWS_DEFAULT: usize = 1_000;
@@ -32,6 +33,7 @@ const FEW_KEYS: usize = 16;
 /// One call of a caller.
 pub(super) struct Call {
     pub(super) cluster: Arc<Cluster>,
+    pub(super) prefixes: Arc<GatewayPrefixes>,
     pub(super) caller: Caller,
     pub(super) memory: ResultMemory,
     pub(super) deadline: Option<Deadline>,
@@ -133,7 +135,7 @@ impl Call {
             writes: mutations.into_iter().map(write_of).collect::<Result<_, _>>()?,
             identity,
         };
-        let prefixes = self.cluster.gateway_prefixes().await;
+        let prefixes = self.prefixes.get().await;
         spare_gateway_rows(&mut request.writes, &prefixes.map_err(|error| self.failure(&error))?)?;
         let commit = async |client: Client| client.commit(request).await;
         let version = patience::before(self.deadline, &client, commit).await;

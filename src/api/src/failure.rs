@@ -5,8 +5,6 @@ use client::{Error, ErrorKind};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
-use crate::plain;
-
 /// The trailer that names the key of a conflict or of a false condition.
 const KEY_TRAILER: &str = "flotilla-key-bin";
 /// The libraries of gRPC refuse trailers above 8 KiB, so a long key or text is cut.
@@ -20,7 +18,7 @@ pub(super) fn status(error: &Error) -> Status {
         (_, ErrorKind::TooOld) => (Code::OutOfRange, None),
         // A store has failed a read, for example because of damaged data.
         (_, ErrorKind::Conflict) => (Code::Internal, None),
-        _ => (plain::status(error).code(), None),
+        _ => (relay::status(error).code(), None),
     };
     let mut text = match error {
         Error::Conflict(conflict) => format!(

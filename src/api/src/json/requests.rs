@@ -105,7 +105,7 @@ struct Watch {
     after: String,
 }
 
-pub(in crate::keys) async fn body_of(request: Request<Body>) -> Parsed<Vec<u8>> {
+pub(crate) async fn body_of(request: Request<Body>) -> Parsed<Vec<u8>> {
     // A form of a web page cannot have this content type.
     let content_type = request.headers().get(header::CONTENT_TYPE).and_then(|it| it.to_str().ok());
     let media_type = content_type.and_then(|text| text.split(';').next()).unwrap_or_default();
@@ -141,12 +141,12 @@ fn parse<T: DeserializeOwned>(text: &[u8]) -> Parsed<T> {
     })
 }
 
-pub(in crate::keys) fn read_request(text: &[u8]) -> Parsed<keyspb::ReadRequest> {
+pub(crate) fn read_request(text: &[u8]) -> Parsed<keyspb::ReadRequest> {
     let Read { ranges, at, limit, reverse, keys_only } = parse(text)?;
     Ok(keyspb::ReadRequest { ranges: ranges.convert(range)?, at, limit, reverse, keys_only })
 }
 
-pub(in crate::keys) fn commit_request(text: &[u8]) -> Parsed<keyspb::CommitRequest> {
+pub(crate) fn commit_request(text: &[u8]) -> Parsed<keyspb::CommitRequest> {
     let Commit { at, reads, conditions, mutations, id } = parse(text)?;
     let condition = |Object(Condition { key, key_b64, version })| {
         Ok(keyspb::Condition { key: required("key", key, key_b64)?, version: version.0 })
@@ -160,7 +160,7 @@ pub(in crate::keys) fn commit_request(text: &[u8]) -> Parsed<keyspb::CommitReque
     })
 }
 
-pub(in crate::keys) fn watch_request(text: &[u8]) -> Parsed<keyspb::WatchRequest> {
+pub(crate) fn watch_request(text: &[u8]) -> Parsed<keyspb::WatchRequest> {
     let Watch { range: watched, after } = parse(text)?;
     Ok(keyspb::WatchRequest { range: Some(range(watched)?), after })
 }

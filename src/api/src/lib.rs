@@ -10,6 +10,7 @@
 
 mod calls;
 mod failure;
+mod gateway_prefixes;
 mod json;
 mod patience;
 mod watch;
@@ -18,22 +19,31 @@ use std::sync::Arc;
 
 use admission::{Caller, Deadline, ResultMemory, UnaryCall, is_grpc};
 use futures::{StreamExt, TryStreamExt};
+use relay::{Api, Cluster, frame, streaming_response, unary_response};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 
 use self::calls::Call;
-use crate::cluster::Cluster;
-use crate::envelope::{frame, streaming_response, unary_response};
+use self::gateway_prefixes::GatewayPrefixes;
 
-pub(crate) async fn serve(
+/// Creates the API of one server.
+pub fn mount(cluster: Arc<Cluster>) -> Api {
+    let prefixes = GatewayPrefixes::new(Arc::clone(&cluster));
+    Arc::new(move |caller, request| {
+        Box::pin(serve(cluster.clone(), prefixes.clone(), caller, request))
+    })
+}
+
+async fn serve(
     cluster: Arc<Cluster>,
+    prefixes: Arc<GatewayPrefixes>,
     caller: Caller,
     request: Request<Body>,
 ) -> Response<Body> {
     let memory = ResultMemory::new(caller.reservation());
     let deadline = request.extensions().get::<Deadline>().copied();
-    let call = Call { cluster, caller, memory, deadline };
+    let call = Call { cluster, prefixes, caller, memory, deadline };
     let mut response = match is_grpc(request.headers()) {
         true => serve_grpc(&call, request).await.unwrap_or_else(Status::into_http),
         false => Box::pin(serve_json(&call, request)).await.unwrap_or_else(json::refusal),
