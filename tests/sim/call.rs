@@ -1,12 +1,9 @@
 //! Operations of the raw clients, and their outcomes.
 
-use crate::library::Driver;
 use bytes::Bytes;
-use client::Error;
-use client::core::scan::Scan;
-use client::core::{Instant, RawWrite, Reply, Request, Settings};
+use client::core::{Instant, Settings};
+use client::{Client, Error, ScanOptions};
 use raftstore::command::WriteResult;
-use std::sync::Arc;
 
 /// An operation. It may span several regions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,35 +93,26 @@ pub enum Outcome {
 }
 
 impl Call {
-    /// Carries the call out as the library's `Client` does, but within one deadline.
-    pub async fn run(self, driver: Arc<Driver>, settings: Settings, deadline: Instant) -> Outcome {
-        let single = async |request| match driver.run_single(request, &settings, deadline).await? {
-            Some(Reply::Value(value)) => Ok(Outcome::Value(value)),
-            Some(_) => Ok(Outcome::Written),
-            None => panic!("a single key never spans regions"),
-        };
-        let write_one = |mutation| single(Request::Write(vec![mutation]));
-        let write_batch = async |mutations| {
-            driver.batch(Request::Write(mutations), &settings, deadline).await?;
-            Ok(Outcome::Written)
-        };
+    /// Carries the call out within one deadline.
+    pub async fn run(self, client: Client, settings: Settings, deadline: Instant) -> Outcome {
+        let budget = deadline.since(client.transport().now());
+        let client = client.with_settings(Settings { budget, ..settings });
+        let written = |()| Outcome::Written;
         let result = match self {
-            Call::Get { key } => single(Request::Get { key }).await,
-            Call::Put { key, value } => write_one(RawWrite::Put { key, value }).await,
-            Call::Delete { key } => write_one(RawWrite::Delete { key }).await,
-            Call::Append { key, value } => write_one(RawWrite::Append { key, suffix: value }).await,
-            Call::PutMany { pairs } => {
-                let puts = pairs.into_iter().map(|(key, value)| RawWrite::Put { key, value });
-                write_batch(puts.collect()).await
-            }
-            Call::DeleteMany { keys } => {
-                write_batch(keys.into_iter().map(|key| RawWrite::Delete { key }).collect()).await
-            }
-            Call::DeleteRange { start, end } => {
-                write_batch(vec![RawWrite::DeleteRange { start, end }]).await
-            }
+            Call::Get { key } => client.get(key).await.map(Outcome::Value),
+            Call::Put { key, value } => client.put(key, value).await.map(written),
+            Call::Delete { key } => client.delete(key).await.map(written),
+            Call::Append { key, value } => client.append(key, value).await.map(drop).map(written),
+            Call::PutMany { pairs } => client.batch_put(pairs).await.map(written),
+            Call::DeleteMany { keys } => client.batch_delete(keys).await.map(written),
+            Call::DeleteRange { start, end } => client.delete_range(start, end).await.map(written),
             Call::Scan { start, end } => {
-                read_all(&driver, Scan::new(start, end, None), &settings, deadline).await
+                // Each page has a budget of its own.
+                let mut scan = client.scan(ScanOptions::range(start, end));
+                match client.transport().before(deadline, scan.collect()).await {
+                    Some(pairs) => pairs.map(Outcome::Pairs),
+                    None => Ok(Outcome::Failed),
+                }
             }
         };
         match result {
@@ -133,17 +121,4 @@ impl Call {
             Err(_) => Outcome::Failed,
         }
     }
-}
-
-async fn read_all(
-    driver: &Driver,
-    mut scan: Scan,
-    settings: &Settings,
-    deadline: Instant,
-) -> client::Result<Outcome> {
-    let mut pairs = Vec::new();
-    while let Some(page) = driver.scan_page(&mut scan, settings, deadline).await? {
-        pairs.extend(page);
-    }
-    Ok(Outcome::Pairs(pairs))
 }

@@ -35,14 +35,16 @@ impl Clock {
     pub(crate) fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
         let clock = self.clone();
         let end = self.now() + time;
-        let mut is_set = false;
+        let mut registered: Option<Waker> = None;
         Box::pin(std::future::poll_fn(move |context| {
             let mut schedule = lock(&clock.0);
             if schedule.now >= end {
                 return Poll::Ready(());
             }
-            if !std::mem::replace(&mut is_set, true) {
-                schedule.timers.entry(end).or_default().push(context.waker().clone());
+            // The future may have moved to another task.
+            if !registered.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
+                let waker = registered.insert(context.waker().clone());
+                schedule.timers.entry(end).or_default().push(waker.clone());
             }
             Poll::Pending
         }))
@@ -71,13 +73,43 @@ struct Tasks {
     paused_until: BTreeMap<usize, Duration>,
 }
 
+/// Tasks that were started through a [`Spawner`], each with its process.
+type NewTasks = Mutex<Vec<(usize, BoxFuture<'static, ()>)>>;
+
+/// Starts tasks in one process, for code that must be `Send`.
+pub(crate) struct Spawner {
+    process: usize,
+    new_tasks: std::sync::Weak<NewTasks>,
+}
+
+impl Spawner {
+    /// Drops the task if the executor is gone.
+    pub(crate) fn spawn(&self, task: BoxFuture<'static, ()>) {
+        if let Some(new_tasks) = self.new_tasks.upgrade() {
+            lock(&new_tasks).push((self.process, task));
+        }
+    }
+}
+
 #[derive(Clone, Default)]
 pub(crate) struct Executor {
     pub(crate) clock: Clock,
     tasks: Rc<RefCell<Tasks>>,
+    new_tasks: Arc<NewTasks>,
 }
 
 impl Executor {
+    pub(crate) fn spawner(&self, process: usize) -> Spawner {
+        Spawner { process, new_tasks: Arc::downgrade(&self.new_tasks) }
+    }
+
+    fn adopt_new_tasks(&self) {
+        let new_tasks = std::mem::take(&mut *lock(&self.new_tasks));
+        for (process, task) in new_tasks {
+            self.spawn(process, task);
+        }
+    }
+
     pub(crate) fn spawn(&self, process: usize, future: impl Future<Output = ()> + 'static) {
         let mut tasks = self.tasks.borrow_mut();
         tasks.spawned += 1;
@@ -87,13 +119,20 @@ impl Executor {
         tasks.all.insert(id, Task { process, future: Box::pin(future), waker });
     }
 
-    /// Drops the tasks of another process than the caller's.
+    /// Drops the tasks of another process than the caller's, and those that they start as they are
+    /// dropped.
     pub(crate) fn kill(&self, process: usize) {
-        let mut tasks = self.tasks.borrow_mut();
-        tasks.paused_until.remove(&process);
-        let killed: Vec<_> = tasks.all.extract_if(.., |_, task| task.process == process).collect();
-        drop(tasks);
-        drop(killed);
+        self.tasks.borrow_mut().paused_until.remove(&process);
+        loop {
+            self.adopt_new_tasks();
+            let mut tasks = self.tasks.borrow_mut();
+            let killed =
+                Vec::from_iter(tasks.all.extract_if(.., |_, task| task.process == process));
+            drop(tasks);
+            if killed.is_empty() {
+                return;
+            }
+        }
     }
 
     pub(crate) fn pause(&self, process: usize, time: Duration) {
@@ -135,7 +174,10 @@ impl Executor {
         let expired: Vec<_> = schedule.timers.extract_if(..=now, |_, _| true).collect();
         drop(schedule);
         expired.into_iter().flat_map(|(_, wakers)| wakers).for_each(Waker::wake);
-        let next_ready = || lock(&self.clock.0).ready.pop_first();
+        let next_ready = || {
+            self.adopt_new_tasks();
+            lock(&self.clock.0).ready.pop_first()
+        };
         while let Some(id) = next_ready() {
             self.poll(id, now);
         }

@@ -27,7 +27,7 @@
 //! - `cluster/`: the simulated cluster, which connects everything
 //! - `config/`, `faults`, `operations`, `coverage`: what varies between runs
 //! - `call`, `request`, `workload`, `record`: the raw clients
-//! - `library/`: the transport on which all clients run the driver of the client library
+//! - `library/`: the transport on which all clients run the client library
 //! - `txn/`: the transactional clients; `scheduler/`: the scheduler nodes
 //! - `model/`: the expected state of every region
 //! - `run`, `report`: a run from its seed to its result
@@ -38,7 +38,7 @@
 //! - `etcd/`: gateways for etcd's API on a model of the cluster, which every seed runs too
 //! - `nodes/`: nodes and their operator on a model of Raft, which every seed runs too
 //! - `backups/`: save, follow and restore, which some seeds run too
-//! - `guarded/`: commits with conditions and their copies, which some seeds run too
+//! - `guarded/`: the API's calls and their copies, which some seeds run too
 //! - `executor`: runs the futures of clients, gateways and backups in virtual time
 //! - `tinykv`: harness of the stage tests
 

@@ -161,4 +161,5 @@ fn guarded_commits_take_effect_once_under_faults() {
     assert!(sum(|run| run.conflicts) >= 200 && sum(|run| run.false_conditions) >= 200, "{runs:?}");
     assert!(sum(|run| run.found_commits) >= 200 && sum(|run| run.unreported) >= 20, "{runs:?}");
     assert!(sum(|run| run.scanned_rows) >= 1000, "{runs:?}");
+    assert!(sum(|run| run.watched_rows) >= 1000, "{runs:?}");
 }

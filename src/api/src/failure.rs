@@ -11,7 +11,7 @@ const KEY_TRAILER: &str = "flotilla-key-bin";
 const KEY_BYTES_MAX: usize = 2 << 10;
 const TEXT_BYTES_MAX: usize = 1 << 10;
 
-pub(super) fn status(error: &Error) -> Status {
+pub(crate) fn status(error: &Error) -> Status {
     let (code, key) = match (error, error.kind()) {
         (Error::Conflict(conflict), _) => (Code::Aborted, Some(&conflict.key)),
         (Error::ConditionFailed { key, .. }, _) => (Code::FailedPrecondition, Some(key)),
@@ -38,6 +38,7 @@ pub(super) fn status(error: &Error) -> Status {
     status
 }
 
-pub(super) fn key_of(status: &Status) -> Option<Bytes> {
+/// The key that the status of a conflict or of a false condition names.
+pub fn key_of(status: &Status) -> Option<Bytes> {
     status.metadata().get_bin(KEY_TRAILER)?.to_bytes().ok()
 }

@@ -3,16 +3,16 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use admission::LastingMemory;
+use client::core::Instant;
 use client::{Change, Client, Watch};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt};
 use proto::keyspb::{Row, WatchRequest, WatchResponse};
-use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
-use super::calls::{Call, cursor, key_range};
-use super::failure;
+use crate::call::{Call, Server, WatchMemory, cursor};
+use crate::failure;
+use crate::ranges::key_range;
 
 /// A caller that hears nothing for much longer knows that its connection is dead.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
@@ -25,7 +25,8 @@ const ROUND_BYTES: usize = 8 << 20;
 /// The tasks and the state of an idle watch.
 const IDLE_BYTES: usize = 16 << 10;
 
-pub(super) type Messages = BoxStream<'static, Result<WatchResponse, Status>>;
+/// The messages of a watch. They end only with an error.
+pub type Messages = BoxStream<'static, Result<WatchResponse, Status>>;
 
 struct Sender {
     client: Client,
@@ -34,25 +35,28 @@ struct Sender {
     unsent: VecDeque<Change>,
     /// When a message is sent although nothing has changed.
     due: Instant,
-    memory: LastingMemory,
+    memory: WatchMemory,
     server_stopping: BoxFuture<'static, ()>,
 }
 
-pub(super) async fn start(call: &Call, request: WatchRequest) -> Result<Messages, Status> {
+/// Begins one `Watch`.
+pub async fn watch(server: &impl Server, request: WatchRequest) -> Result<Messages, Status> {
     let range = key_range(request.range.unwrap_or_default())?;
-    let client = call.client().await?;
-    let after = call.snapshot(&client, "after", &request.after).await?;
+    let call = Call::begin(server).await?;
+    let after = call.snapshot("after", &request.after).await?;
+    let client = call.client;
     let mut watch = client.watch(range, after);
     watch.set_memory_limit(ROUND_BYTES);
-    let memory = call.caller.lasting_memory();
-    let first = WatchResponse { changes: Vec::new(), at: cursor(&client, after) };
-    let due = Instant::now() + IDLE_INTERVAL;
-    let server_stopping = (call.cluster.server_stopping)();
+    let memory = server.watch_memory();
+    let now = client.transport().now();
+    let due = now + IDLE_INTERVAL;
+    let server_stopping = server.stopping();
     let unsent = VecDeque::new();
     let mut sender = Box::new(Sender { client, watch, unsent, due, memory, server_stopping });
     sender.count_memory()?;
     // The stores refuse a watch in its first round, and such a watch must not seem to have begun.
-    Box::pin(sender.read_changes(Instant::now() + FIRST_ROUND_WAIT)).await?;
+    Box::pin(sender.read_changes(now + FIRST_ROUND_WAIT)).await?;
+    let first = WatchResponse { changes: Vec::new(), at: cursor(&sender.client, after) };
     let rest = stream::try_unfold(sender, |mut sender| async move {
         Ok(Some((Box::pin(sender.next_message()).await?, sender)))
     });
@@ -63,12 +67,13 @@ impl Sender {
     /// Waits until the watch has moved, but no longer than until `end`. Returns whether it has.
     async fn read_changes(&mut self, end: Instant) -> Result<bool, Status> {
         let changes = tokio::select! {
-            changes = timeout_at(end, self.watch.next()) => changes,
+            biased;
             () = &mut self.server_stopping => {
                 return Err(Status::unavailable("the server is stopping: resume at another one"));
             }
+            changes = self.client.transport().before(end, self.watch.next()) => changes,
         };
-        let Ok(changes) = changes else { return Ok(false) };
+        let Some(changes) = changes else { return Ok(false) };
         self.unsent = changes.map_err(|error| failure::status(&error))?.into();
         self.count_memory().map(|()| true)
     }
@@ -76,7 +81,7 @@ impl Sender {
     async fn next_message(&mut self) -> Result<WatchResponse, Status> {
         self.count_memory()?;
         while self.unsent.is_empty() && self.read_changes(self.due).await? {}
-        self.due = Instant::now() + IDLE_INTERVAL;
+        self.due = self.client.transport().now() + IDLE_INTERVAL;
         let mut changes = Vec::new();
         let mut bytes = 0;
         while bytes < MESSAGE_BYTES
@@ -95,7 +100,7 @@ impl Sender {
 
     fn count_memory(&mut self) -> Result<(), Status> {
         let bytes = self.unsent.iter().chain(self.watch.undelivered()).map(size_of_change);
-        if self.memory.try_resize(IDLE_BYTES + bytes.sum::<usize>()) {
+        if (self.memory)(IDLE_BYTES + bytes.sum::<usize>()) {
             return Ok(());
         }
         Err(Status::resource_exhausted(

@@ -6,16 +6,17 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
+
+use crate::transport::Transport;
 
 type NoticeHandler = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// The running tasks, and the handler for notices.
 pub(crate) struct Background {
-    /// The runtime for tasks that are started outside of one.
-    runtime: Handle,
+    transport: Arc<dyn Transport>,
     /// Number of running tasks.
     running: watch::Sender<usize>,
     handler: Mutex<Option<NoticeHandler>>,
@@ -44,20 +45,17 @@ impl Drop for CountedTask {
 }
 
 impl Background {
-    /// Must be called within a tokio runtime.
-    pub(crate) fn new() -> Background {
-        let (running, _) = watch::channel(0);
-        Background { runtime: Handle::current(), running, handler: Mutex::default() }
+    pub(crate) fn new(transport: Arc<dyn Transport>) -> Background {
+        Background { transport, running: watch::Sender::new(0), handler: Mutex::default() }
     }
 
     /// Starts a task.
-    pub(crate) fn start(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn start<T>(&self, task: impl Future<Output = T> + Send + 'static) {
         let counted = CountedTask::new(&self.running);
-        let runtime = Handle::try_current().unwrap_or_else(|_| self.runtime.clone());
-        runtime.spawn(async move {
+        self.transport.spawn(Box::pin(async move {
             task.await;
             drop(counted);
-        });
+        }));
     }
 
     /// Passes a message to the handler; without one, prints it to standard error.
@@ -82,22 +80,22 @@ impl Background {
 
     /// Runs `work` to its end, even if the caller stops waiting: then it continues in the
     /// background.
-    pub(crate) fn run_to_end<T: Send + 'static>(
-        self: &Arc<Self>,
+    pub(crate) fn run_to_end<T: 'static>(
+        &self,
         work: impl Future<Output = T> + Send + 'static,
-    ) -> RunToEnd<T> {
-        RunToEnd { background: Arc::clone(self), work: Some(Box::pin(work)) }
+    ) -> RunToEnd<'_, T> {
+        RunToEnd { background: self, work: Some(Box::pin(work)) }
     }
 }
 
 /// The future that [`Background::run_to_end`] returns.
-pub(crate) struct RunToEnd<T: Send + 'static> {
-    background: Arc<Background>,
+pub(crate) struct RunToEnd<'a, T: 'static> {
+    background: &'a Background,
     /// The work is `None` once it has ended.
-    work: Option<Pin<Box<dyn Future<Output = T> + Send>>>,
+    work: Option<BoxFuture<'static, T>>,
 }
 
-impl<T: Send + 'static> Future for RunToEnd<T> {
+impl<T> Future for RunToEnd<'_, T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
@@ -108,12 +106,10 @@ impl<T: Send + 'static> Future for RunToEnd<T> {
     }
 }
 
-impl<T: Send + 'static> Drop for RunToEnd<T> {
+impl<T> Drop for RunToEnd<'_, T> {
     fn drop(&mut self) {
         if let Some(work) = self.work.take() {
-            self.background.start(async move {
-                work.await;
-            });
+            self.background.start(work);
         }
     }
 }

@@ -1,18 +1,20 @@
-//! [`Client`]: connecting, and the calls for regions and stores.
+//! [`Client`], and the state that its clones share. Its calls are in the folders of their subjects.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
-use proto::flotillapb::RawCf;
-use proto::ids::{RegionId, StoreId};
-use proto::metapb::{Peer, Region};
-use security::Security;
+use parking_lot::Mutex;
+use proto::flotillapb::{HistoryBreaks, RawCf};
 
-use crate::core::{Settings, WriteMode};
+use crate::background::Background;
+use crate::core::breaks::KnownRevision;
+use crate::core::{Core, Instant, Settings, WriteMode};
 use crate::error::{Error, Result};
-use crate::grpc::scheduler::{Scheduler, SchedulerError};
-use crate::grpc::{Connections, Driver};
+use crate::inquiries::Inquiries;
+use crate::readers::Readers;
 use crate::timestamp::physical_ms;
+use crate::transport::{Timestamp, Transport};
 
 /// The calls for tools: regions, stores, history and garbage collection. Programs read and write
 /// through a [`crate::Database`], which converts from a client.
@@ -21,27 +23,46 @@ use crate::timestamp::physical_ms;
 /// concurrently.
 #[derive(Clone, Debug)]
 pub struct Client {
-    pub(crate) driver: Arc<Driver>,
+    pub(crate) shared: Arc<Shared>,
     pub(crate) settings: Settings,
 }
 
-impl Client {
-    /// Connects to the first scheduler in `endpoints` (host:port) that responds, and gets the
-    /// addresses of the others from it.
-    pub async fn connect(endpoints: &[String], settings: Settings) -> Result<Client> {
-        Client::connect_with(endpoints, settings, &Security::default()).await
-    }
+/// What all clones of a client have in common.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) transport: Arc<dyn Transport>,
+    /// The column family of the raw calls that name none.
+    pub(crate) raw_cf: RawCf,
+    core: Mutex<Core>,
+    pub(crate) inquiries: Inquiries,
+    /// How many client ids to allocate next time.
+    pub(crate) client_id_count: AtomicU32,
+    pub(crate) background: Background,
+    pub(crate) readers: Arc<Readers>,
+    /// The highest timestamp that was received, if there was one.
+    latest: Mutex<Option<Timestamp>>,
+    pub(crate) known_revision: Mutex<KnownRevision>,
+    /// The latest record of breaks that was fetched. A fetch holds the lock.
+    pub(crate) breaks: tokio::sync::Mutex<Arc<HistoryBreaks>>,
+}
 
-    /// Like [`Client::connect`], with mutual TLS if `security` has certificates.
-    pub async fn connect_with(
-        endpoints: &[String],
-        settings: Settings,
-        security: &Security,
-    ) -> Result<Client> {
-        let scheduler = Arc::new(Scheduler::connect(endpoints, security).await?);
-        tokio::spawn(Scheduler::follow_members(Arc::downgrade(&scheduler)));
-        let driver = Arc::new(Driver::new(Connections::new(scheduler), settings));
-        Ok(Client { driver, settings })
+impl Client {
+    /// A client with empty caches, whose raw calls use the column family `raw_cf`.
+    #[doc(hidden)]
+    pub fn over(transport: Arc<dyn Transport>, settings: Settings, raw_cf: RawCf) -> Client {
+        let shared = Shared {
+            raw_cf,
+            core: Mutex::new(Core::new(settings, transport.random())),
+            inquiries: Inquiries::default(),
+            client_id_count: AtomicU32::new(1),
+            background: Background::new(Arc::clone(&transport)),
+            readers: Readers::new(Arc::clone(&transport)),
+            latest: Mutex::default(),
+            known_revision: Mutex::default(),
+            breaks: tokio::sync::Mutex::default(),
+            transport,
+        };
+        Client { shared: Arc::new(shared), settings }
     }
 
     /// The settings of this client's calls.
@@ -59,31 +80,59 @@ impl Client {
         self.with_settings(Settings { write_mode, ..self.settings })
     }
 
-    /// A client of the same cluster, with connections of its own, whose raw calls use a column
-    /// family. That holds for all calls but `append`, and only in the default write mode.
+    /// The cluster's id.
+    pub fn cluster_id(&self) -> u64 {
+        self.transport().cluster_id()
+    }
+
+    /// The client's clock, tasks and network.
     #[doc(hidden)]
-    pub fn in_column_family(&self, cf: RawCf) -> Client {
-        let connections = Connections::new(Arc::clone(&self.driver.transport.scheduler));
-        let mut driver = Driver::new(connections, self.settings);
-        driver.raw_cf = cf;
-        Client { driver: Arc::new(driver), settings: self.settings }
+    pub fn transport(&self) -> &dyn Transport {
+        &*self.shared.transport
     }
 
-    /// The connection to the schedulers, for calls that this type does not offer.
-    pub fn scheduler(&self) -> &Scheduler {
-        &self.driver.transport.scheduler
+    /// Runs `work` with the core locked. The lock is never held across an await.
+    #[doc(hidden)]
+    pub fn with_core<R>(&self, work: impl FnOnce(&mut Core) -> R) -> R {
+        work(&mut self.shared.core.lock())
     }
 
-    /// Gets the descriptions of all stores that have not been removed.
-    pub async fn stores(&self) -> Result<Vec<proto::metapb::Store>> {
-        self.driver.transport.scheduler.stores().await.map_err(SchedulerError::into_unreachable)
+    pub(crate) fn now(&self) -> Instant {
+        self.transport().now()
+    }
+
+    /// The deadline of a call that begins now.
+    pub(crate) fn deadline(&self) -> Instant {
+        self.now() + self.settings.budget
     }
 
     /// Gets a timestamp from the scheduler. It is unique in the cluster and higher than any that
     /// was returned before this call. The upper bits are milliseconds since 1970, the lowest 18
     /// bits a counter.
     pub async fn timestamp(&self) -> Result<u64> {
-        self.driver.transport.tso.next(self.settings.budget).await
+        self.last_of_timestamps(1, self.settings.budget).await
+    }
+
+    /// Like [`Client::timestamp`], as a step of a call with this deadline.
+    pub(crate) async fn timestamp_before(&self, deadline: Instant) -> Result<u64> {
+        self.last_of_timestamps(1, deadline.since(self.now())).await
+    }
+
+    /// Allocates consecutive timestamps, and returns the last.
+    pub(crate) async fn last_of_timestamps(&self, count: u16, budget: Duration) -> Result<u64> {
+        let asked_at = self.now();
+        let received = self.transport().timestamps(count, budget).await?;
+        // Concurrent calls may get here in any order.
+        let mut latest = self.shared.latest.lock();
+        let highest = latest.filter(|known| known.value > received.value).unwrap_or(received);
+        *latest = Some(highest);
+        self.shared.known_revision.lock().on_timestamp(highest.breaks_revision, asked_at);
+        Ok(received.value)
+    }
+
+    /// The highest timestamp that this client or one of its clones has received.
+    pub(crate) fn latest_timestamp(&self) -> Option<Timestamp> {
+        *self.shared.latest.lock()
     }
 
     /// Refuses a timestamp of the caller that lies in the future.
@@ -102,7 +151,7 @@ impl Client {
     /// dropped before its end. Without a handler they are printed to standard error. Applies to all
     /// clones of this client.
     pub fn on_notice(&self, handler: impl Fn(&str) + Send + Sync + 'static) {
-        self.driver.transport.background.set_handler(Arc::new(handler));
+        self.shared.background.set_handler(Arc::new(handler));
     }
 
     /// Waits until no background task of this client or a clone is running: commits and rollbacks
@@ -110,56 +159,17 @@ impl Client {
     /// without them leaves locks behind that other clients have to resolve. Returns false if some
     /// are still running after `timeout`. Includes [`Client::release_barrier`].
     pub async fn wait_for_background_tasks(&self, timeout: Duration) -> bool {
-        let all = async {
+        let all = Box::pin(async {
             self.release_barrier().await;
-            self.driver.transport.background.until_idle().await;
-        };
-        tokio::time::timeout(timeout, all).await.is_ok()
+            self.shared.background.until_idle().await;
+        });
+        self.transport().within(timeout, all).await.is_some()
     }
 
     /// Removes the barrier of garbage collection at once if the snapshots and transactions that
     /// needed it have ended. Otherwise that takes some seconds, or a minute if the process exits.
     /// Makes no call if there is no barrier.
     pub async fn release_barrier(&self) {
-        self.driver.transport.readers.release_unused().await;
-    }
-
-    /// The cluster's id.
-    pub fn cluster_id(&self) -> u64 {
-        self.driver.transport.scheduler.cluster_id()
-    }
-
-    /// Looks up a region and its leader by id at the scheduler.
-    pub async fn region(&self, id: RegionId) -> Result<Option<(Region, Option<Peer>)>> {
-        self.driver
-            .transport
-            .scheduler
-            .region_by_id(id)
-            .await
-            .map_err(SchedulerError::into_unreachable)
-    }
-
-    /// Gets all regions and their leaders from the scheduler, in key order.
-    pub async fn regions(&self) -> Result<Vec<(Region, Option<Peer>)>> {
-        self.driver
-            .transport
-            .scheduler
-            .all_regions()
-            .await
-            .map_err(SchedulerError::into_unreachable)
-    }
-
-    /// The address of the store that leads the region of a transactional key, as far as earlier
-    /// calls have shown. It makes no call.
-    pub fn cached_leader_address(&self, key: &[u8]) -> Option<String> {
-        let key = proto::codec::encode(key);
-        let leader =
-            self.driver.with_core(|core| Some(core.regions.locate(&key)?.leader?.store_id))?;
-        self.driver.transport.stores.cached_address(leader.into())
-    }
-
-    /// Gets the description of a store, with its address, from the scheduler.
-    pub async fn store(&self, id: StoreId) -> Result<Option<proto::metapb::Store>> {
-        self.driver.transport.scheduler.store(id).await.map_err(SchedulerError::into_unreachable)
+        self.shared.readers.release_unused().await;
     }
 }

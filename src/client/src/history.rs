@@ -4,65 +4,36 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use proto::cluster_version::VersionReport;
 use proto::flotillapb::{HistoryBreaks, HistoryRequest, HistoryResponse};
-use proto::scheduler_calls::SchedulerCall;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::grpc::scheduler::{Retry, Scheduler, SchedulerError};
-
-impl Scheduler {
-    /// Makes the call of [`Client::history`] with the request's own header, within `budget`.
-    pub fn history(
-        &self,
-        request: HistoryRequest,
-        budget: Duration,
-    ) -> BoxFuture<'_, std::result::Result<HistoryResponse, SchedulerError>> {
-        Box::pin(async move {
-            let request = &request;
-            let rpc = |channel| async move {
-                let request = VersionReport::own(None).attach_to(request.clone());
-                HistoryRequest::send(request, channel).await
-            };
-            self.send(Retry::Within(budget), rpc).await
-        })
-    }
-}
 
 impl Client {
     /// Returns the records of breaks, backups and gateways, after the change that the request asks
     /// for. Its header is set here.
     pub async fn history(&self, request: HistoryRequest) -> Result<HistoryResponse> {
-        let request =
-            HistoryRequest { header: self.driver.transport.scheduler.header(), ..request };
-        self.driver
-            .transport
-            .scheduler
-            .history(request, self.settings.budget)
-            .await
-            .map_err(Error::from)
+        self.transport().history(request, self.settings.budget).await
     }
 
     /// The breaks in history, at least as of the last timestamp that this client or one of its
     /// clones has received. It costs no call while the record is unchanged.
     pub async fn breaks(&self) -> Result<Arc<HistoryBreaks>> {
-        if self.driver.transport.tso.known_revision().last().is_none() {
+        if self.latest_timestamp().is_none() {
             self.timestamp().await?;
         }
         let revision = self.known_revision();
-        if let Ok(cached) = self.driver.transport.breaks.try_lock()
+        if let Ok(cached) = self.shared.breaks.try_lock()
             && cached.revision >= revision
         {
             return Ok(Arc::clone(&cached));
         }
         // A task holds the lock, because the caller may stop polling this future for any time.
+        let fetch = self.transport().spawn_owned(self.clone().fetch_breaks(revision));
         let budget = self.settings.budget;
-        let fetch = tokio::time::timeout(budget, self.clone().fetch_breaks(revision));
-        match tokio::spawn(fetch).await {
-            Ok(Ok(fetched)) => fetched,
-            _ => {
+        match self.transport().within(budget, fetch).await {
+            Some(Ok(fetched)) => fetched,
+            Some(Err(_)) | None => {
                 let last = "no scheduler member returns the breaks in history".to_owned();
                 Err(Error::Timeout { budget, last })
             }
@@ -72,12 +43,12 @@ impl Client {
     /// The life time of versions as a long reader of this client has last seen it; zero before.
     #[doc(hidden)]
     pub async fn version_life(&self) -> Duration {
-        self.driver.transport.readers.version_life().await
+        self.shared.readers.version_life().await
     }
 
     /// Brings the cache up to a revision. All watches of a client share one call for that.
     async fn fetch_breaks(self, revision: u64) -> Result<Arc<HistoryBreaks>> {
-        let mut cached = self.driver.transport.breaks.lock().await;
+        let mut cached = self.shared.breaks.lock().await;
         if cached.revision < revision
             && let Some(fetched) = self.history(HistoryRequest::default()).await?.breaks
         {
@@ -96,7 +67,7 @@ impl Client {
 
     /// The revision of the breaks against which a read that has just ended must be checked.
     pub(crate) async fn revision_after_read(&self) -> Result<u64> {
-        if !self.driver.transport.tso.known_revision().is_current(self.driver.now()) {
+        if !self.shared.known_revision.lock().is_current(self.now()) {
             self.timestamp().await?;
         }
         Ok(self.known_revision())
@@ -104,6 +75,11 @@ impl Client {
 
     /// The revision of the breaks that has come with the last timestamp; 0 before the first.
     pub(crate) fn known_revision(&self) -> u64 {
-        self.driver.transport.tso.known_revision().last().unwrap_or_default()
+        self.shared.known_revision.lock().last().unwrap_or_default()
+    }
+
+    /// Notes a sign that there may be a new break, so that the next read gets a timestamp.
+    pub(crate) fn doubt_revision(&self) {
+        self.shared.known_revision.lock().doubt(self.now());
     }
 }

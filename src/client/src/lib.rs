@@ -39,12 +39,12 @@ pub mod database;
 mod error;
 mod grpc;
 mod history;
+mod inquiries;
 mod key_range;
 mod key_value;
 mod raw;
 mod readers;
-#[doc(hidden)]
-pub mod region;
+mod region;
 mod scanner;
 #[cfg(test)]
 mod test_driver;
@@ -66,6 +66,8 @@ pub use database::Database;
 pub use error::{AbortCause, Class, Conflict, Error, ErrorKind, Result};
 pub use grpc::scheduler;
 pub use grpc::status::{ClusterStatus, MemberStatus, RegionRow, StoreRow};
+#[doc(hidden)]
+pub use grpc::stores::Stores;
 pub use key_range::KeyRange;
 pub use proto::flotillapb::RawCf;
 pub use proto::kvrpcpb::DiskFullOpt;

@@ -14,14 +14,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use proto::barriers::{READER_PREFIX, RENEWED_TTL_SECONDS};
 use proto::flotillapb::gc_request::{Change, SetBarrier};
-use proto::flotillapb::{GcRequest, GcResponse};
-use tokio::runtime::Handle;
-use tokio::task::JoinSet;
-use tokio::time::Instant;
 
+use crate::core::Instant;
 use crate::error::Result;
-use crate::grpc::scheduler::{Retry, Scheduler};
 use crate::timestamp::physical_ms;
+use crate::transport::{TaskHandle, Transport};
 
 /// The age from which a reader is long. Together with [`CHECK_INTERVAL`] it must stay below the
 /// shortest life time of versions, one second.
@@ -40,10 +37,23 @@ pub(crate) enum ReaderKind {
 /// The timestamp of a reader, and a number that tells readers with the same timestamp apart.
 type ReaderId = (u64, u64);
 
+/// The age that a reader had when it was listed. It may be older than the client's clock.
+#[derive(Clone, Copy, Debug)]
+struct Age {
+    listed_at: Instant,
+    age: Duration,
+}
+
+impl Age {
+    fn at(self, now: Instant) -> Duration {
+        self.age + now.since(self.listed_at)
+    }
+}
+
 #[derive(Debug, Default)]
 struct ReaderList {
-    /// The running readers, each with the time at which it began.
-    live: BTreeMap<ReaderId, (ReaderKind, Instant)>,
+    /// The running readers.
+    live: BTreeMap<ReaderId, (ReaderKind, Age)>,
     /// For each second of timestamps, the oldest reader that lingers, and when it ends.
     lingering: BTreeMap<u64, (ReaderId, Instant)>,
     last_number: u64,
@@ -59,7 +69,7 @@ struct GcState {
 
 impl ReaderList {
     /// Keeps a reader of `timestamp`, or of an older one in the same second, until [`LINGER`] ends.
-    fn linger(&mut self, timestamp: u64, began: Instant, now: Instant) {
+    fn linger(&mut self, timestamp: u64, age: Duration, now: Instant) {
         // No other reader has the number 0.
         let new = (timestamp, 0);
         let (id, until) =
@@ -67,7 +77,7 @@ impl ReaderList {
         *until = now + LINGER;
         if new <= *id {
             self.live.remove(id);
-            self.live.insert(new, (ReaderKind::Transaction, began));
+            self.live.insert(new, (ReaderKind::Transaction, Age { listed_at: now, age }));
             *id = new;
         }
     }
@@ -81,9 +91,9 @@ impl ReaderList {
     /// The timestamp of the oldest long reader that the safe point has not passed.
     fn oldest_long(&self, gc: GcState, now: Instant) -> Option<u64> {
         let mut readable = self.live.range((gc.safe_point, 0)..);
-        let long = readable.find(|(_, (kind, began))| match kind {
-            ReaderKind::Snapshot => now - *began >= LONG,
-            ReaderKind::Transaction => now - *began >= LONG.max(gc.life / 2),
+        let long = readable.find(|(_, (kind, age))| match kind {
+            ReaderKind::Snapshot => age.at(now) >= LONG,
+            ReaderKind::Transaction => age.at(now) >= LONG.max(gc.life / 2),
         });
         long.map(|((timestamp, _), _)| *timestamp)
     }
@@ -103,8 +113,7 @@ struct Held {
 /// The readers of a client and its clones.
 #[derive(Debug)]
 pub(crate) struct Readers {
-    scheduler: Arc<Scheduler>,
-    runtime: Handle,
+    transport: Arc<dyn Transport>,
     barrier_name: String,
     list: Mutex<ReaderList>,
     held: tokio::sync::Mutex<Held>,
@@ -131,13 +140,12 @@ impl Drop for Reader {
 }
 
 impl Readers {
-    /// Must be called within a tokio runtime.
-    pub(crate) fn new(scheduler: Arc<Scheduler>, random: u64) -> Arc<Readers> {
+    pub(crate) fn new(transport: Arc<dyn Transport>) -> Arc<Readers> {
+        let random = transport.random();
         let barrier_name = format!("{READER_PREFIX}{}-{random:016x}", std::process::id());
-        let runtime = Handle::current();
         let list = Default::default();
         let held = Default::default();
-        Arc::new(Readers { scheduler, runtime, barrier_name, list, held })
+        Arc::new(Readers { transport, barrier_name, list, held })
     }
 
     pub(crate) fn add(self: &Arc<Self>, kind: ReaderKind, timestamp: u64) -> Reader {
@@ -151,11 +159,11 @@ impl Readers {
         timestamp: u64,
         age: Duration,
     ) -> Reader {
-        let began = Instant::now().checked_sub(age).unwrap_or_else(Instant::now);
+        let age = Age { listed_at: self.transport.now(), age };
         let mut list = self.list.lock();
         list.last_number += 1;
         let id = (timestamp, list.last_number);
-        list.live.insert(id, (kind, began));
+        list.live.insert(id, (kind, age));
         self.start_task(&mut list);
         Reader { readers: Arc::clone(self), id }
     }
@@ -163,24 +171,23 @@ impl Readers {
     /// Notes that a page was read at a timestamp of this age, and that another one may follow.
     pub(crate) fn linger(self: &Arc<Self>, timestamp: u64, age: Duration) {
         if age >= LONG {
-            let now = Instant::now();
             let mut list = self.list.lock();
-            list.linger(timestamp, now.checked_sub(age).unwrap_or(now), now);
+            list.linger(timestamp, age, self.transport.now());
             self.start_task(&mut list);
         }
     }
 
     fn start_task(self: &Arc<Self>, list: &mut ReaderList) {
         if !std::mem::replace(&mut list.has_task, true) {
-            self.runtime.spawn(Arc::clone(self).watch());
+            self.transport.spawn(Box::pin(Arc::clone(self).watch()));
         }
     }
 
     /// Keeps the barrier up to date, until there is neither a reader nor a barrier.
     async fn watch(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            self.list.lock().end_lingering(Instant::now());
+            self.transport.sleep(CHECK_INTERVAL).await;
+            self.list.lock().end_lingering(self.transport.now());
             let mut held = self.held.lock().await;
             self.update(&mut held).await;
             let mut list = self.list.lock();
@@ -192,19 +199,19 @@ impl Readers {
     }
 
     fn oldest_long(&self, gc: GcState) -> Option<u64> {
-        self.list.lock().oldest_long(gc, Instant::now())
+        self.list.lock().oldest_long(gc, self.transport.now())
     }
 
     /// Moves the barrier to an older reader at once, and otherwise once in a round.
     async fn update(&self, held: &mut Held) {
-        let is_round = held.next_round.is_none_or(|next| Instant::now() >= next);
+        let is_round = held.next_round.is_none_or(|next| self.transport.now() >= next);
         if is_round && self.oldest_long(GcState { life: Duration::ZERO, ..held.gc }).is_some() {
-            if let Ok(state) = gc(&self.scheduler, None, RENEW_INTERVAL).await {
+            if let Ok(state) = self.transport.gc(None, RENEW_INTERVAL).await {
                 let safe_point = state.safe_point;
                 let life = Duration::from_millis(state.life_ms);
                 held.gc = GcState { safe_point, life };
             }
-            held.next_round = Some(Instant::now() + RENEW_INTERVAL);
+            held.next_round = Some(self.transport.now() + RENEW_INTERVAL);
         }
         let wanted = self.oldest_long(held.gc);
         let is_older = wanted.unwrap_or(u64::MAX) < held.asked.unwrap_or(u64::MAX);
@@ -219,7 +226,7 @@ impl Readers {
         held.has_failed = false;
         if let Some(timestamp) = wanted {
             let name = self.barrier_name.clone();
-            match Barrier::set(&self.scheduler, name, timestamp, RENEW_INTERVAL).await {
+            match Barrier::set(&self.transport, name, timestamp, RENEW_INTERVAL).await {
                 Ok(barrier) => held.barrier = Some(barrier),
                 Err(_) => held.has_failed = true,
             }
@@ -247,48 +254,41 @@ impl Readers {
 #[derive(Debug)]
 #[must_use = "a barrier that is dropped expires"]
 pub struct Barrier {
-    scheduler: Arc<Scheduler>,
+    transport: Arc<dyn Transport>,
     name: String,
     /// The task that renews the barrier. It ends when the barrier is dropped.
-    renewal: JoinSet<()>,
+    renewal: TaskHandle<()>,
 }
 
 impl Barrier {
     /// Sets the barrier, or moves one of this name.
     pub(crate) async fn set(
-        scheduler: &Arc<Scheduler>,
+        transport: &Arc<dyn Transport>,
         name: String,
         timestamp: u64,
         budget: Duration,
     ) -> Result<Barrier> {
         let ttl_seconds = RENEWED_TTL_SECONDS;
         let set = Change::Barrier(SetBarrier { name: name.clone(), timestamp, ttl_seconds });
-        gc(scheduler, Some(set.clone()), budget).await?;
-        let mut renewal = JoinSet::new();
-        let renewing = Arc::clone(scheduler);
-        renewal.spawn(async move {
+        transport.gc(Some(set.clone()), budget).await?;
+        let renewing = Arc::clone(transport);
+        let renewal = transport.spawn_owned(async move {
             loop {
-                tokio::time::sleep(RENEW_INTERVAL).await;
+                renewing.sleep(RENEW_INTERVAL).await;
                 // After a failure the barrier lives long enough for several more attempts.
-                let _ = gc(&renewing, Some(set.clone()), RENEW_INTERVAL).await;
+                let _ = renewing.gc(Some(set.clone()), RENEW_INTERVAL).await;
             }
         });
-        Ok(Barrier { scheduler: Arc::clone(scheduler), name, renewal })
+        Ok(Barrier { transport: Arc::clone(transport), name, renewal })
     }
 
     /// Removes the barrier. If the scheduler does not answer within seconds, it expires instead.
-    pub async fn release(mut self) {
-        self.renewal.shutdown().await;
-        let remove = Change::Barrier(SetBarrier { name: self.name, timestamp: 0, ttl_seconds: 0 });
-        let removal = gc(&self.scheduler, Some(remove), RENEW_INTERVAL);
-        let _ = tokio::time::timeout(RENEW_INTERVAL, removal).await;
+    pub async fn release(self) {
+        let Barrier { transport, name, renewal } = self;
+        drop(renewal);
+        let remove = Change::Barrier(SetBarrier { name, timestamp: 0, ttl_seconds: 0 });
+        transport.within(RENEW_INTERVAL, transport.gc(Some(remove), RENEW_INTERVAL)).await;
     }
-}
-
-/// Asks for the state of garbage collection, and for a change if there is one.
-async fn gc(scheduler: &Scheduler, change: Option<Change>, budget: Duration) -> Result<GcResponse> {
-    let request = GcRequest { change, ..Default::default() };
-    Ok(scheduler.call_with(Retry::Within(budget), request).await?)
 }
 
 #[cfg(test)]
@@ -297,11 +297,12 @@ mod tests {
 
     #[test]
     fn the_barrier_is_for_the_oldest_long_reader_that_can_still_read() {
-        let began = Instant::now();
+        let began = Instant(0);
+        let age = Age { listed_at: began, age: Duration::ZERO };
         let mut list = ReaderList::default();
-        list.live.insert((5, 1), (ReaderKind::Snapshot, began));
-        list.live.insert((10, 2), (ReaderKind::Transaction, began));
-        list.live.insert((20, 3), (ReaderKind::Snapshot, began));
+        list.live.insert((5, 1), (ReaderKind::Snapshot, age));
+        list.live.insert((10, 2), (ReaderKind::Transaction, age));
+        list.live.insert((20, 3), (ReaderKind::Snapshot, age));
         let gc = GcState { safe_point: 10, life: Duration::from_secs(600) };
         let after = |ms| list.oldest_long(gc, began + Duration::from_millis(ms));
         assert_eq!([399, 400, 299_999, 300_000].map(after), [None, Some(20), Some(20), Some(10)]);
@@ -309,13 +310,13 @@ mod tests {
 
     #[test]
     fn a_snapshot_lingers_for_a_minute_after_its_last_page() {
-        let began = Instant::now();
+        let began = Instant(0);
         let at = |seconds| began + Duration::from_secs(seconds);
         let gc = GcState { safe_point: 0, life: Duration::from_secs(600) };
         let mut list = ReaderList::default();
-        list.linger(7, began, at(290));
-        list.linger(5, began, at(295));
-        list.linger(6, began, at(299));
+        list.linger(7, Duration::from_secs(290), at(290));
+        list.linger(5, Duration::from_secs(295), at(295));
+        list.linger(6, Duration::from_secs(299), at(299));
         assert_eq!(list.live.len(), 1, "they share a second");
         let held = [299, 300, 358, 359].map(|seconds| {
             list.end_lingering(at(seconds));

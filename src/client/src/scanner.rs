@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
+use crate::client::Client;
 use crate::core::scan::{Next, Scan};
 use crate::core::{Instant, Page, Pair, Reply, Request, Settings};
 use crate::error::{Error, Result};
 use crate::key_range::KeyRange;
-use crate::region::{Driver, Transport};
 
 /// Range and options of a scan. A [`KeyRange`] converts into it, and so does each of Rust's ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,9 +46,9 @@ impl<R: Into<KeyRange>> From<R> for ScanOptions {
     }
 }
 
-impl<T: Transport> Driver<T> {
+impl Client {
     /// Reads the next pairs of a scan; `None` at the end. The list is never empty.
-    pub async fn scan_page(
+    pub(crate) async fn scan_page(
         &self,
         scan: &mut Scan,
         settings: &Settings,
@@ -63,8 +63,7 @@ impl<T: Transport> Driver<T> {
                 }
                 Next::Page(page) => page,
             };
-            let pairs = match self.run_single(Request::Scan(page.clone()), settings, deadline).await
-            {
+            let pairs = match self.run_page(Request::Scan(page.clone()), settings, deadline).await {
                 Ok(Some(Reply::Pairs(pairs))) => pairs,
                 Ok(Some(other)) => return Err(other.unexpected()),
                 Ok(None) => continue,
@@ -88,11 +87,11 @@ impl<T: Transport> Driver<T> {
     /// the value with a get.
     async fn large_pair(&self, page: &Page, settings: &Settings) -> Result<Option<Vec<Pair>>> {
         let keys = Request::Scan(Page { keys_only: true, ..page.clone() });
-        let found = self.run_single(keys, settings, self.deadline(settings)).await?;
+        let found = self.run_page(keys, settings, self.deadline()).await?;
         let Some(Reply::Pairs(pairs)) = found else { return Ok(None) };
         let Some((key, _)) = pairs.into_iter().next() else { return Ok(None) };
         let get = Request::Get { key: key.clone() };
-        match self.run_single(get, settings, self.deadline(settings)).await? {
+        match self.run_page(get, settings, self.deadline()).await? {
             Some(Reply::Value(value)) => Ok(value.map(|value| vec![(key, value)])),
             Some(other) => Err(other.unexpected()),
             None => unreachable!("a single key never spans regions"),

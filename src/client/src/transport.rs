@@ -1,91 +1,137 @@
-//! All that the driver needs from outside: a clock, random numbers, the stores and the scheduler.
+//! All that a client needs from outside: time, tasks, random numbers, the stores and the scheduler.
+//!
+//! A real client has the transport of [`crate::grpc`]. The simulator has one in virtual time, so it
+//! runs all other code of this crate as it is. The module is public for that purpose alone.
 
+use std::any::Any;
+use std::fmt::Debug;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use proto::flotillapb::{
+    GcResponse, HistoryRequest, HistoryResponse, WaitForWriteRequest, gc_request,
+};
+use proto::ids::StoreId;
+use proto::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use proto::metapb::{Peer, Region};
+use tokio::sync::oneshot;
 
-use crate::core::raw_extension::RawExtension;
+pub use crate::core::raw_extension::RawExtension;
 use crate::core::{Attempt, Instant, LookupRange, RouteKey, StoreRequest};
 use crate::error::Error;
 
 /// A region, and its leader if the scheduler knows one.
 pub type RegionAndLeader = (Region, Option<Peer>);
 
-/// Why a request got no response.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NoResponse {
-    /// Whether the request may have reached the store.
-    pub sent: bool,
-    /// Cause for the error message.
-    pub reason: String,
+/// A timestamp, and what the scheduler tells with each.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Timestamp {
+    /// The upper bits are milliseconds since 1970; see [`crate::timestamp`].
+    pub value: u64,
+    /// The revision of the record of breaks in history.
+    pub breaks_revision: u64,
+    /// Whether the cluster has its first regions.
+    pub is_bootstrapped: bool,
 }
 
-/// The response of a store, before it is decoded.
-pub type Response<T> = Result<<<T as Transport>::Sent as SentRequest>::Response, NoResponse>;
+/// Why a store has not told which ranges have changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoreFailure {
+    /// The store has not answered, or is busy.
+    Unavailable,
+    /// The store does not allow the call.
+    Refused,
+    /// The store does not serve the call.
+    Unserved,
+}
 
-/// The network and the clock of a client. A failed call of the scheduler returns its reason, and
-/// the driver decides whether to repeat it. Only timestamps are repeated here.
-pub trait Transport: Send + Sync + 'static {
-    /// What [`Transport::send`] returns.
-    type Sent: SentRequest;
-
+/// The surroundings of a client. A call with a `budget` is repeated until that time has passed.
+/// The others are made once, and the client decides whether to repeat them.
+pub trait Transport: Any + Debug + Send + Sync {
     /// The monotonic time.
     fn now(&self) -> Instant;
 
     /// Waits until this time.
-    fn sleep_until(&self, until: Instant) -> impl Future<Output = ()> + Send;
+    fn sleep_until(&self, until: Instant) -> BoxFuture<'static, ()>;
+
+    /// Starts a task, which ends at the latest with the process.
+    fn spawn(&self, task: BoxFuture<'static, ()>);
 
     /// A random number.
     fn random(&self) -> u64;
 
-    /// Sends a request to its store.
-    fn send(
+    /// The cluster's id.
+    fn cluster_id(&self) -> u64;
+
+    /// Sends a request to its store. The response leaves its part of the extension there. An error
+    /// says why the request was not sent.
+    fn send<'a>(
+        &'a self,
+        request: &'a StoreRequest,
+        extension: Option<&'a mut RawExtension>,
+    ) -> BoxFuture<'a, Result<Box<dyn SentRequest + 'a>, String>>;
+
+    /// Waits until a store may have had a write in a range, and returns its new mark. Returns
+    /// `None` if the store fails.
+    fn wait_for_write(
         &self,
-        request: &StoreRequest,
-        extension: Option<&RawExtension>,
-    ) -> impl Future<Output = Result<Self::Sent, NoResponse>> + Send;
+        store: StoreId,
+        request: WaitForWriteRequest,
+    ) -> BoxFuture<'_, Option<u64>>;
 
-    /// Reads the response to a request. What belongs to the extension is left there.
-    fn decode(
+    /// Asks a store which ranges have changed, and waits for at most `timeout`.
+    fn changed_ranges(
         &self,
-        request: &StoreRequest,
-        response: Response<Self>,
-        extension: Option<&mut RawExtension>,
-    ) -> Attempt;
+        store: StoreId,
+        request: ChangedRangesRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<ChangedRangesResponse, StoreFailure>>;
 
-    /// Learns that an attempt has failed. The next one may reach a region that was recovered.
-    fn note_failed_attempt(&self);
+    /// The stores of the scheduler's last list.
+    fn known_stores(&self) -> Vec<StoreId>;
 
-    /// Asks the scheduler whether stores have other addresses. Returns whether it has answered.
-    fn refresh_addresses(&self) -> impl Future<Output = bool> + Send;
+    /// Asks the scheduler for all stores and their addresses, even if the future is dropped.
+    /// Returns whether it has answered.
+    fn refresh_stores(&self) -> BoxFuture<'static, bool>;
 
     /// Asks the scheduler for the region of a key.
-    fn region(
-        &self,
-        route_key: &RouteKey,
-    ) -> impl Future<Output = Result<Option<RegionAndLeader>, String>> + Send;
+    fn region<'a>(
+        &'a self,
+        route_key: &'a RouteKey,
+    ) -> BoxFuture<'a, Result<Option<RegionAndLeader>, String>>;
 
     /// Asks the scheduler for the first regions of a range.
-    fn regions(
-        &self,
-        wanted: &LookupRange,
-    ) -> impl Future<Output = Result<Vec<RegionAndLeader>, String>> + Send;
+    fn regions<'a>(
+        &'a self,
+        wanted: &'a LookupRange,
+    ) -> BoxFuture<'a, Result<Vec<RegionAndLeader>, String>>;
 
     /// Asks the scheduler for `count` unused ids. It may return fewer, but at least one.
-    fn allocate_ids(&self, count: u32) -> impl Future<Output = Result<Vec<u64>, String>> + Send;
+    fn allocate_ids(&self, count: u32) -> BoxFuture<'_, Result<Vec<u64>, String>>;
 
-    /// Asks the scheduler for a timestamp, again and again until the budget is used up.
-    fn timestamp(&self, budget: Duration) -> impl Future<Output = Result<u64, Error>> + Send;
+    /// Asks the scheduler for `count` consecutive timestamps, and returns the last.
+    fn timestamps(&self, count: u16, budget: Duration) -> BoxFuture<'_, Result<Timestamp, Error>>;
+
+    /// Asks the scheduler for its records of breaks, backups and gateways.
+    fn history(
+        &self,
+        request: HistoryRequest,
+        budget: Duration,
+    ) -> BoxFuture<'_, Result<HistoryResponse, Error>>;
+
+    /// Asks the scheduler for the state of garbage collection, and for a change if there is one.
+    fn gc(
+        &self,
+        change: Option<gc_request::Change>,
+        budget: Duration,
+    ) -> BoxFuture<'_, Result<GcResponse, Error>>;
 }
 
 /// A request that waits for its response.
-pub trait SentRequest: Send + 'static {
-    /// What [`Transport::decode`] reads.
-    type Response: Send;
-
-    /// Ends with the response, or when the connection breaks. Dropping the future loses nothing.
-    fn response(&mut self) -> impl Future<Output = Result<Self::Response, NoResponse>> + Send;
+pub trait SentRequest: Send {
+    /// Is ready with the response, or when the connection breaks.
+    fn poll_response(&mut self, context: &mut Context<'_>) -> Poll<Attempt>;
 
     /// The earliest time after the start of the request at which the store can count as silent.
     fn time_to_silence(&self) -> Duration;
@@ -96,6 +142,53 @@ pub trait SentRequest: Send + 'static {
     /// Whether the request has not left this process yet.
     fn is_unsent(&self) -> bool;
 
-    /// Stops waiting, and withdraws the request if it is unsent.
-    fn give_up(self, reason: String) -> NoResponse;
+    /// Stops waiting, and withdraws the request if it is unsent. Returns whether it may have
+    /// reached the store.
+    fn give_up(self: Box<Self>) -> bool;
+}
+
+/// The output of a task. Dropping it cancels the task.
+pub(crate) type TaskHandle<T> = oneshot::Receiver<T>;
+
+impl dyn Transport {
+    /// Waits for this long.
+    pub fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
+        self.sleep_until(self.now() + time)
+    }
+
+    /// Returns `None`, and drops `work`, if that has not ended by the deadline.
+    pub async fn before<F: Future>(&self, deadline: Instant, work: F) -> Option<F::Output> {
+        tokio::select! {
+            biased;
+            output = work => Some(output),
+            () = async { self.sleep_until(deadline).await } => None,
+        }
+    }
+
+    /// Returns `None`, and drops `work`, if that takes longer than `time`.
+    pub fn within<F: Future>(
+        &self,
+        time: Duration,
+        work: F,
+    ) -> impl Future<Output = Option<F::Output>> {
+        self.before(self.now() + time, work)
+    }
+
+    /// Runs `work` in a task for as long as the handle lives, whether or not that is polled.
+    pub(crate) fn spawn_owned<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> TaskHandle<T> {
+        let (mut sender, handle) = oneshot::channel();
+        let work = Box::pin(work);
+        self.spawn(Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = sender.closed() => {}
+                // Sending fails if the handle was dropped meanwhile.
+                output = work => drop(sender.send(output)),
+            }
+        }));
+        handle
+    }
 }

@@ -1,4 +1,4 @@
-//! The calls of a backup command, made with the driver of the client library.
+//! The calls of a backup command, made with the client library.
 //!
 //! The data are tiny. So pages are short, and reads and writes are slowed down, until a command
 //! takes long enough to meet faults. Only the raw column family `default` has data, and no value
@@ -7,21 +7,15 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use backup::cluster::{ChangedRanges, Cluster, Pages, RawChangesRequest, Snapshot, Watch};
 use backup::format::{KeyRange, Section};
 use bytes::Bytes;
-use client::core::{Instant, Settings};
-use client::region::Transport;
-use client::txn::buffer::Buffer;
-use client::txn::commit::{Commit, Plan};
-use client::txn::cursor::Cursor;
-use client::txn::{Answer, Command, Execution, Machine};
-use client::watch::feed::{Feed, Round};
-use client::{Change, Entry, Error, Pair, RawCf, RawChanges, Result, ScanOptions, TxnOptions};
+use client::{
+    Client, Entry, Error, Pair, RawCf, RawChanges, Result, ScanOptions, Settings, TxnOptions,
+};
 use proto::coverage::{Coverage, Question};
 use proto::flotillapb::gc_request::{self, SetBarrier};
 use proto::flotillapb::{
@@ -29,10 +23,9 @@ use proto::flotillapb::{
 };
 
 use super::contents::{Data, part};
-use super::world::World;
+use super::world::{Process, World};
 use crate::call::{Call, Outcome};
 use crate::cluster::{CallOptions, ProgramEvent};
-use crate::library::Driver;
 use crate::request::ClientReply;
 use crate::scheduler::SchedulerCall;
 use crate::time::Nanos;
@@ -45,15 +38,14 @@ const BLOCK_MS_MAX: u64 = 1500;
 /// The data have about this size, and a watch has this much memory or far more.
 const DATA_BYTES_MAX: u64 = 2000;
 const SMALL_WATCH_BYTES: usize = 600;
-const LOCK_TTL_MS: u64 = 3000;
 
 /// The client of one process.
 #[derive(Clone)]
 pub(super) struct Connection {
     world: Rc<World>,
-    driver: Arc<Driver>,
-    /// The commands that finish earlier transactions.
-    background: Rc<RefCell<Vec<Command>>>,
+    pub(super) client: Client,
+    /// The client's background tasks end with the last clone, as when a command is killed.
+    _process: Rc<Process>,
     is_slow: bool,
     /// While this is set, a command that plans a copy waits for the list of regions.
     pub(super) stalls_planning: Cell<bool>,
@@ -74,10 +66,11 @@ fn successor(key: &[u8]) -> Bytes {
 
 impl Connection {
     pub(super) fn new(world: &Rc<World>) -> Connection {
+        let (client, process) = world.start_client();
         Connection {
             world: Rc::clone(world),
-            driver: world.port.driver(&world.clock, world.between(0, 1 << 32)),
-            background: Rc::default(),
+            client,
+            _process: Rc::new(process),
             is_slow: true,
             stalls_planning: Cell::new(false),
             page_pairs_max: PAGE_PAIRS_MAX,
@@ -148,23 +141,17 @@ impl Connection {
         }
     }
 
-    async fn commit_buffer(&self, buffer: Buffer) -> Result<()> {
+    /// Commits values, and with `None` deletions, as a restore does.
+    async fn commit_writes(
+        &self,
+        writes: impl Iterator<Item = (Bytes, Option<Bytes>)>,
+    ) -> Result<()> {
         self.begin_write().await;
-        let TxnOptions { async_commit, one_pc, .. } = TxnOptions::optimistic();
-        let plan = Plan {
-            start_ts: self.timestamp().await?,
-            primary: buffer.primary().expect("a block has entries"),
-            mutations: buffer.mutations(),
-            locked: BTreeSet::new(),
-            for_update_ts: 0,
-            lock_ttl_ms: LOCK_TTL_MS,
-            async_commit,
-            one_pc,
-        };
-        let commit = Commit::new(plan, &Settings::default(), self.deadline());
-        let outcome = self.drive(commit).await;
-        self.background.borrow_mut().extend(outcome.background);
-        outcome.result.map(drop)
+        let mut txn = self.client.begin(TxnOptions::snapshot_isolation()).await?;
+        for (key, value) in writes {
+            txn.write(key, value).await?;
+        }
+        txn.commit().await.map(drop)
     }
 
     fn draw_page_size(&self) -> u64 {
@@ -179,36 +166,17 @@ impl Connection {
 
     async fn begin_write(&self) {
         self.slow_down(BLOCK_MS_MAX).await;
-        self.last_write.set(Nanos(self.now().0));
+        self.last_write.set(self.now());
     }
 
-    fn now(&self) -> Instant {
-        Instant(self.world.cluster.borrow().now().0)
-    }
-
-    fn deadline(&self) -> Instant {
-        self.now() + self.time_limit()
-    }
-
-    /// Runs a state machine to its end.
-    async fn drive<M: Machine>(&self, machine: M) -> M::Output {
-        self.driver.drive(machine, &Settings::default(), self.deadline()).await
-    }
-
-    /// Executes a command of a transaction that reads at `timestamp`.
-    pub(super) async fn execute(
-        &self,
-        command: Command,
-        timestamp: u64,
-    ) -> Result<Vec<(Command, Answer)>> {
-        let execution = Execution::new([command], timestamp, &Settings::default(), self.deadline());
-        self.drive(execution).await.result
+    fn now(&self) -> Nanos {
+        self.world.cluster.borrow().now()
     }
 
     /// Repeats a call until the leading scheduler answers it.
     async fn call_scheduler(&self, call: SchedulerCall) -> Result<ClientReply> {
         let world = &self.world;
-        let deadline = self.deadline();
+        let deadline = self.now() + self.time_limit().into();
         while self.now() < deadline {
             let mut mailbox = world.mailbox();
             world.cluster.borrow_mut().call_scheduler_for_program(mailbox.address, call.clone());
@@ -248,7 +216,7 @@ impl Cluster for Connection {
     }
 
     async fn timestamp(&self) -> Result<u64> {
-        self.driver.transport.timestamp(self.time_limit()).await
+        self.client.timestamp().await
     }
 
     async fn gc(
@@ -305,7 +273,9 @@ impl Cluster for Connection {
     }
 
     fn snapshot(&self, timestamp: u64) -> Box<dyn Snapshot> {
-        Box::new(SimSnapshot { connection: self.clone(), timestamp, barrier: None })
+        let mut snapshot = self.client.snapshot(timestamp);
+        snapshot.ignore_breaks();
+        Box::new(SimSnapshot { connection: self.clone(), snapshot, barrier: None })
     }
 
     fn scan_raw(&self, cf: RawCf, options: ScanOptions) -> Box<dyn Pages> {
@@ -316,21 +286,12 @@ impl Cluster for Connection {
     async fn raw_changes(&self, request: RawChangesRequest) -> Result<RawChanges> {
         let RawChangesRequest { cf, start, end, limit, query } = request;
         let limit = limit.min(self.world.between(1, CHANGED_KEYS_MAX) as u32);
-        self.driver.raw_changes(cf, (start, end), limit, query, &Settings::default()).await
+        self.client.raw_changes(cf, start, end, limit, query).await
     }
 
     async fn changes_page(&self, request: ChangesRequest) -> Result<ChangesResponse> {
         self.slow_down(PAGE_MS_MAX).await;
-        let end_key = request.end_key.clone();
-        let Some((Command::Changes(sent), Answer::Changes(mut page))) =
-            self.execute(Command::Changes(request), 0).await?.pop()
-        else {
-            panic!("a read of changes has got another answer");
-        };
-        if page.next_key.is_empty() && sent.end_key != end_key {
-            page.next_key = sent.end_key;
-        }
-        Ok(page)
+        self.client.changes_page(request).await
     }
 
     fn changed_ranges(&self, prefix: &Bytes) -> Box<dyn ChangedRanges> {
@@ -342,10 +303,12 @@ impl Cluster for Connection {
     }
 
     fn watch(&self, prefix: &Bytes, after: u64) -> Box<dyn Watch> {
-        let range = ScanOptions::prefix(prefix.clone());
-        let mut feed = Feed::new((range.start, range.end), after, self.now());
-        feed.bytes_max = self.world.pick(&[SMALL_WATCH_BYTES, feed.bytes_max]);
-        Box::new(PollingWatch { connection: self.clone(), feed, is_due: true })
+        let mut watch = self.client.watch(KeyRange::prefix(prefix), after);
+        watch.ignore_breaks();
+        if self.world.chance(500) {
+            watch.set_memory_limit(SMALL_WATCH_BYTES);
+        }
+        Box::new(watch)
     }
 
     async fn put_raw(&self, cf: RawCf, entries: &[Entry]) -> Result<usize> {
@@ -356,11 +319,7 @@ impl Cluster for Connection {
     }
 
     async fn commit(&self, entries: &[Entry]) -> Result<()> {
-        let mut buffer = Buffer::default();
-        for entry in entries {
-            buffer.put(entry.key.clone(), entry.value.clone())?;
-        }
-        self.commit_buffer(buffer).await
+        self.commit_writes(entries.iter().map(|it| (it.key.clone(), Some(it.value.clone())))).await
     }
 
     async fn delete_raw(&self, cf: RawCf, keys: &[Bytes]) -> Result<()> {
@@ -370,23 +329,18 @@ impl Cluster for Connection {
     }
 
     async fn commit_deletion(&self, keys: &[Bytes]) -> Result<()> {
-        let mut buffer = Buffer::default();
-        for key in keys {
-            buffer.delete(key.clone())?;
-        }
-        self.commit_buffer(buffer).await
+        self.commit_writes(keys.iter().map(|key| (key.clone(), None))).await
     }
 
     async fn finish_commits(&self) {
-        let commands = self.background.take().into_iter();
         // After a failure, the next reader resolves the locks.
-        futures::future::join_all(commands.map(|command| self.execute(command, 0))).await;
+        self.client.wait_for_background_tasks(self.time_limit()).await;
     }
 }
 
 struct SimSnapshot {
     connection: Connection,
-    timestamp: u64,
+    snapshot: client::Snapshot,
     barrier: Option<String>,
 }
 
@@ -407,34 +361,21 @@ impl Snapshot for SimSnapshot {
     }
 
     fn scan(&self, options: ScanOptions) -> Box<dyn Pages + '_> {
-        let cursor = Cursor::new(options.start, options.end, self.timestamp);
-        Box::new(SnapshotPages { snapshot: self, cursor: cursor.keys_only(options.keys_only) })
+        Box::new(SlowPages { connection: &self.connection, scan: self.snapshot.scan(options) })
     }
 }
 
-struct SnapshotPages<'a> {
-    snapshot: &'a SimSnapshot,
-    cursor: Cursor,
+struct SlowPages<'a> {
+    connection: &'a Connection,
+    scan: client::database::Scan<'a>,
 }
 
 #[async_trait(?Send)]
-impl Pages for SnapshotPages<'_> {
+impl Pages for SlowPages<'_> {
     async fn next(&mut self) -> Result<Option<Vec<Entry>>> {
-        let SimSnapshot { connection, timestamp, .. } = self.snapshot;
-        connection.slow_down(PAGE_MS_MAX).await;
-        while let Some(scan) = self.cursor.page(connection.draw_page_size()) {
-            let Some((Command::Scan(page), Answer::Scan(answer))) =
-                connection.execute(scan, *timestamp).await?.pop()
-            else {
-                panic!("a scan has got another answer");
-            };
-            let pairs: Vec<Pair> = answer.pairs.into_iter().map(|it| (it.key, it.value)).collect();
-            self.cursor.on_page(&page, &pairs);
-            if !pairs.is_empty() {
-                return Ok(Some(pairs.into_iter().map(entry).collect()));
-            }
-        }
-        Ok(None)
+        self.connection.slow_down(PAGE_MS_MAX).await;
+        self.scan.expect_pairs(self.connection.draw_page_size() as u32);
+        self.scan.next().await
     }
 }
 
@@ -487,45 +428,4 @@ impl ChangedRanges for AskedStores {
     }
 
     fn release_raw_writes(&mut self, _reader: u64) {}
-}
-
-struct PollingWatch {
-    connection: Connection,
-    feed: Feed,
-    is_due: bool,
-}
-
-#[async_trait(?Send)]
-impl Watch for PollingWatch {
-    fn cursor(&self) -> u64 {
-        self.feed.cursor()
-    }
-
-    fn read_now(&mut self) {
-        self.is_due = true;
-    }
-
-    fn stop_when_behind(&mut self, stops: bool) {
-        self.feed.stops_when_full = stops;
-    }
-
-    fn is_behind(&self) -> bool {
-        self.feed.is_behind()
-    }
-
-    async fn next(&mut self) -> Result<Vec<Change>> {
-        let before = self.feed.cursor();
-        loop {
-            if !std::mem::take(&mut self.is_due) && !self.feed.is_behind() {
-                self.connection.world.sleep_ms(50, 600).await;
-            }
-            let round = Round::new(self.feed.clone(), self.connection.time_limit());
-            let (feed, changes) = self.connection.drive(round).await;
-            self.feed = feed;
-            let stops = self.feed.stops_when_full && self.feed.is_behind();
-            if changes.is_err() || self.feed.cursor() > before || stops {
-                return changes;
-            }
-        }
-    }
 }

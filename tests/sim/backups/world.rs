@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use client::{Client, Settings};
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures::future::{Either, select};
 use futures::{FutureExt, StreamExt};
@@ -18,7 +19,7 @@ use crate::config::{DiskConfig, SimConfig, store_config};
 use crate::executor::{Clock, Executor, WORLD, lock};
 use crate::failure::Failure;
 use crate::layout::Layout;
-use crate::library::Port;
+use crate::library::{Port, new_client};
 use crate::rng::{Rng, Stream};
 use crate::time::Nanos;
 use crate::trace::Timeline;
@@ -26,6 +27,8 @@ use crate::txn::keys::Keys;
 
 /// The virtual time within which the work on one cluster must end.
 const TIME_MAX: Nanos = Nanos::secs(400);
+/// The mean time after which a watch reads without having been asked to.
+const WAKEUP_INTERVAL: Duration = Duration::from_millis(300);
 /// A failure shows this many of the last lines of the log.
 const SHOWN_LINES_MAX: usize = 100;
 
@@ -72,14 +75,27 @@ pub(super) struct World {
     pub(super) rng: RefCell<Rng>,
     pub(super) counts: RefCell<Counts>,
     pub(super) clock: Clock,
-    /// The requests of the drivers of all commands.
-    pub(super) port: Port,
+    /// The requests of the clients of all commands.
+    port: Port,
     pub(super) log: Log,
     pub(super) ledger: RefCell<Ledger>,
     has_faults: Cell<bool>,
     executor: Executor,
     mailboxes: RefCell<BTreeMap<u64, UnboundedSender<ProgramEvent>>>,
     last_address: Cell<u64>,
+    last_process: Cell<usize>,
+}
+
+/// The process of a client, which is killed when this is dropped.
+pub(super) struct Process {
+    executor: Executor,
+    number: usize,
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.executor.kill(self.number);
+    }
 }
 
 /// Receives what the cluster sends to one address.
@@ -116,18 +132,21 @@ impl World {
         cluster.network.heal();
         cluster.disk = DiskConfig::HEALTHY;
         let executor = Executor::default();
+        let port = Port::default();
+        port.set_surroundings(cluster.surroundings(WAKEUP_INTERVAL));
         Rc::new(World {
             cluster: RefCell::new(cluster),
             rng: RefCell::new(rng),
             counts: RefCell::new(counts),
             clock: executor.clock.clone(),
-            port: Port::default(),
+            port,
             log: Log { clock: executor.clock.clone(), lines: Arc::default() },
             ledger: RefCell::default(),
             has_faults: Cell::new(false),
             executor,
             mailboxes: RefCell::default(),
             last_address: Cell::new(0),
+            last_process: Cell::new(0),
         })
     }
 
@@ -186,6 +205,14 @@ impl World {
         }
         self.executor.advance_to(Duration::from_nanos(now.0));
         Ok(())
+    }
+
+    pub(super) fn start_client(&self) -> (Client, Process) {
+        self.last_process.update(|last| last + 1);
+        let number = self.last_process.get();
+        let seed = self.between(0, 1 << 32);
+        let client = new_client(&self.port, (&self.executor, number), seed, Settings::default());
+        (client, Process { executor: self.executor.clone(), number })
     }
 
     pub(super) fn mailbox(&self) -> Mailbox<'_> {

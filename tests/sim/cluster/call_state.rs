@@ -7,7 +7,7 @@ use crate::library::{ClientProcess, JobId, RequestId};
 use crate::rng::Rng;
 use crate::time::Nanos;
 use bytes::Bytes;
-use client::core::Instant;
+use client::core::{Instant, Settings};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -144,7 +144,7 @@ impl Calls {
     /// The state of a client, which is created at its first use.
     pub(super) fn client(&mut self, client: u64) -> &mut RawClient {
         self.clients.entry(client).or_insert_with(|| RawClient {
-            process: ClientProcess::new(self.rng.below(u64::MAX)),
+            process: ClientProcess::new(self.rng.below(u64::MAX), Settings::default()),
             open: BTreeMap::new(),
             single_attempt: false,
         })

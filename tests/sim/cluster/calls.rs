@@ -1,4 +1,4 @@
-//! Connects the raw clients with the event queue: the requests of their drivers become messages
+//! Connects the raw clients with the event queue: the requests of their libraries become messages
 //! and timers, and their results go back. The client library decides on routes, sessions,
 //! retries and time limits.
 
@@ -17,8 +17,8 @@ use crate::scheduler::{Requester, SchedulerCall, SchedulerRequest};
 use crate::time::Nanos;
 use client::core::cache::RegionCache;
 use client::core::{Core, RouteKey, Settings, StoreRequest, WriteMode};
-use client::region::RegionAndLeader;
 use client::scheduler::REQUEST_TIMEOUT;
+use client::transport::RegionAndLeader;
 use proto::boundary::View;
 use raftstore::command::WriteResult;
 use raftstore::msg::RequestHeader;
@@ -47,7 +47,7 @@ impl Cluster {
             None => self.calls.clock.read(now) + settings.budget,
         };
         let caller = self.calls.client(client);
-        let job = caller.process.start(|driver| call.clone().run(driver, settings, deadline));
+        let job = caller.process.start(|library| call.clone().run(library, settings, deadline));
         caller.open.insert(job, OpenCall { call, invoked });
         self.calls.open_count += 1;
         self.run_client(client);
@@ -60,7 +60,7 @@ impl Cluster {
 
     fn presume_random_leader(&mut self, client: u64, key: &[u8]) {
         let draw = self.calls.rng.below(u32::MAX.into()) as usize;
-        self.calls.client(client).process.driver.with_core(|core| {
+        self.calls.client(client).process.client.with_core(|core| {
             if let Some(route) = core.regions.locate(key) {
                 route.leader = Some(route.region.peers[draw % route.region.peers.len()]);
             }
@@ -114,6 +114,8 @@ impl Cluster {
             }
             IoRequest::Locate(RouteKey::Before(_))
             | IoRequest::Timestamp
+            | IoRequest::History(_)
+            | IoRequest::ChangedRanges(..)
             | IoRequest::AskForChanges(..) => panic!("no raw call needs {request:?}"),
         };
         self.calls.waiting.insert(attempt, Waiter { client, request: id, awaited });
@@ -266,8 +268,8 @@ impl Cluster {
             (Awaited::Region(key), Some(ClientReply::Located(found))) => {
                 let found = found.map(|found| *found);
                 if gets_both_views(waiter.client) {
-                    let driver = &self.calls.client(waiter.client).process.driver;
-                    driver.with_core(|core| forget_other_view(core, key, &found));
+                    let library = &self.calls.client(waiter.client).process.client;
+                    library.with_core(|core| forget_other_view(core, key, &found));
                 }
                 IoEvent::Region(Ok(found))
             }

@@ -44,19 +44,7 @@ impl Cluster {
                 break;
             }
             let request = coverage.request(store_id(store), question);
-            let mut last_ping = None;
-            if self.awaits_pings(store) {
-                if !self.processes[store].paused {
-                    last_ping = self.confirm_leases_at_once(store)?;
-                }
-                self.check_leases(store, last_ping)?;
-            }
-            let Some(answer) = self.answer_changed_ranges(store, &request, last_ping) else {
-                continue;
-            };
-            let by_this_store = self.attested_keys(store, &request, &answer);
-            self.check_attested(store, &request, &by_this_store, last_ping)?;
-            if !self.loses_message() {
+            if let Some((answer, by_this_store)) = self.ask_store(store, &request)? {
                 coverage.on_answer(store_id(store), &answer);
                 attested.insert_all(&by_this_store);
             }
@@ -71,6 +59,28 @@ impl Cluster {
             ));
         }
         Ok(unattested.ranges().map(|range| (range.start_key, range.end_key)).collect())
+    }
+
+    /// The answer of one store and the keys to which it attests, unless it is down or the answer is
+    /// lost.
+    pub(super) fn ask_store(
+        &mut self,
+        store: usize,
+        request: &ChangedRangesRequest,
+    ) -> Result<Option<(ChangedRangesResponse, KeySet)>, Failure> {
+        let mut last_ping = None;
+        if self.awaits_pings(store) {
+            if !self.processes[store].paused {
+                last_ping = self.confirm_leases_at_once(store)?;
+            }
+            self.check_leases(store, last_ping)?;
+        }
+        let Some(answer) = self.answer_changed_ranges(store, request, last_ping) else {
+            return Ok(None);
+        };
+        let attested = self.attested_keys(store, request, &answer);
+        self.check_attested(store, request, &attested, last_ping)?;
+        Ok((!self.loses_message()).then_some((answer, attested)))
     }
 
     fn awaits_pings(&self, store: usize) -> bool {

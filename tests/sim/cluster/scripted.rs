@@ -94,7 +94,7 @@ impl Cluster {
         let client = SCRIPT_CLIENT + self.calls.next_number();
         let caller = self.calls.client(client);
         let route = (region.clone(), Self::peer_on(region, store));
-        caller.process.driver.with_core(|core| core.update_regions([route]));
+        caller.process.client.with_core(|core| core.update_regions([route]));
         caller.single_attempt = true;
         let options = CallOptions { deadline: Some(self.now() + timeout), plain: true };
         self.begin_call(client, call, options);

@@ -1,5 +1,9 @@
 //! Configuration of the transactional clients.
 
+use std::time::Duration;
+
+use client::Settings;
+
 use super::{Profile, SimConfig};
 use crate::rng::Rng;
 use crate::time::Nanos;
@@ -24,9 +28,9 @@ pub struct TxnConfig {
     pub async_per_mille: u64,
     /// Transactions with one-phase commit, per mille.
     pub one_phase_per_mille: u64,
-    /// Transactions whose client crashes at a random step, per mille.
+    /// Transactions whose client crashes, or drops them, at a random step, per mille.
     pub crash_per_mille: u64,
-    /// Transactions that pause before they commit, per mille.
+    /// Transactions that pause before they commit, or whose process pauses, per mille.
     pub pause_per_mille: u64,
     /// Transactions that read all keys, per mille.
     pub survey_per_mille: u64,
@@ -48,6 +52,12 @@ pub struct TxnConfig {
 }
 
 impl TxnConfig {
+    /// The default settings of the library, but with locks that expire within a run.
+    pub fn client_settings(&self) -> Settings {
+        let lock_ttl = Duration::from_nanos(self.lock_ttl.0);
+        Settings { lock_ttl, commit_lock_ttl: lock_ttl, ..Settings::default() }
+    }
+
     /// A run without transactions.
     pub fn none() -> TxnConfig {
         TxnConfig {

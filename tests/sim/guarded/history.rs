@@ -7,14 +7,17 @@
 //!    the refusal is true. No attempt of a copy that failed has taken effect.
 //! 4. A timestamp that is requested after a reply is at or above the commit of that reply.
 //! 5. A scan has returned the newest values at its snapshot, with their versions.
+//! 6. A watch has delivered all versions up to its cursor, once and in their order.
 //!
 //! [`super::replay`] checks what the requests did.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv6Addr};
 
+use bytes::Bytes;
+use client::KeyRange;
 use client::txn::request::Request;
-use client::{Error, ErrorKind, KeyRange};
-use proto::kvrpcpb::KvPair;
+use proto::keyspb::Row;
 
 use super::replay::{self, Applied};
 use crate::checkers::replay::{Change, Versions};
@@ -24,6 +27,7 @@ const ONCE: &str = "a request takes effect at most once";
 const REPLIES: &str = "a reply tells the outcome of its request";
 const ORDER: &str = "a new timestamp is at or above every acknowledged commit";
 const SCANS: &str = "a scan returns the versions of its snapshot";
+const WATCHES: &str = "a watch delivers every change once and in order";
 
 /// What a run has done.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,6 +44,7 @@ pub struct Counts {
     /// Copies that took effect without reporting it.
     pub unreported: u64,
     pub scanned_rows: u64,
+    pub watched_rows: u64,
 }
 
 impl Counts {
@@ -53,16 +58,21 @@ impl Counts {
         self.false_conditions += other.false_conditions;
         self.unreported += other.unreported;
         self.scanned_rows += other.scanned_rows;
+        self.watched_rows += other.watched_rows;
     }
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum Reply {
     Committed(u64),
-    /// No copy of the request takes effect.
-    Refused(Error),
+    /// A key has this version, which was not read. No copy of the request takes effect.
+    Conflict(Bytes, u64),
+    /// A key has this version against a condition. No copy of the request takes effect.
+    FalseCondition(Bytes, u64),
     /// This copy has not taken effect.
-    Failed(Error),
+    Failed,
+    /// This error has no reason in a simulated cluster.
+    Unexpected(#[expect(dead_code, reason = "a failure shows it")] String),
     /// The outcome is undetermined, or the node has crashed.
     Unknown,
 }
@@ -73,10 +83,23 @@ pub(super) struct CopyId {
     copy: usize,
 }
 
+impl CopyId {
+    /// The address of the caller, which all requests of the copy carry to the stores.
+    pub(super) fn address(self) -> IpAddr {
+        Ipv6Addr::from_bits((self.request as u128) << 64 | self.copy as u128).into()
+    }
+
+    pub(super) fn of_address(address: IpAddr) -> CopyId {
+        let IpAddr::V6(address) = address else { panic!("{address} is not that of a copy") };
+        let bits = address.to_bits();
+        CopyId { request: (bits >> 64) as usize, copy: bits as u64 as usize }
+    }
+}
+
 #[derive(Debug)]
 struct SentCopy {
     /// The start timestamps of its attempts.
-    attempts: Vec<u64>,
+    attempts: BTreeSet<u64>,
     reply: Reply,
 }
 
@@ -91,13 +114,22 @@ struct Sent {
 pub(super) struct Scan {
     pub(super) range: KeyRange,
     pub(super) at: u64,
-    pub(super) rows: Vec<KvPair>,
+    pub(super) rows: Vec<Row>,
+}
+
+/// What a watch of all keys has delivered from one start on, over all its resumptions.
+#[derive(Debug)]
+pub(super) struct Watched {
+    pub(super) after: u64,
+    pub(super) cursor: u64,
+    pub(super) changes: Vec<Row>,
 }
 
 #[derive(Default)]
 pub(super) struct History {
     requests: Vec<Sent>,
     pub(super) scans: Vec<Scan>,
+    pub(super) watches: Vec<Watched>,
     /// The highest version that a node has reported.
     pub(super) acknowledged: u64,
     /// The first violation that was found while the run goes on.
@@ -118,30 +150,24 @@ impl History {
     /// Also returns the request, and whether it is an ordinary transaction.
     pub(super) fn add_copy(&mut self, request: usize) -> (CopyId, Request, bool) {
         let sent = &mut self.requests[request];
-        sent.copies.push(SentCopy { attempts: Vec::new(), reply: Reply::Unknown });
+        sent.copies.push(SentCopy { attempts: BTreeSet::new(), reply: Reply::Unknown });
         (CopyId { request, copy: sent.copies.len() - 1 }, sent.request.clone(), sent.is_ordinary)
     }
 
     pub(super) fn add_attempt(&mut self, id: CopyId, start_ts: u64) {
-        self.requests[id.request].copies[id.copy].attempts.push(start_ts);
+        self.requests[id.request].copies[id.copy].attempts.insert(start_ts);
     }
 
-    pub(super) fn end_copy(&mut self, id: CopyId, result: client::Result<u64>) -> Reply {
-        let sent = &mut self.requests[id.request];
-        let reply = match result {
-            Ok(version) => {
-                self.acknowledged = self.acknowledged.max(version);
-                Reply::Committed(version)
-            }
-            Err(Error::Undetermined(_)) => Reply::Unknown,
-            Err(error) if sent.is_ordinary => Reply::Failed(error),
-            Err(error @ (Error::Conflict(_) | Error::ConditionFailed { .. })) => {
-                Reply::Refused(error)
-            }
-            Err(error) => Reply::Failed(error),
-        };
-        sent.copies[id.copy].reply = reply.clone();
-        reply
+    /// The attempts of all copies of a request.
+    pub(super) fn attempt_count(&self, request: usize) -> usize {
+        self.requests[request].copies.iter().map(|copy| copy.attempts.len()).sum()
+    }
+
+    pub(super) fn end_copy(&mut self, id: CopyId, reply: Reply) {
+        if let Reply::Committed(version) = reply {
+            self.acknowledged = self.acknowledged.max(version);
+        }
+        self.requests[id.request].copies[id.copy].reply = reply;
     }
 
     /// `acknowledged` is the highest version that was reported before the timestamp was requested.
@@ -183,6 +209,10 @@ impl History {
             scan.check(versions)?;
             counts.scanned_rows += scan.rows.len() as u64;
         }
+        for watched in &self.watches {
+            watched.check(versions)?;
+            counts.watched_rows += watched.changes.len() as u64;
+        }
         Ok(counts)
     }
 }
@@ -210,11 +240,14 @@ impl SentCopy {
     fn is_true(&self, request: &Request, commit: Option<(u64, u64)>, versions: &Versions) -> bool {
         match &self.reply {
             Reply::Committed(version) => commit.is_some_and(|(_, actual)| actual == *version),
-            Reply::Refused(error) => commit.is_none() && has_reason(request, error, versions),
-            Reply::Failed(error) => {
-                let is_expected = !matches!(error.kind(), ErrorKind::Refused | ErrorKind::Protocol);
-                is_expected && !self.has_committed(commit)
+            Reply::Conflict(key, version) => {
+                commit.is_none() && is_conflict(request, key, *version, versions)
             }
+            Reply::FalseCondition(key, version) => {
+                commit.is_none() && is_false_condition(request, key, *version, versions)
+            }
+            Reply::Failed => !self.has_committed(commit),
+            Reply::Unexpected(_) => false,
             Reply::Unknown => true,
         }
     }
@@ -223,30 +256,57 @@ impl SentCopy {
         let is_own = self.has_committed(commit);
         match self.reply {
             Reply::Committed(_) => counts.found_commits += u64::from(!is_own),
-            Reply::Refused(Error::Conflict(_)) => counts.conflicts += 1,
-            Reply::Refused(_) => counts.false_conditions += 1,
-            Reply::Failed(_) | Reply::Unknown => counts.unreported += u64::from(is_own),
+            Reply::Conflict(..) => counts.conflicts += 1,
+            Reply::FalseCondition(..) => counts.false_conditions += 1,
+            Reply::Failed | Reply::Unexpected(_) | Reply::Unknown => {
+                counts.unreported += u64::from(is_own)
+            }
         }
     }
 }
 
-/// Whether the version that a refusal names exists, and is one that the request does not allow.
-fn has_reason(request: &Request, refusal: &Error, versions: &Versions) -> bool {
-    let change = |key, commit_ts| Some(&versions.get(key)?.get(commit_ts)?.change);
-    match refusal {
-        Error::Conflict(conflict) => {
-            let is_read = request.reads.iter().any(|range| range.contains(&conflict.key));
-            let must_be_absent = request.conditions.contains(&(conflict.key.clone(), 0));
-            let change = change(&conflict.key, &conflict.other_commit_ts);
-            (is_read || (must_be_absent && request.identity.is_some()))
-                && Some(conflict.other_commit_ts) > request.at
-                && change.is_some_and(|change| *change != Change::Lock)
+fn change_at<'a>(versions: &'a Versions, key: &Bytes, commit_ts: u64) -> Option<&'a Change> {
+    Some(&versions.get(key)?.get(&commit_ts)?.change)
+}
+
+/// Whether the version exists, and is one that the request's snapshot does not allow.
+fn is_conflict(request: &Request, key: &Bytes, version: u64, versions: &Versions) -> bool {
+    let is_read = request.reads.iter().any(|range| range.contains(key));
+    let must_be_absent = request.conditions.contains(&(key.clone(), 0));
+    (is_read || (must_be_absent && request.identity.is_some()))
+        && Some(version) > request.at
+        && change_at(versions, key, version).is_some_and(|change| *change != Change::Lock)
+}
+
+/// Whether the version exists, and is one that a condition of the request does not allow.
+fn is_false_condition(request: &Request, key: &Bytes, version: u64, versions: &Versions) -> bool {
+    request.conditions.iter().any(|(named, wanted)| named == key && *wanted != version)
+        && (version == 0 || matches!(change_at(versions, key, version), Some(Change::Put(_))))
+}
+
+impl Watched {
+    fn check(&self, versions: &Versions) -> Result<(), Failure> {
+        let mut expected = BTreeMap::new();
+        for (key, history) in versions {
+            for (&version, stored) in history.range(self.after + 1..self.cursor + 1) {
+                let value = match &stored.change {
+                    Change::Put(value) => Some(value.clone()),
+                    Change::Delete => None,
+                    Change::Lock => continue,
+                };
+                let row = Row { key: key.clone(), value, version };
+                expected.insert((version, stored.start_ts, key), row);
+            }
         }
-        Error::ConditionFailed { key, version } => {
-            request.conditions.iter().any(|(named, wanted)| named == key && wanted != version)
-                && (*version == 0 || matches!(change(key, version), Some(Change::Put(_))))
+        let expected = Vec::from_iter(expected.into_values());
+        let differs = |at: &usize| expected.get(*at) != self.changes.get(*at);
+        match (0..expected.len().max(self.changes.len())).find(differs) {
+            None => Ok(()),
+            Some(at) => {
+                let what = format!("{:?} in place of {:?}", self.changes.get(at), expected.get(at));
+                Err(Failure::new(WATCHES, what))
+            }
         }
-        _ => false,
     }
 }
 
@@ -258,11 +318,10 @@ impl Scan {
             if let Some((commit_ts, Change::Put(value))) =
                 visible.rfind(|(_, change)| **change != Change::Lock)
             {
-                expected.push(KvPair {
-                    error: None,
+                expected.push(Row {
                     key: key.clone(),
-                    value: value.clone(),
-                    commit_ts,
+                    value: Some(value.clone()),
+                    version: commit_ts,
                 });
             }
         }

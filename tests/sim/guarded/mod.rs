@@ -1,7 +1,7 @@
-//! Guarded commits, as the API for transactional keys makes them, on a cluster with faults.
+//! The calls of the API for programs, above all its guarded commits, on a cluster with faults.
 //!
 //! A *request* has puts, deletes, adds, conditions and reads. A client sends *copies* of it to
-//! *nodes*, which are processes with the client library. A node runs *attempts* of its copy, each
+//! *nodes*, which are processes with the API's handlers. A node runs *attempts* of its copy, each
 //! with a new start timestamp. Copies are repeated, concurrent and late, and nodes crash or pause
 //! at any step. Some requests are ordinary transactions on the same keys.
 //!
@@ -12,16 +12,19 @@
 //! - `world`: the cluster, and the futures that run between its events
 //! - `script`: the phases of a run, and the clients
 //! - `requests`: the keys, and random requests
-//! - `node`: runs copies with the state machines of the library. Its loop of attempts is a model of
-//!   the library's, without heartbeats and without the record of breaks.
+//! - `node`: stands for the port of a node, and calls the handlers
+//! - `messages`: converts requests and statuses
+//! - `watcher`: a client that follows all keys, and resumes its watch at any node
 //! - `history`: what clients were told, compared at the end with all versions that stores applied
 //! - `replay`: executes the requests that took effect, in the order of their timestamps
 
 mod history;
+mod messages;
 mod node;
 mod replay;
 mod requests;
 mod script;
+mod watcher;
 mod world;
 
 pub use self::history::Counts;

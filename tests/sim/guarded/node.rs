@@ -1,144 +1,152 @@
-//! What a node does with the client library: it commits copies of requests, and scans.
+//! The port of a node: it passes calls to the API's handlers, which run in the node's process.
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::time::Duration;
 
-use client::core::Instant;
-use client::region::Transport;
-use client::txn::buffer::Buffer;
-use client::txn::commit::{Commit, CommitOutcome, Plan};
-use client::txn::cursor::Cursor;
-use client::txn::request::{Attempt, Prepared, Request, Write};
-use client::txn::{Answer, Command, Execution, Machine};
-use client::{Error, KeyRange, Result};
-use proto::kvrpcpb::{KvPair, ScanRequest};
+use bytes::Bytes;
+use client::txn::request::{Request, Write};
+use client::{Client, Error, KeyRange, Settings, TxnOptions};
+use futures::channel::oneshot;
+use futures::future::{BoxFuture, Either, select};
+use proto::keyspb::ReadRequest;
 
-use super::history::{CopyId, Scan};
-use super::world::World;
-use crate::library::Driver;
+use super::history::{Reply, Scan};
+use super::messages::{commit_request, is_expected, range, reply_of, timestamp_of};
+use super::world::{NODES, World};
 
-/// The pause between two attempts is at most one of these.
-const BACKOFFS_MS: &[u64] = &[4, 100];
-const PAGE_PAIRS_MAX: u64 = 6;
+const PAGE_ROWS_MAX: u64 = 6;
 
-/// One call to a node.
-#[derive(Clone)]
-pub(super) struct Call {
-    world: Rc<World>,
-    node: usize,
-    driver: Arc<Driver>,
-    deadline: Instant,
+/// A node as one call sees it. It has no gateways, and memory without limit.
+pub(super) struct Node {
+    pub(super) client: Client,
+    time_left: Option<Duration>,
 }
 
-impl Call {
-    pub(super) fn new(world: &Rc<World>, node: usize) -> Call {
-        let driver = Arc::clone(&world.drivers.borrow()[node]);
-        let deadline = driver.deadline(&world.settings);
-        Call { world: Rc::clone(world), node, driver, deadline }
+impl api::Server for Node {
+    async fn client(&self) -> client::Result<Client> {
+        Ok(self.client.clone())
     }
 
-    pub(super) async fn timestamp(&self) -> Result<u64> {
-        let acknowledged = self.world.history.borrow().acknowledged;
-        let timestamp = self.driver.transport.timestamp(self.world.settings.budget).await?;
-        self.world.history.borrow_mut().check_timestamp(timestamp, acknowledged);
-        Ok(timestamp)
+    fn check_cluster_id(&self) {}
+
+    async fn gateway_prefixes(&self) -> client::Result<Vec<Bytes>> {
+        Ok(Vec::new())
     }
 
-    /// Runs attempts until one succeeds, or fails in a way that allows no other.
-    pub(super) async fn commit(&self, copy: CopyId, request: Request) -> Result<u64> {
-        let prepared = Arc::new(Prepared::new(request)?);
-        loop {
-            let error = match self.attempt(copy, &prepared).await {
-                Err(error) if prepared.may_retry(&error) => error,
-                result => return result,
-            };
-            self.world.sleep(self.world.time_up_to(BACKOFFS_MS)).await;
-            if self.driver.transport.now() >= self.deadline {
-                let budget = self.world.settings.budget;
-                return Err(Error::Timeout { budget, last: error.to_string() });
-            }
-        }
+    fn time_left(&self) -> Option<Duration> {
+        self.time_left
     }
 
-    async fn attempt(&self, copy: CopyId, prepared: &Arc<Prepared>) -> Result<u64> {
-        let start_ts = self.begin(copy).await?;
-        let mut listed = Vec::new();
-        for range in Vec::from_iter(prepared.cleared()) {
-            listed.extend(self.scan(range, start_ts).await?.into_iter().map(|pair| pair.key));
-        }
-        let lock = (start_ts, self.lock_ttl_ms());
-        let settings = &self.world.settings;
-        self.finish(Attempt::new(prepared.clone(), lock, listed, settings, self.deadline)?).await
+    fn try_cover_result(&self, _: usize) -> bool {
+        true
     }
 
-    /// Commits the puts of a request as an optimistic transaction without guards.
-    pub(super) async fn commit_ordinary(&self, copy: CopyId, request: Request) -> Result<u64> {
-        let mut buffer = Buffer::default();
-        for write in request.writes {
-            let Write::Put(key, value) = write else { panic!("{write:?} is no put") };
-            buffer.put(key, value)?;
-        }
-        let plan = Plan {
-            start_ts: self.begin(copy).await?,
-            primary: buffer.primary().expect("a request has a mutation"),
-            mutations: buffer.mutations(),
-            locked: BTreeSet::new(),
-            for_update_ts: 0,
-            lock_ttl_ms: self.lock_ttl_ms(),
-            async_commit: self.world.chance(500),
-            one_pc: self.world.chance(500),
+    async fn reserve_result(&self, _: usize) {}
+
+    fn watch_memory(&self) -> api::WatchMemory {
+        Box::new(|_| true)
+    }
+
+    fn stopping(&self) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::pending())
+    }
+}
+
+pub(super) fn any_node(world: &World) -> usize {
+    world.between(0, NODES as u64 - 1) as usize
+}
+
+/// Runs a handler on a node. There is no result if the node crashes. A node may notice that its
+/// caller has left, and then drops the handler.
+pub(super) fn call<T: 'static>(
+    world: &World,
+    node: usize,
+    handler: impl AsyncFnOnce(Node) -> T + 'static,
+) -> oneshot::Receiver<T> {
+    let client = world.clients.borrow()[node].clone();
+    let has_faults = world.has_faults.get();
+    let time_left = (has_faults && world.chance(200)).then(|| world.time_up_to(&[100, 2000]));
+    let notices_leaving = world.chance(300);
+    let (mut sender, result) = oneshot::channel();
+    world.spawn_on(node, async move {
+        let handling = Box::pin(handler(Node { client, time_left }));
+        let output = match select(handling, sender.cancellation()).await {
+            Either::Left((output, _)) => output,
+            Either::Right(_) if notices_leaving => return,
+            Either::Right(((), handling)) => handling.await,
         };
-        self.finish(Commit::new(plan, &self.world.settings, self.deadline)).await
-    }
+        // The caller may have stopped waiting.
+        _ = sender.send(output);
+    });
+    result
+}
 
-    async fn begin(&self, copy: CopyId) -> Result<u64> {
-        let start_ts = self.timestamp().await?;
-        self.world.history.borrow_mut().add_attempt(copy, start_ts);
-        Ok(start_ts)
-    }
+/// Has a node run a new copy of a request.
+pub(super) fn commit(world: &Rc<World>, node: usize, number: usize) -> oneshot::Receiver<Reply> {
+    let (copy, request, is_ordinary) = world.history.borrow_mut().add_copy(number);
+    let shared = Rc::clone(world);
+    call(world, node, async move |mut node| {
+        let relayed_for = Some(copy.address());
+        node.client = node.client.with_settings(Settings { relayed_for, ..node.client.settings() });
+        let reply = match is_ordinary {
+            true => match commit_ordinary(&shared, &node.client, request).await {
+                Ok(version) => Reply::Committed(version),
+                Err(Error::Undetermined(_)) => Reply::Unknown,
+                Err(error @ (Error::Refused(_) | Error::Malformed(_))) => {
+                    Reply::Unexpected(error.to_string())
+                }
+                Err(_) => Reply::Failed,
+            },
+            false => reply_of(api::commit(&node, commit_request(request)).await),
+        };
+        shared.history.borrow_mut().end_copy(copy, reply.clone());
+        reply
+    })
+}
 
-    fn lock_ttl_ms(&self) -> u64 {
-        self.world.config.txn.lock_ttl.0 / 1_000_000
+/// Commits the puts of a request as an optimistic transaction without guards.
+async fn commit_ordinary(world: &World, client: &Client, request: Request) -> client::Result<u64> {
+    let async_commit = world.chance(500);
+    let one_pc = world.chance(500);
+    let options = TxnOptions { async_commit, one_pc, ..TxnOptions::snapshot_isolation() };
+    let mut txn = client.begin(options).await?;
+    for write in request.writes {
+        let Write::Put(key, value) = write else { panic!("{write:?} is no put") };
+        txn.put(key, value).await?;
     }
+    txn.commit().await
+}
 
-    /// Runs a commit, and leaves the rest of its work to the background.
-    async fn finish(&self, commit: impl Machine<Output = CommitOutcome>) -> Result<u64> {
-        let outcome = self.driver.drive(commit, &self.world.settings, self.deadline).await;
-        for command in outcome.background {
-            let call = Call::new(&self.world, self.node);
-            // After a failure, the next transaction that meets the locks resolves them.
-            self.world.spawn_on(self.node, async move { _ = call.execute(command, 0).await });
+/// Reads all keys at a new snapshot, in either direction, and each page at any node. The keys are
+/// named one by one or as a range. Returns `None` after a failure.
+pub(super) async fn scan(world: &World) -> Option<Scan> {
+    let is_by_key = world.chance(300);
+    let reverse = !is_by_key && world.chance(300);
+    let key = |key: &Bytes| proto::keyspb::Range { key: Some(key.clone()), ..Default::default() };
+    let mut ranges = match is_by_key {
+        true => world.keys.iter().map(key).collect(),
+        false => vec![range(KeyRange::default())],
+    };
+    let mut at = String::new();
+    let mut rows = Vec::new();
+    while !ranges.is_empty() {
+        let limit = world.between(1, PAGE_ROWS_MAX) as u32;
+        let request = ReadRequest { ranges, at: at.clone(), limit, reverse, keys_only: false };
+        let page = call(world, any_node(world), async |node| api::read(&node, request).await);
+        let page = page.await.ok()?.inspect_err(|status| {
+            if !is_expected(status) {
+                world.violate("a read fails only for a fault", status.to_string());
+            }
+        });
+        let page = page.ok()?;
+        if at.is_empty() {
+            at = page.at;
         }
-        outcome.result
+        rows.extend(page.rows);
+        ranges = page.rest;
     }
-
-    async fn execute(&self, command: Command, read_ts: u64) -> Result<Vec<(Command, Answer)>> {
-        let settings = &self.world.settings;
-        let execution = Execution::new([command], read_ts, settings, self.deadline);
-        self.driver.drive(execution, settings, self.deadline).await.result
+    if reverse {
+        rows.reverse();
     }
-
-    /// Reads a range with its versions, in either direction, and returns it in ascending order.
-    pub(super) async fn scan(&self, range: KeyRange, at: u64) -> Result<Vec<KvPair>> {
-        let reverse = self.world.chance(300);
-        let mut cursor = Cursor::new(range.start.clone(), range.end.clone(), at).reverse(reverse);
-        let mut rows = Vec::new();
-        while let Some(Command::Scan(page)) = cursor.page(self.world.between(1, PAGE_PAIRS_MAX)) {
-            let page = Command::Scan(ScanRequest { need_commit_ts: true, ..page });
-            let Some((Command::Scan(sent), Answer::Scan(answer))) =
-                self.execute(page, at).await?.pop()
-            else {
-                panic!("a scan has got another answer");
-            };
-            let pair = |row: &KvPair| (row.key.clone(), row.value.clone());
-            cursor.on_page(&sent, &Vec::from_iter(answer.pairs.iter().map(pair)));
-            rows.extend(answer.pairs);
-        }
-        if reverse {
-            rows.reverse();
-        }
-        self.world.history.borrow_mut().scans.push(Scan { range, at, rows: rows.clone() });
-        Ok(rows)
-    }
+    Some(Scan { range: KeyRange::default(), at: timestamp_of(&at), rows })
 }

@@ -6,12 +6,13 @@ use std::time::Duration;
 use client::KeyRange;
 use client::txn::request::{Request, Write};
 use futures::channel::oneshot;
-use futures::future::{Either, join, join_all, select};
+use futures::future::{join, join_all, join3};
 
 use super::history::Reply;
-use super::node::Call;
+use super::node::{self, any_node};
 use super::requests::{Draw, Knowledge};
-use super::world::{NODES, World};
+use super::watcher::Watcher;
+use super::world::World;
 use crate::cluster::Cluster;
 use crate::executor::WORLD;
 
@@ -26,16 +27,24 @@ const STEPS_MS: &[u64] = &[1, 5, 20, 200];
 
 pub(super) async fn run(world: Rc<World>) {
     commit_until_success(&world).await;
+    commit_slowly(&world).await;
     begin_faults(&world);
+    let watcher = Watcher::new(&world);
     let clients = join_all((0..CLIENTS).map(|_| Box::pin(run_client(&world))));
-    join(clients, run_fault_phase(&world)).await;
+    let watching = Box::pin(watcher.follow_while(|_| world.has_faults.get()));
+    join3(clients, watching, run_fault_phase(&world)).await;
     let delay_max = Duration::from_millis(DELAY_MS_MAX);
     world.sleep(delay_max).await;
     wait_until(&world, |_| world.are_nodes_idle()).await;
+    for client in world.clients.clone().into_inner() {
+        while !client.wait_for_background_tasks(delay_max).await {}
+    }
     // Late requests may still commit an attempt whose node has crashed or given up.
     world.sleep(delay_max).await;
     commit_until_success(&world).await;
-    while read(&world, &mut Knowledge::default()).await.is_err() {}
+    while read(&world, &mut Knowledge::default()).await.is_none() {}
+    let acknowledged = world.history.borrow().acknowledged;
+    Box::pin(watcher.follow_while(|cursor| cursor < acknowledged)).await;
     world.cluster.borrow_mut().end_transactions();
     // This resolves all locks, so that the versions show the outcome of every attempt.
     world.cluster.borrow_mut().collect_all();
@@ -86,18 +95,36 @@ async fn commit_until_success(world: &Rc<World>) {
     }
 }
 
-fn any_node(world: &World) -> usize {
-    world.between(0, NODES as u64 - 1) as usize
+/// Shows that heartbeats keep the locks of a commit whose second phase takes several of their life
+/// times, while a reader waits for them. The cluster has no faults yet.
+async fn commit_slowly(world: &Rc<World>) {
+    let write = Write::Put(world.keys[1].clone(), "slow".into());
+    // A store validates so many reads only in a commit with two phases.
+    let reads =
+        (0..2000).map(|number| KeyRange::key(format!("{}r{number}", world.keys[1].escape_ascii())));
+    let at = Some(world.history.borrow().acknowledged);
+    let request = Request { at, reads: reads.collect(), writes: vec![write], ..Request::default() };
+    let number = world.history.borrow_mut().add_request(request, false);
+    let lock_ttl = Duration::from_nanos(world.config.txn.lock_ttl.0);
+    let reading = async {
+        world.sleep(lock_ttl * 2).await;
+        world.within(lock_ttl, read(world, &mut Knowledge::default())).await;
+    };
+    let (reply, ()) = join(send(world, number), world.hold_commits_during(reading)).await;
+    let attempts = world.history.borrow().attempt_count(number);
+    if attempts > 1 {
+        let what = format!("a slow commit has taken {attempts} attempts, and ended as {reply:?}");
+        world.violate("heartbeats keep the locks of a running commit", what);
+    }
 }
 
-/// Reads all keys at a new snapshot.
-async fn read(world: &Rc<World>, known: &mut Knowledge) -> client::Result<()> {
-    let call = Call::new(world, any_node(world));
-    let at = call.timestamp().await?;
-    let rows = call.scan(KeyRange::default(), at).await?;
-    let versions = rows.into_iter().map(|row| (row.key, row.commit_ts)).collect();
-    *known = Knowledge { at, versions };
-    Ok(())
+/// Reads all keys at a new snapshot. Returns `None` after a failure.
+async fn read(world: &Rc<World>, known: &mut Knowledge) -> Option<()> {
+    let scan = node::scan(world).await?;
+    let versions = scan.rows.iter().map(|row| (row.key.clone(), row.version)).collect();
+    *known = Knowledge { at: scan.at, versions };
+    world.history.borrow_mut().scans.push(scan);
+    Some(())
 }
 
 async fn run_client(world: &Rc<World>) {
@@ -106,15 +133,16 @@ async fn run_client(world: &Rc<World>) {
         // Without a new read, the request names the snapshot of an earlier read or commit.
         if known.at == 0 || world.chance(400) {
             // A read that waits for a lock must not keep this client out of the next bursts.
-            within(world, BURST_PERIOD * 3, read(world, &mut known)).await;
+            world.within(BURST_PERIOD * 3, read(world, &mut known)).await;
         }
         let elapsed = world.executor.clock.now().as_nanos() % BURST_PERIOD.as_nanos();
         world.sleep(BURST_PERIOD - Duration::from_nanos(elapsed as u64)).await;
         if let Some(version) = commit(world, &known).await {
             known.at = version;
             if world.chance(300) {
-                // The call compares its timestamp with the commits that were acknowledged.
-                _ = Call::new(world, any_node(world)).timestamp().await;
+                // The world compares each timestamp with the commits that were acknowledged.
+                _ = node::call(world, any_node(world), async |node| node.client.timestamp().await)
+                    .await;
             }
         }
     }
@@ -136,41 +164,23 @@ async fn commit(world: &Rc<World>, known: &Knowledge) -> Option<u64> {
         let world = Rc::clone(world);
         world.executor.clone().spawn(WORLD, async move {
             world.sleep(delay).await;
-            drop(send(&world, number));
+            _ = send(&world, number).await;
         });
     }
     for _ in 0..if may_resend { SENDS_MAX } else { 1 } {
-        match within(world, world.time_up_to(&[100, 500]), send(world, number)).await {
+        match world.within(world.time_up_to(&[100, 500]), send(world, number)).await {
             Some(Ok(Reply::Committed(version))) => return Some(version),
-            Some(Ok(Reply::Refused(_))) => break,
-            Some(Ok(Reply::Failed(_) | Reply::Unknown) | Err(oneshot::Canceled)) | None => {}
+            Some(Ok(Reply::Conflict(..) | Reply::FalseCondition(..))) => break,
+            Some(Ok(_) | Err(oneshot::Canceled)) | None => {}
         }
     }
     None
 }
 
-async fn within<T>(world: &World, time: Duration, work: impl Future<Output = T>) -> Option<T> {
-    match select(Box::pin(work), world.executor.clock.sleep(time)).await {
-        Either::Left((result, _)) => Some(result),
-        Either::Right(_) => None,
-    }
-}
-
 /// Has a node run a new copy of a request. There is no reply if the node crashes.
 fn send(world: &Rc<World>, number: usize) -> oneshot::Receiver<Reply> {
     let node = any_node(world);
-    let (copy, request, is_ordinary) = world.history.borrow_mut().add_copy(number);
-    let (sender, reply) = oneshot::channel();
-    let call = Call::new(world, node);
-    let shared = Rc::clone(world);
-    world.spawn_on(node, async move {
-        let result = match is_ordinary {
-            true => Box::pin(call.commit_ordinary(copy, request)).await,
-            false => Box::pin(call.commit(copy, request)).await,
-        };
-        // The client may have stopped waiting.
-        _ = sender.send(shared.history.borrow_mut().end_copy(copy, result));
-    });
+    let reply = node::commit(world, node, number);
     if world.has_faults.get() {
         world.executor.spawn(WORLD, disturb(Rc::clone(world), node));
     }
@@ -185,8 +195,7 @@ async fn disturb(world: Rc<World>, node: usize) {
     }
     world.sleep(world.time_up_to(STEPS_MS)).await;
     if crashes {
-        world.executor.kill(node);
-        world.drivers.borrow_mut()[node] = world.new_driver();
+        world.crash(node);
     } else {
         world.executor.pause(node, world.time_up_to(&[20, 200, DELAY_MS_MAX]));
     }

@@ -1,15 +1,19 @@
-//! The process of one client: a driver, and the futures that use it, which are called *jobs*.
+//! The process of one client: its library, and the futures that use it, called *jobs*.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use client::core::Instant;
+use client::{Client, Settings};
 
-use super::transport::{Driver, IoEvent, IoRequest, Port, RequestId};
+use super::port::{IoEvent, IoRequest, Port, RequestId};
+use super::transport::new_client;
 use crate::executor::Executor;
+
+/// The number under which the executor has the tasks of the library. Jobs count from 1.
+const BACKGROUND: usize = 0;
 
 /// Requests for the cluster. A timer has no id, since nothing but its time is delivered.
 pub type IoRequests = Vec<(Option<RequestId>, IoRequest)>;
@@ -21,7 +25,7 @@ pub struct JobId(usize);
 /// After [`ClientProcess::start`] or [`ClientProcess::deliver`], its owner calls
 /// [`ClientProcess::run`], and then carries out [`ClientProcess::take_requests`].
 pub struct ClientProcess<Output> {
-    pub driver: Arc<Driver>,
+    pub client: Client,
     pub port: Port,
     executor: Executor,
     job_count: usize,
@@ -29,6 +33,7 @@ pub struct ClientProcess<Output> {
     ended: Rc<RefCell<Vec<(JobId, Output)>>>,
     /// The earliest time at which the cluster will wake this process.
     alarm: Option<Instant>,
+    paused_until: Option<Instant>,
 }
 
 impl<Output> fmt::Debug for ClientProcess<Output> {
@@ -38,17 +43,18 @@ impl<Output> fmt::Debug for ClientProcess<Output> {
 }
 
 impl<Output: 'static> ClientProcess<Output> {
-    pub fn new(seed: u64) -> Self {
+    pub fn new(seed: u64, settings: Settings) -> Self {
         let port = Port::default();
         let executor = Executor::default();
         ClientProcess {
-            driver: port.driver(&executor.clock, seed),
+            client: new_client(&port, (&executor, BACKGROUND), seed, settings),
             port,
             executor,
             job_count: 0,
             running: BTreeSet::new(),
             ended: Rc::default(),
             alarm: None,
+            paused_until: None,
         }
     }
 
@@ -56,13 +62,13 @@ impl<Output: 'static> ClientProcess<Output> {
         self.running.is_empty()
     }
 
-    pub fn start<F>(&mut self, job: impl FnOnce(Arc<Driver>) -> F) -> JobId
+    pub fn start<F>(&mut self, job: impl FnOnce(Client) -> F) -> JobId
     where
         F: Future<Output = Output> + 'static,
     {
         self.job_count += 1;
         let id = JobId(self.job_count);
-        let job = job(Arc::clone(&self.driver));
+        let job = job(self.client.clone());
         let ended = Rc::clone(&self.ended);
         self.running.insert(id);
         self.executor.spawn(id.0, async move {
@@ -80,6 +86,17 @@ impl<Output: 'static> ClientProcess<Output> {
         self.alarm = None;
     }
 
+    /// Drops one job, as a program does that stops waiting for a call.
+    pub fn drop_job(&mut self, job: JobId) {
+        self.running.remove(&job);
+        self.executor.kill(job.0);
+    }
+
+    /// Stops all jobs and tasks until this time.
+    pub fn pause_until(&mut self, end: Instant) {
+        self.paused_until = Some(end);
+    }
+
     pub fn deliver(&self, request: Option<RequestId>, event: IoEvent) {
         if let Some(request) = request {
             self.port.answer(request, event);
@@ -89,6 +106,10 @@ impl<Output: 'static> ClientProcess<Output> {
     /// Runs the jobs until all of them wait. Returns those that have ended.
     pub fn run(&mut self, now: Instant) -> Vec<(JobId, Output)> {
         self.alarm = self.alarm.filter(|alarm| *alarm > now);
+        self.paused_until = self.paused_until.filter(|end| *end > now);
+        if self.paused_until.is_some() {
+            return Vec::new();
+        }
         self.executor.advance_to(now.since(Instant(0)));
         let ended = self.ended.take();
         for (job, _) in &ended {
@@ -101,7 +122,8 @@ impl<Output: 'static> ClientProcess<Output> {
     pub fn take_requests(&mut self) -> IoRequests {
         let requests = self.port.take_requests().into_iter();
         let mut requests: IoRequests = requests.map(|(id, request)| (Some(id), request)).collect();
-        if let Some(timer) = self.executor.next_timer().map(|time| Instant(0) + time)
+        let next_timer = self.executor.next_timer().map(|time| Instant(0) + time);
+        if let Some(timer) = self.paused_until.or(next_timer)
             && !self.is_idle()
             && self.alarm.is_none_or(|alarm| timer < alarm)
         {

@@ -1,20 +1,29 @@
-//! The network and the clock of a simulated client. Its requests wait at a [`Port`] until the
-//! cluster makes messages of them.
+//! The network, the clock and the tasks of a simulated client.
 
-use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use client::core::silence::SHORT_SILENCE_MIN;
 use client::core::{Attempt, Instant, LookupRange, Reply, RouteKey, Settings, StoreRequest};
-use client::region::{NoResponse, RawExtension, RegionAndLeader, Response, SentRequest, Transport};
 use client::scheduler::TIMESTAMP_RETRY_PAUSE;
-use client::{Error, RawCf, RawChanges};
+use client::transport::{
+    RawExtension, RegionAndLeader, SentRequest, StoreFailure, Timestamp, Transport,
+};
+use client::{Client, Error, RawCf, RawChanges};
+use futures::FutureExt;
 use futures::channel::oneshot;
-use futures::future::BoxFuture;
-use proto::kvrpcpb::RawChangesQuery;
+use futures::future::{BoxFuture, ready};
+use proto::flotillapb::{
+    GcResponse, HistoryRequest, HistoryResponse, WaitForWriteRequest, gc_request,
+};
+use proto::ids::StoreId;
+use proto::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 
-use crate::executor::{Clock, lock};
+use super::port::{IoEvent, IoRequest, Port, Surroundings};
+use crate::executor::{Clock, Executor, Spawner, lock};
+use crate::layout::store_id;
 use crate::rng::{Rng, Stream};
 
 /// Why a request to the scheduler has failed.
@@ -22,115 +31,216 @@ pub const NO_SCHEDULER: &str = "the scheduler does not answer";
 
 /// Time must pass in every sleep, because a real clock never stands still.
 const SLEEP_MIN: Duration = Duration::from_micros(1);
+/// Simulated requests do not name their cluster, so the id appears only in cursors.
+pub(crate) const CLUSTER_ID: u64 = 1;
+const PORT_LIVES: &str = "the port outlives the futures of its clients";
 
-pub type Driver = client::region::Driver<VirtualTransport>;
-
-/// What a client needs from the network, the scheduler or the clock.
-#[derive(Clone, Debug)]
-pub enum IoRequest {
-    Send(Box<StoreRequest>),
-    /// Send a scan of this column family that asks only for changes.
-    AskForChanges(Box<StoreRequest>, RawCf, Box<RawChangesQuery>),
-    /// Ask the scheduler for a region.
-    Locate(RouteKey),
-    /// Ask the scheduler for a timestamp.
-    Timestamp,
-    /// Ask the scheduler for the ids of this many new sessions.
-    ClientIds(u32),
-    /// Wake the requester at this time.
-    Sleep(Instant),
+/// A client with empty caches, whose requests go to `port`, and whose tasks run in `process`.
+pub(crate) fn new_client(
+    port: &Port,
+    (executor, process): (&Executor, usize),
+    seed: u64,
+    settings: Settings,
+) -> Client {
+    let transport = VirtualTransport {
+        port: port.clone(),
+        clock: executor.clock.clone(),
+        spawner: executor.spawner(process),
+        rng: Mutex::new(Rng::new(seed, Stream::Library)),
+    };
+    let client = Client::over(Arc::new(transport), settings, RawCf::Default);
+    // Transactions are dropped on purpose.
+    client.on_notice(|_| {});
+    client
 }
 
-/// The result of an [`IoRequest`].
-#[derive(Clone, Debug)]
-pub enum IoEvent {
-    /// The response to a message, or its failure.
-    Attempt(Attempt),
-    /// The response to a scan for changes that has succeeded.
-    Changes(Box<RawChanges>),
-    /// The scheduler's reply, or why there is none.
-    Region(Result<Option<RegionAndLeader>, String>),
-    /// The timestamp, or `None` if the scheduler did not reply.
-    Timestamp(Option<u64>),
-    /// The ids, or why there are none.
-    ClientIds(Result<Vec<u64>, String>),
-    /// A timer has expired.
-    Time,
+struct VirtualTransport {
+    port: Port,
+    clock: Clock,
+    spawner: Spawner,
+    rng: Mutex<Rng>,
 }
 
-/// Identifies a request among those of one port.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct RequestId(u64);
-
-impl RequestId {
-    pub const FIRST: RequestId = RequestId(0);
+impl fmt::Debug for VirtualTransport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("VirtualTransport").finish_non_exhaustive()
+    }
 }
 
-#[derive(Debug, Default)]
-struct Requests {
-    count: u64,
-    untaken: Vec<(RequestId, IoRequest)>,
-    unanswered: BTreeMap<RequestId, oneshot::Sender<IoEvent>>,
-}
-
-/// Where drivers leave their requests, and get the results.
-#[derive(Clone, Debug, Default)]
-pub struct Port(Arc<Mutex<Requests>>);
-
-impl Port {
-    /// A driver with empty caches and default settings, whose requests go to this port.
-    pub(crate) fn driver(&self, clock: &Clock, seed: u64) -> Arc<Driver> {
-        let rng = Mutex::new(Rng::new(seed, Stream::Library));
-        let transport = VirtualTransport { port: self.clone(), clock: clock.clone(), rng };
-        Arc::new(Driver::new(transport, Settings::default()))
+impl VirtualTransport {
+    async fn ask(&self, request: IoRequest) -> IoEvent {
+        self.port.ask(request).await.expect(PORT_LIVES)
     }
 
-    /// The requests since the last call.
-    pub fn take_requests(&self) -> Vec<(RequestId, IoRequest)> {
-        std::mem::take(&mut lock(&self.0).untaken)
-    }
-
-    /// Whether a driver still waits for the result of a request.
-    pub fn is_awaited(&self, request: RequestId) -> bool {
-        lock(&self.0).unanswered.get(&request).is_some_and(|caller| !caller.is_canceled())
-    }
-
-    /// Wakes the future that has made a request.
-    pub fn answer(&self, request: RequestId, result: IoEvent) {
-        let caller = lock(&self.0).unanswered.remove(&request);
-        if let Some(caller) = caller {
-            // The driver may have given the request up.
-            let _ = caller.send(result);
+    /// Repeats a request until `answer` finds an answer in its result, or the budget is used up.
+    async fn ask_scheduler<T>(
+        &self,
+        request: IoRequest,
+        budget: Duration,
+        answer: fn(IoEvent) -> Option<T>,
+    ) -> Result<T, Error> {
+        let deadline = self.now() + budget;
+        while self.now() < deadline {
+            if let Some(answer) = answer(self.ask(request.clone()).await) {
+                return Ok(answer);
+            }
+            self.clock.sleep(TIMESTAMP_RETRY_PAUSE).await;
         }
-    }
-
-    fn ask(&self, request: IoRequest) -> Pending {
-        let (caller, result) = oneshot::channel();
-        let mut requests = lock(&self.0);
-        let id = RequestId(requests.count);
-        requests.count += 1;
-        requests.untaken.push((id, request));
-        requests.unanswered.insert(id, caller);
-        Pending(result)
+        Err(Error::Timeout { budget, last: NO_SCHEDULER.to_owned() })
     }
 }
 
-/// A request whose result has not come yet.
-pub struct Pending(oneshot::Receiver<IoEvent>);
-
-impl Pending {
-    async fn result(&mut self) -> IoEvent {
-        (&mut self.0).await.expect("the port outlives the futures of its drivers")
+impl Transport for VirtualTransport {
+    fn now(&self) -> Instant {
+        Instant(0) + self.clock.now()
     }
+
+    fn sleep_until(&self, until: Instant) -> BoxFuture<'static, ()> {
+        self.clock.sleep(until.since(self.now()).max(SLEEP_MIN))
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        self.spawner.spawn(task);
+    }
+
+    fn random(&self) -> u64 {
+        lock(&self.rng).below(u64::MAX)
+    }
+
+    fn cluster_id(&self) -> u64 {
+        CLUSTER_ID
+    }
+
+    fn send<'a>(
+        &'a self,
+        request: &'a StoreRequest,
+        extension: Option<&'a mut RawExtension>,
+    ) -> BoxFuture<'a, Result<Box<dyn SentRequest + 'a>, String>> {
+        let request = Box::new(request.clone());
+        let response = self.port.ask(match &extension {
+            Some(RawExtension { cf, query: Some(query), .. }) => {
+                IoRequest::AskForChanges(request, *cf, query.clone())
+            }
+            _ => IoRequest::Send(request),
+        });
+        ready(Ok(Box::new(Sent { response, extension }) as _)).boxed()
+    }
+
+    /// A store may wake a watch without a write, and these always do.
+    fn wait_for_write(
+        &self,
+        _: StoreId,
+        request: WaitForWriteRequest,
+    ) -> BoxFuture<'_, Option<u64>> {
+        let Surroundings { store_count, wakeup_interval } = self.port.surroundings();
+        let longest_us = 2 * store_count as u64 * wakeup_interval.as_micros() as u64;
+        let wait = Duration::from_micros(lock(&self.rng).between(1, longest_us));
+        self.clock.sleep(wait).map(move |()| Some(request.mark + 1)).boxed()
+    }
+
+    fn changed_ranges(
+        &self,
+        store: StoreId,
+        request: ChangedRangesRequest,
+        _: Duration,
+    ) -> BoxFuture<'_, Result<ChangedRangesResponse, StoreFailure>> {
+        let answer = |event| match event {
+            IoEvent::ChangedRanges(answer) => answer.map(|answer| *answer),
+            other => panic!("{other:?} are no ranges"),
+        };
+        self.ask(IoRequest::ChangedRanges(store, Box::new(request))).map(answer).boxed()
+    }
+
+    fn known_stores(&self) -> Vec<StoreId> {
+        (0..self.port.surroundings().store_count).map(store_id).collect()
+    }
+
+    /// Simulated stores keep their addresses, so nobody is asked.
+    fn refresh_stores(&self) -> BoxFuture<'static, bool> {
+        ready(false).boxed()
+    }
+
+    fn region<'a>(
+        &'a self,
+        route_key: &'a RouteKey,
+    ) -> BoxFuture<'a, Result<Option<RegionAndLeader>, String>> {
+        let found = |event| match event {
+            IoEvent::Region(found) => found,
+            other => panic!("{other:?} is no region"),
+        };
+        self.ask(IoRequest::Locate(route_key.clone())).map(found).boxed()
+    }
+
+    /// It finds one region at a time, so that the others can change between two look-ups.
+    fn regions<'a>(
+        &'a self,
+        wanted: &'a LookupRange,
+    ) -> BoxFuture<'a, Result<Vec<RegionAndLeader>, String>> {
+        let first = RouteKey::At(wanted.from.clone());
+        async move { Ok(Vec::from_iter(self.region(&first).await?)) }.boxed()
+    }
+
+    fn allocate_ids(&self, count: u32) -> BoxFuture<'_, Result<Vec<u64>, String>> {
+        let ids = |event| match event {
+            IoEvent::ClientIds(ids) => ids,
+            other => panic!("{other:?} are no ids"),
+        };
+        self.ask(IoRequest::ClientIds(count)).map(ids).boxed()
+    }
+
+    fn timestamps(&self, count: u16, budget: Duration) -> BoxFuture<'_, Result<Timestamp, Error>> {
+        assert_eq!(count, 1, "no simulated client reserves timestamps");
+        let timestamp = |event| match event {
+            IoEvent::Timestamp(timestamp) => timestamp,
+            other => panic!("{other:?} is no timestamp"),
+        };
+        self.ask_scheduler(IoRequest::Timestamp, budget, timestamp).boxed()
+    }
+
+    fn history(
+        &self,
+        request: HistoryRequest,
+        budget: Duration,
+    ) -> BoxFuture<'_, Result<HistoryResponse, Error>> {
+        let record = |event| match event {
+            IoEvent::History(record) => record.map(|record| *record),
+            other => panic!("{other:?} is no record of breaks"),
+        };
+        self.ask_scheduler(IoRequest::History(Box::new(request)), budget, record).boxed()
+    }
+
+    /// The barriers of readers have no effect, so that garbage collection can pass any reader.
+    fn gc(
+        &self,
+        _: Option<gc_request::Change>,
+        _: Duration,
+    ) -> BoxFuture<'_, Result<GcResponse, Error>> {
+        ready(Ok(GcResponse::default())).boxed()
+    }
+}
+
+/// A request whose response has not come yet.
+struct Sent<'a> {
+    response: oneshot::Receiver<IoEvent>,
+    extension: Option<&'a mut RawExtension>,
 }
 
 /// Each request has a connection of its own, and leaves at once. So a store counts as silent as
 /// soon as one answer is late.
-impl SentRequest for Pending {
-    type Response = IoEvent;
-
-    async fn response(&mut self) -> Result<IoEvent, NoResponse> {
-        Ok(self.result().await)
+impl SentRequest for Sent<'_> {
+    fn poll_response(&mut self, context: &mut Context<'_>) -> Poll<Attempt> {
+        let response = ready!(self.response.poll_unpin(context)).expect(PORT_LIVES);
+        Poll::Ready(match (response, &mut self.extension) {
+            (IoEvent::Attempt(attempt), _) => attempt,
+            (IoEvent::Changes(changes), Some(extension)) => {
+                let RawChanges { entries, page, .. } = *changes;
+                extension.changes = Some(Box::new(page));
+                extension.expiries = entries.iter().map(|entry| entry.expires_at_ms).collect();
+                let pairs = entries.into_iter().map(|entry| (entry.key, entry.value));
+                Attempt::Ok(Reply::Pairs(pairs.collect()))
+            }
+            (other, _) => panic!("{other:?} is no response of a store"),
+        })
     }
 
     fn time_to_silence(&self) -> Duration {
@@ -138,110 +248,14 @@ impl SentRequest for Pending {
     }
 
     fn until_silent(&self) -> BoxFuture<'static, ()> {
-        Box::pin(std::future::ready(()))
+        ready(()).boxed()
     }
 
     fn is_unsent(&self) -> bool {
         false
     }
 
-    fn give_up(self, reason: String) -> NoResponse {
-        NoResponse { sent: true, reason }
-    }
-}
-
-pub struct VirtualTransport {
-    port: Port,
-    clock: Clock,
-    rng: Mutex<Rng>,
-}
-
-impl Transport for VirtualTransport {
-    type Sent = Pending;
-
-    fn now(&self) -> Instant {
-        Instant(0) + self.clock.now()
-    }
-
-    async fn sleep_until(&self, until: Instant) {
-        self.clock.sleep(until.since(self.now()).max(SLEEP_MIN)).await;
-    }
-
-    fn random(&self) -> u64 {
-        lock(&self.rng).below(u64::MAX)
-    }
-
-    async fn send(
-        &self,
-        request: &StoreRequest,
-        extension: Option<&RawExtension>,
-    ) -> Result<Pending, NoResponse> {
-        let request = Box::new(request.clone());
-        Ok(self.port.ask(match extension {
-            Some(RawExtension { cf, query: Some(query), .. }) => {
-                IoRequest::AskForChanges(request, *cf, query.clone())
-            }
-            _ => IoRequest::Send(request),
-        }))
-    }
-
-    fn decode(
-        &self,
-        _: &StoreRequest,
-        response: Response<Self>,
-        extension: Option<&mut RawExtension>,
-    ) -> Attempt {
-        match (response, extension) {
-            (Ok(IoEvent::Attempt(attempt)), _) => attempt,
-            (Ok(IoEvent::Changes(changes)), Some(extension)) => {
-                let RawChanges { entries, page, .. } = *changes;
-                extension.changes = Some(Box::new(page));
-                extension.expiries = entries.iter().map(|entry| entry.expires_at_ms).collect();
-                let pairs = entries.into_iter().map(|entry| (entry.key, entry.value));
-                Attempt::Ok(Reply::Pairs(pairs.collect()))
-            }
-            (Ok(other), _) => panic!("{other:?} is no response of a store"),
-            (Err(NoResponse { sent, reason }), _) => Attempt::Lost { sent, reason },
-        }
-    }
-
-    /// Simulated clients are told the record of breaks, and cache none.
-    fn note_failed_attempt(&self) {}
-
-    /// Simulated stores keep their addresses, so nobody is asked.
-    async fn refresh_addresses(&self) -> bool {
-        false
-    }
-
-    async fn region(&self, route_key: &RouteKey) -> Result<Option<RegionAndLeader>, String> {
-        match self.port.ask(IoRequest::Locate(route_key.clone())).result().await {
-            IoEvent::Region(found) => found,
-            other => panic!("{other:?} is no region"),
-        }
-    }
-
-    /// It finds one region at a time, so that the others can change between two look-ups.
-    async fn regions(&self, wanted: &LookupRange) -> Result<Vec<RegionAndLeader>, String> {
-        let first = self.region(&RouteKey::At(wanted.from.clone())).await?;
-        Ok(first.into_iter().collect())
-    }
-
-    async fn allocate_ids(&self, count: u32) -> Result<Vec<u64>, String> {
-        match self.port.ask(IoRequest::ClientIds(count)).result().await {
-            IoEvent::ClientIds(ids) => ids,
-            other => panic!("{other:?} are no ids"),
-        }
-    }
-
-    async fn timestamp(&self, budget: Duration) -> Result<u64, Error> {
-        let deadline = self.now() + budget;
-        while self.now() < deadline {
-            match self.port.ask(IoRequest::Timestamp).result().await {
-                IoEvent::Timestamp(Some(timestamp)) => return Ok(timestamp),
-                IoEvent::Timestamp(None) => self.clock.sleep(TIMESTAMP_RETRY_PAUSE).await,
-                other => panic!("{other:?} is no timestamp"),
-            }
-        }
-        Err(Error::Timeout { budget, last: NO_SCHEDULER.to_owned() })
+    fn give_up(self: Box<Self>) -> bool {
+        true
     }
 }

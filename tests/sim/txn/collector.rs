@@ -1,15 +1,14 @@
 //! The garbage collector of the simulator.
 //!
 //! A round: get a safe point → resolve the locks of older transactions, page by page, with the
-//! state machine of the client library → collect each region up to the timestamp that
+//! client library → collect each region up to the timestamp that
 //! [`SafePointAdvancer`] reports. If a region changes or does not answer meanwhile, the current
 //! step starts again.
 
 use crate::library::{ClientProcess, IoEvent, IoRequests, RequestId};
 use bytes::Bytes;
 use client::core::{Instant, Settings};
-use client::txn::Machine;
-use client::txn::resolve_locks::{ResolveLocks, ResolveLocksOptions};
+use client::{ResolveLocksOptions, ResolveLocksReport, StuckLock};
 use proto::metapb;
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -47,8 +46,7 @@ pub enum Step {
 
 #[derive(Debug)]
 pub struct Collector {
-    process: ClientProcess<<ResolveLocks as Machine>::Output>,
-    settings: Settings,
+    process: ClientProcess<client::Result<(ResolveLocksReport, Option<StuckLock>)>>,
     stage: Stage,
     advancer: SafePointAdvancer,
     /// The task of the current round.
@@ -62,8 +60,7 @@ pub struct Collector {
 impl Collector {
     pub fn new(settings: Settings) -> Collector {
         Collector {
-            process: ClientProcess::new(u64::MAX),
-            settings,
+            process: ClientProcess::new(u64::MAX, settings),
             stage: Stage::Rest,
             advancer: SafePointAdvancer::default(),
             status: GcStatus::default(),
@@ -114,16 +111,12 @@ impl Collector {
                 Step::Resolved
             }
             Some(AdvanceStep::Resolve(page)) => {
-                let deadline = now + self.settings.budget;
                 let wanted = ResolveLocksOptions {
                     from: page.from,
                     up_to: page.up_to.get(),
                     end_alive: page.end_alive.get(),
                 };
-                let page = ResolveLocks::new(wanted, &self.settings, deadline);
-                let settings = self.settings;
-                self.process
-                    .start(async move |driver| driver.drive(page, &settings, deadline).await);
+                self.process.start(async move |client| client.resolve_lock_page(wanted).await);
                 self.stage = Stage::Resolve;
                 self.on_event(None, IoEvent::Time, now)
             }

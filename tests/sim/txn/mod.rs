@@ -1,14 +1,14 @@
 //! Transactions in the simulator: real clients against real stores, with faults in between.
 //!
-//! Clients run the state machines of the client library (`client::txn`) with its driver,
-//! whose requests and timers go through the event queue. Every store runs the real executor
+//! Clients run the transactions, snapshots and watches of the client library, whose
+//! requests and timers go through the event queue. Every store runs the real executor
 //! (`txn::executor`) and loses it when the process crashes, as in production.
 //!
 //! # Life of a transaction
 //! A client is idle → fetches a start timestamp → reads at it, or locks keys and reads them →
-//! perhaps pauses for longer than its lock TTL → commits in one of the possible ways → is idle
-//! again, while the rest of the commit continues in the background. It may crash at any step; then
-//! other clients have to resolve its locks.
+//! perhaps pauses → commits in one of the possible ways → is idle
+//! again, while the rest of the commit continues in the background. At any step it may drop the
+//! transaction, crash, or stop for longer than its lock TTL; then other clients resolve its locks.
 //!
 //! # Checks
 //! A read of all keys is checked at once ([`crate::checkers::snapshot`]). At the end of a run,
@@ -19,7 +19,7 @@
 //!
 //! # Files
 //! `keys`, `operation`: the keys and what is done to them. `probe`: requests of other
-//! client libraries. `work`, `client`, `watcher`, `collector`: clients, watches and garbage
+//! client libraries. `client`, `watcher`, `collector`: clients, watches and garbage
 //! collection. `history`: the recorded transactions. `wire`, `node`: the store's side. The effects
 //! are in `cluster/transactions/`.
 
@@ -32,6 +32,5 @@ pub mod operation;
 pub mod probe;
 pub mod watcher;
 pub mod wire;
-pub mod work;
 
 pub use history::TxnHistory;

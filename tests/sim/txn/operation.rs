@@ -3,14 +3,11 @@
 //! Every value ends with the start timestamp of its writer, so all values are distinct.
 
 use super::keys::{COLOURS, Keys, Seen};
-use super::probe;
 use crate::checkers::snapshot;
 use crate::config::TxnConfig;
 use crate::rng::Rng;
 use crate::tables::{rows_after, some_rows};
 use bytes::Bytes;
-use client::txn::Command;
-use proto::kvrpcpb::DeleteRangeRequest;
 use std::collections::BTreeSet;
 use txn::record::SHORT_VALUE_BYTES_MAX;
 
@@ -144,28 +141,6 @@ impl TxnOp {
             | TxnOp::Destroy(_)
             | TxnOp::LeaveLocks(..)
             | TxnOp::Survey => Vec::new(),
-        }
-    }
-
-    /// The commands of an operation that is no transaction.
-    pub fn maintenance(&self, start_ts: u64) -> Option<Vec<Command>> {
-        match self {
-            TxnOp::Destroy(range) => {
-                Some(vec![Command::DeleteRange(TxnOp::destroyed_range(range))])
-            }
-            TxnOp::LeaveLocks(keys, is_endless) => {
-                Some(probe::faulty_locks(keys, start_ts, *is_endless))
-            }
-            _ => None,
-        }
-    }
-
-    /// The range from the first key to the last.
-    pub fn destroyed_range([first, last]: &[Bytes; 2]) -> DeleteRangeRequest {
-        DeleteRangeRequest {
-            start_key: first.clone(),
-            end_key: [&last[..], &[0][..]].concat().into(),
-            ..DeleteRangeRequest::default()
         }
     }
 

@@ -1,23 +1,19 @@
-//! A watcher: runs the rounds of the client library's watch, and records what they deliver.
+//! A watcher: runs a [`Watch`] of the client library, and records what it delivers.
 //!
-//! It stops at random, also within a round, and resumes from nothing but its cursor. Now and then,
-//! and when its cursor is too old or before a break in history, it starts anew with other keys.
+//! It drops calls of the watch at random. It also stops, even within a round, and resumes from
+//! nothing but its cursor. Now and then, and when its cursor is too old or before a break in
+//! history, it starts anew with other keys.
 
 use crate::checkers::replay::{self, Versions};
-use crate::library::{ClientProcess, IoEvent, IoRequest, IoRequests, RequestId};
+use crate::library::{ClientProcess, IoEvent, IoRequest, IoRequests, RequestId, Surroundings};
 use crate::rng::Rng;
 use crate::time::Nanos;
 use bytes::Bytes;
-use client::core::breaks::check_watch;
 use client::core::{Instant, Settings};
-use client::region::Transport;
-use client::watch::feed::{Change, Feed, Round};
-use client::{Error, Result};
-use proto::coverage::{Coverage, Question};
-use proto::flotillapb::HistoryBreaks;
+use client::{Change, Error, KeyRange, Result, Watch};
 use std::time::Duration;
 
-/// The other rounds read all regions, as those of a watch over few regions do.
+/// The other watches read all regions, as any watch over few regions does.
 const ASKING_PER_MILLE: u64 = 800;
 
 /// What a watcher uses but does not own.
@@ -28,12 +24,11 @@ pub struct WatchContext<'a> {
     pub keys: &'a [Bytes],
     /// The latest timestamp that the scheduler has handed out.
     pub latest_ts: u64,
-    /// The record of breaks as of that timestamp.
-    pub breaks: &'a HistoryBreaks,
     /// The highest safe point of garbage collection so far.
     pub safe_point: u64,
     /// Mean pause between two rounds.
     pub pause: Nanos,
+    pub surroundings: Surroundings,
 }
 
 /// What was delivered for a range from one start on, over all stops.
@@ -52,41 +47,20 @@ impl Delivery {
     }
 }
 
-/// The result of a job of a watcher.
-enum Ended {
-    Timestamp(Result<u64>),
-    Round(Box<Feed>, Result<Vec<Change>>),
-}
+/// The watch after one call, and what that has returned unless it was dropped.
+type Called = (Box<Watch>, Option<Result<Vec<Change>>>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Watcher {
-    /// It has one job during a round, and none during a pause.
-    process: ClientProcess<Ended>,
-    settings: Settings,
-    /// The number of the current round or pause; events for earlier ones are dropped.
-    pub step: u64,
-    feed: Option<Feed>,
-    /// What the watcher knows about the stores.
-    pub coverage: Coverage,
-    /// The timestamp of a round that is about to ask the stores.
-    present: Option<u64>,
+    /// Its job is a pause and one call of the watch. A watcher that has stopped has no process.
+    process: Option<ClientProcess<Called>>,
+    /// The number of its stops; events from before the last one are dropped.
+    pub life: u64,
     /// The last one is the current.
     deliveries: Vec<Delivery>,
 }
 
 impl Watcher {
-    pub fn new(settings: Settings) -> Watcher {
-        Watcher {
-            process: ClientProcess::new(0),
-            settings,
-            step: 0,
-            feed: None,
-            coverage: Coverage::default(),
-            present: None,
-            deliveries: Vec::new(),
-        }
-    }
-
     /// The cursor, unless one of these keys lies in the range.
     pub fn cursor_without(&self, keys: &[Bytes]) -> Option<u64> {
         let Some(current) = self.deliveries.last() else { return Some(0) };
@@ -104,116 +78,90 @@ impl Watcher {
         self.deliveries.iter().map(|delivery| delivery.changes.len() as u64).sum()
     }
 
-    /// Ends the current round or pause.
-    pub fn interrupt(&mut self) {
-        self.step += 1;
-        self.process.cancel_jobs();
+    /// Ends the process, which loses all but the cursor.
+    pub fn stop(&mut self) {
+        self.life += 1;
+        self.process = None;
     }
 
-    /// Handles an event of the current step. Without a round, any event begins one.
+    /// Handles an event of the current life. The first one resumes the watch.
     pub fn on_event(
         &mut self,
         (request, io_event): (Option<RequestId>, IoEvent),
         may_stop: bool,
         context: &mut WatchContext<'_>,
     ) -> std::result::Result<IoRequests, String> {
-        if may_stop && context.rng.chance(10) {
-            self.feed = None;
-            self.process = ClientProcess::new(self.step);
+        if may_stop && request.is_some() && context.rng.chance(10) {
             if context.rng.chance(200) {
                 self.start_anew(context);
             }
-            return Ok(self.pause(context.rng.between(1, 20), context));
+            return Ok(self.stop_for(context.rng.between(1, 20), context));
         }
-        if self.process.is_idle() {
-            let feed = self.feed(context);
-            let budget = self.settings.budget;
-            if context.rng.chance(ASKING_PER_MILLE) {
-                self.feed = Some(feed);
-                self.process.start(async move |driver| {
-                    Ended::Timestamp(driver.transport.timestamp(budget).await)
-                });
-            } else {
-                self.start(Round::new(feed, budget));
+        let mut process = self.process.take().unwrap_or_else(|| self.resume(context));
+        process.deliver(request, io_event);
+        while let Some((_, (watch, result))) = process.run(context.now).pop() {
+            let is_behind = watch.is_behind() && result.as_ref().is_some_and(Result::is_ok);
+            if !self.on_result(watch.cursor(), result, context.safe_point)? {
+                self.start_anew(context);
+                return Ok(self.stop_for(1, context));
             }
+            let pause = if is_behind { Nanos::ZERO } else { context.rng.around(context.pause) };
+            call_after(pause, &mut process, watch, context.rng);
         }
-        self.process.deliver(request, io_event);
-        let Some((_, ended)) = self.process.run(context.now).pop() else {
-            return Ok(self.process.take_requests());
-        };
-        let (feed, changes) = match ended {
-            Ended::Round(feed, changes) => (*feed, changes),
-            Ended::Timestamp(Ok(present)) => {
-                self.present = Some(present);
-                return Ok(Vec::new());
-            }
-            Ended::Timestamp(Err(_)) => return Ok(self.pause(1, context)),
-        };
-        let pauses = u64::from(!feed.is_behind() || changes.is_err());
-        self.on_round(feed, changes, context)?;
-        Ok(self.pause(pauses, context))
+        Ok(self.process.insert(process).take_requests())
     }
 
-    /// The question for the stores, if the round has come to that.
-    pub fn question(&self) -> Option<Question> {
-        let feed = self.feed.as_ref()?;
-        Some(Question::Commits { after: feed.cursor(), up_to: feed.reach(self.present?) })
+    fn stop_for(&mut self, pauses: u64, context: &mut WatchContext<'_>) -> IoRequests {
+        self.stop();
+        let pause = Duration::from_nanos(context.rng.around(context.pause).times(pauses).0);
+        vec![(None, IoRequest::Sleep(context.now + pause))]
     }
 
-    /// Takes the ranges to which no store has attested. The next event begins to read them.
-    pub fn on_ranges_found(&mut self, ranges: Vec<(Bytes, Bytes)>) {
-        let (feed, present) = self.feed.take().zip(self.present.take()).expect("it has asked");
-        self.start(Round::of_ranges(feed, self.settings.budget, present, ranges));
-    }
-
-    fn start(&mut self, round: Round) {
-        let settings = self.settings;
-        self.process.start(async move |driver| {
-            let (feed, changes) = driver.drive(round, &settings, driver.deadline(&settings)).await;
-            Ended::Round(Box::new(feed), changes)
-        });
-    }
-
-    fn on_round(
-        &mut self,
-        feed: Feed,
-        changes: Result<Vec<Change>>,
-        context: &mut WatchContext<'_>,
-    ) -> std::result::Result<(), String> {
-        let current = self.deliveries.last_mut().expect("it has started");
-        let cursor = feed.cursor();
-        self.feed = Some(feed);
-        let (start, end) = &current.range;
-        let checked = check_watch(context.breaks, current.cursor, start, end);
-        match changes {
-            Ok(_) if checked.is_err() => self.start_anew(context),
-            Ok(changes) if cursor >= current.cursor => {
-                current.changes.extend(changes);
-                current.cursor = cursor;
-            }
-            Err(Error::TooOld(_)) if cursor < context.safe_point => self.start_anew(context),
-            Err(error) if error.is_retryable() && cursor == current.cursor => {}
-            other => {
-                return Err(format!(
-                    "a round from {} to {cursor} ends with {other:?}",
-                    current.cursor
-                ));
-            }
-        }
-        Ok(())
-    }
-
-    fn feed(&mut self, context: &mut WatchContext<'_>) -> Feed {
+    /// Starts a process that watches from the cursor.
+    fn resume(&mut self, context: &mut WatchContext<'_>) -> ClientProcess<Called> {
         if self.deliveries.is_empty() {
             self.start_anew(context);
         }
+        let mut process = ClientProcess::new(context.rng.below(u64::MAX), Settings::default());
+        process.port.set_surroundings(context.surroundings);
+        // This sets the clock of the process.
+        process.run(context.now);
         let Delivery { range, cursor, .. } = self.deliveries.last().expect("it has started");
-        self.feed.take().unwrap_or_else(|| {
-            self.coverage = Coverage::new(range.0.clone(), range.1.clone());
-            let mut feed = Feed::new(range.clone(), *cursor, context.now);
-            feed.bytes_max = *context.rng.pick(&[300, 3000, feed.bytes_max]);
-            feed
-        })
+        let (start, end) = range.clone();
+        let mut watch = Box::new(process.client.watch(KeyRange { start, end }, *cursor));
+        if let Some(bytes) = context.rng.pick(&[Some(300), Some(3000), None]) {
+            watch.set_memory_limit(*bytes);
+        }
+        if context.rng.chance(ASKING_PER_MILLE) {
+            watch.always_ask_stores();
+        }
+        call_after(Nanos::ZERO, &mut process, watch, context.rng);
+        process
+    }
+
+    /// Records what a call has returned. Returns whether the watch can go on.
+    fn on_result(
+        &mut self,
+        cursor: u64,
+        result: Option<Result<Vec<Change>>>,
+        safe_point: u64,
+    ) -> std::result::Result<bool, String> {
+        let current = self.deliveries.last_mut().expect("it has started");
+        match result {
+            Some(Ok(changes)) if cursor > current.cursor => {
+                current.changes.extend(changes);
+                current.cursor = cursor;
+            }
+            Some(Err(Error::HistoryBreak(_))) => return Ok(false),
+            Some(Err(Error::TooOld(_))) if cursor < safe_point => return Ok(false),
+            Some(Err(error)) if error.is_retryable() && cursor == current.cursor => {}
+            None if cursor == current.cursor => {}
+            other => {
+                let before = current.cursor;
+                return Err(format!("a call from {before} to {cursor} ends with {other:?}"));
+            }
+        }
+        Ok(true)
     }
 
     /// Starts at the present, at the safe point, or in between.
@@ -230,13 +178,6 @@ impl Watcher {
             cursor: after,
             changes: Vec::new(),
         });
-        self.feed = None;
-    }
-
-    fn pause(&mut self, times: u64, context: &mut WatchContext<'_>) -> IoRequests {
-        self.interrupt();
-        let pause = Duration::from_nanos(context.rng.around(context.pause).times(times).0);
-        vec![(None, IoRequest::Sleep(context.now + pause))]
     }
 
     /// Checks that exactly the versions of each range and period were delivered, in their order.
@@ -275,4 +216,23 @@ impl Watcher {
         }
         Ok(())
     }
+}
+
+/// Calls the watch after a pause. Some calls are dropped within the time of a few messages.
+fn call_after(
+    pause: Nanos,
+    process: &mut ClientProcess<Called>,
+    mut watch: Box<Watch>,
+    rng: &mut Rng,
+) {
+    let dropped_after = rng.chance(100).then(|| Duration::from_micros(rng.between(1, 2000)));
+    process.start(async move |client| {
+        client.transport().sleep(Duration::from_nanos(pause.0)).await;
+        watch.read_now();
+        let result = match dropped_after {
+            Some(time) => client.transport().within(time, Box::pin(watch.next())).await,
+            None => Some(watch.next().await),
+        };
+        (watch, result)
+    });
 }

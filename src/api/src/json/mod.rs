@@ -18,8 +18,8 @@ use tonic::codegen::http::{HeaderValue, Response, header};
 use tonic::{Code, Status};
 
 pub(super) use self::requests::{body_of, commit_request, read_request, watch_request};
-use super::failure;
-use super::watch::Messages;
+use crate::failure;
+use crate::watch::Messages;
 
 const JSON: &str = "application/json";
 

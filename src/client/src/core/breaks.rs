@@ -30,7 +30,7 @@ impl KnownRevision {
     /// Notes the revision of a timestamp whose request was sent at `asked_at`.
     pub fn on_timestamp(&mut self, revision: u64, asked_at: Instant) {
         self.revision = Some(revision);
-        self.asked_at = asked_at;
+        self.asked_at = self.asked_at.max(asked_at);
     }
 
     /// Notes a sign that there may be a new break, such as a request that has to be repeated.

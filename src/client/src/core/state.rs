@@ -29,6 +29,10 @@ pub struct Settings {
     pub backoff_max: Duration,
     /// How long a store that did not respond is avoided, if another store may serve the request.
     pub suspicion: Duration,
+    /// How long the locks of a small commit live without a heartbeat.
+    pub commit_lock_ttl: Duration,
+    /// How long pessimistic locks live, and all locks after a heartbeat.
+    pub lock_ttl: Duration,
     /// Whether a retried write may be applied twice.
     pub write_mode: WriteMode,
     /// The client without a certificate for which a relay makes the calls. Stores use the address
@@ -55,6 +59,8 @@ impl Default for Settings {
             backoff_min: Duration::from_millis(4),
             backoff_max: Duration::from_millis(100),
             suspicion: Duration::from_millis(300),
+            commit_lock_ttl: Duration::from_secs(3),
+            lock_ttl: Duration::from_secs(20),
             write_mode: WriteMode::ExactlyOnce,
             relayed_for: None,
         }

@@ -142,8 +142,8 @@ impl Scan<'_> {
                 return Ok(None);
             }
             match &mut self.pages {
-                Pages::Raw(Client { driver, settings }, scan) => {
-                    driver.scan_page(scan, settings, driver.deadline(settings)).await
+                Pages::Raw(client, scan) => {
+                    client.scan_page(scan, &client.settings, client.deadline()).await
                 }
                 Pages::Transactional(scanner) => scanner.next_page().await,
             }

@@ -15,7 +15,7 @@ impl Clock {
         Instant(0) + self.0.elapsed()
     }
 
-    pub(crate) async fn sleep_until(self, until: Instant) {
-        tokio::time::sleep_until(self.0 + until.since(Instant(0))).await;
+    pub(crate) fn sleep_until(self, until: Instant) -> tokio::time::Sleep {
+        tokio::time::sleep_until(self.0 + until.since(Instant(0)))
     }
 }

@@ -1,138 +1,168 @@
-//! The transport of a real client: its connections over gRPC, and the tasks that use them.
+//! The transport of a real client: its connections over gRPC, and tokio's clock and tasks.
+//!
+//! `stores` has the addresses of the stores and a `link` to each. `tso` gets timestamps, and
+//! [`scheduler`] makes all other calls of the scheduler. `cluster` and `status` add the calls of
+//! [`crate::Client`] that need these connections.
 
 mod clock;
-pub(crate) mod link;
+mod cluster;
+mod link;
 #[cfg(test)]
 mod own_node_tests;
 pub mod scheduler;
 pub(crate) mod status;
-mod stores;
+pub(crate) mod stores;
 mod tso;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
-use proto::flotillapb::HistoryBreaks;
+use futures::future::{BoxFuture, FutureExt, TryFutureExt, join_all};
+use proto::flotillapb::{
+    GcRequest, GcResponse, HistoryRequest, HistoryResponse, WaitForWriteRequest, gc_request,
+};
+use proto::ids::StoreId;
+use proto::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
+use tokio::runtime::Handle;
 
-use crate::background::Background;
-use crate::core::raw_extension::RawExtension;
-use crate::core::{Attempt, Instant, LookupRange, RouteKey, StoreRequest};
+use self::clock::Clock;
+use self::scheduler::{Retry, Scheduler, SchedulerError};
+use self::stores::Stores;
+use self::tso::Tso;
+use crate::core::{Instant, LookupRange, RouteKey, StoreRequest};
 use crate::error::Error;
-use crate::grpc::clock::Clock;
-use crate::grpc::link::{LinkResult, Pending};
-use crate::grpc::scheduler::{Scheduler, SchedulerError};
-use crate::grpc::stores::Stores;
-use crate::grpc::tso::Tso;
-use crate::readers::Readers;
-use crate::region::{NoResponse, RegionAndLeader, Transport};
+use crate::transport::{
+    RawExtension, RegionAndLeader, SentRequest, StoreFailure, Timestamp, Transport,
+};
 
 /// Most regions per lookup for a scan or a batch.
 const REGIONS_PER_LOOKUP: u32 = 64;
 
-/// The driver that all clones of a client share.
-pub(crate) type Driver = crate::region::Driver<Connections>;
-
 #[derive(Debug)]
-pub(crate) struct Connections {
-    pub(crate) scheduler: Arc<Scheduler>,
-    pub(crate) stores: Stores,
-    /// Other connections, for the requests of watches that wait. A store keeps the memory of a
-    /// message until all of its requests are answered.
-    pub(crate) waiting_links: Stores,
-    pub(crate) tso: Tso,
-    pub(crate) background: Arc<Background>,
-    pub(crate) readers: Arc<Readers>,
-    /// The latest record of breaks that was fetched. A fetch holds the lock.
-    pub(crate) breaks: tokio::sync::Mutex<Arc<HistoryBreaks>>,
+struct Connections {
+    scheduler: Arc<Scheduler>,
+    stores: Stores,
+    tso: Tso,
+    /// The runtime in which the client was created. A transaction may be dropped outside of any.
+    runtime: Handle,
     clock: Clock,
 }
 
 impl Connections {
     /// Knows no store yet. Must be called within a tokio runtime.
-    pub(crate) fn new(scheduler: Arc<Scheduler>) -> Connections {
-        let clock = Clock::start();
+    fn new(scheduler: Arc<Scheduler>) -> Connections {
         Connections {
             stores: Stores::new(Arc::clone(&scheduler)),
-            waiting_links: Stores::new(Arc::clone(&scheduler)),
-            tso: Tso::start(Arc::clone(&scheduler), clock),
-            background: Arc::new(Background::new()),
-            readers: Readers::new(Arc::clone(&scheduler), random()),
-            breaks: tokio::sync::Mutex::default(),
+            tso: Tso::start(Arc::clone(&scheduler)),
             scheduler,
-            clock,
+            runtime: Handle::current(),
+            clock: Clock::start(),
         }
     }
 }
 
 impl Transport for Connections {
-    type Sent = Pending;
-
     fn now(&self) -> Instant {
         self.clock.now()
     }
 
-    fn sleep_until(&self, until: Instant) -> impl Future<Output = ()> + Send {
-        self.clock.sleep_until(until)
+    fn sleep_until(&self, until: Instant) -> BoxFuture<'static, ()> {
+        self.clock.sleep_until(until).boxed()
     }
 
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        self.runtime.spawn(task);
+    }
+
+    /// It comes from the operating system, by way of the standard hasher.
     fn random(&self) -> u64 {
-        random()
+        use std::hash::{BuildHasher, Hasher};
+        #[expect(clippy::disallowed_methods, reason = "the core needs random numbers from outside")]
+        let state = std::collections::hash_map::RandomState::new();
+        state.build_hasher().finish()
     }
 
-    fn send(
+    fn cluster_id(&self) -> u64 {
+        self.scheduler.cluster_id()
+    }
+
+    fn send<'a>(
+        &'a self,
+        request: &'a StoreRequest,
+        extension: Option<&'a mut RawExtension>,
+    ) -> BoxFuture<'a, Result<Box<dyn SentRequest + 'a>, String>> {
+        self.stores.send(request, extension).boxed()
+    }
+
+    fn wait_for_write(
         &self,
-        request: &StoreRequest,
-        extension: Option<&RawExtension>,
-    ) -> impl Future<Output = Result<Pending, NoResponse>> + Send {
-        self.stores.send(request, extension)
+        store: StoreId,
+        request: WaitForWriteRequest,
+    ) -> BoxFuture<'_, Option<u64>> {
+        self.stores.wait_for_write(store, request).boxed()
     }
 
-    fn decode(
+    fn changed_ranges(
         &self,
-        request: &StoreRequest,
-        response: LinkResult,
-        extension: Option<&mut RawExtension>,
-    ) -> Attempt {
-        self.stores.decode(request, response, extension)
+        store: StoreId,
+        request: ChangedRangesRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<ChangedRangesResponse, StoreFailure>> {
+        self.stores.changed_ranges(store, request, timeout).boxed()
     }
 
-    fn note_failed_attempt(&self) {
-        self.tso.doubt_revision(self.now());
+    fn known_stores(&self) -> Vec<StoreId> {
+        self.stores.ids()
     }
 
-    async fn refresh_addresses(&self) -> bool {
-        self.stores.refresh().await.is_ok()
+    fn refresh_stores(&self) -> BoxFuture<'static, bool> {
+        self.stores.refresh().map(|refreshed| refreshed.is_ok()).boxed()
     }
 
-    async fn region(&self, route_key: &RouteKey) -> Result<Option<RegionAndLeader>, String> {
-        self.scheduler.region(route_key).await.map_err(SchedulerError::into_reason)
+    fn region<'a>(
+        &'a self,
+        route_key: &'a RouteKey,
+    ) -> BoxFuture<'a, Result<Option<RegionAndLeader>, String>> {
+        self.scheduler.region(route_key).map_err(SchedulerError::into_reason).boxed()
     }
 
-    async fn regions(&self, wanted: &LookupRange) -> Result<Vec<RegionAndLeader>, String> {
-        self.scheduler
-            .regions(wanted, REGIONS_PER_LOOKUP)
-            .await
-            .map_err(SchedulerError::into_reason)
+    fn regions<'a>(
+        &'a self,
+        wanted: &'a LookupRange,
+    ) -> BoxFuture<'a, Result<Vec<RegionAndLeader>, String>> {
+        let regions = self.scheduler.regions(wanted, REGIONS_PER_LOOKUP);
+        regions.map_err(SchedulerError::into_reason).boxed()
     }
 
-    async fn allocate_ids(&self, count: u32) -> Result<Vec<u64>, String> {
-        let answers = join_all((0..count).map(|_| self.scheduler.alloc_id())).await;
-        if answers.iter().any(Result::is_ok) {
-            return Ok(answers.into_iter().flatten().collect());
-        }
-        answers.into_iter().map(|answer| answer.map_err(SchedulerError::into_reason)).collect()
+    fn allocate_ids(&self, count: u32) -> BoxFuture<'_, Result<Vec<u64>, String>> {
+        Box::pin(async move {
+            let answers = join_all((0..count).map(|_| self.scheduler.alloc_id())).await;
+            if answers.iter().any(Result::is_ok) {
+                return Ok(answers.into_iter().flatten().collect());
+            }
+            answers.into_iter().map(|answer| answer.map_err(SchedulerError::into_reason)).collect()
+        })
     }
 
-    fn timestamp(&self, budget: Duration) -> impl Future<Output = Result<u64, Error>> + Send {
-        self.tso.next(budget)
+    fn timestamps(&self, count: u16, budget: Duration) -> BoxFuture<'_, Result<Timestamp, Error>> {
+        self.tso.last_of(count, budget).boxed()
     }
-}
 
-/// A random number, from the operating system by way of the standard hasher.
-fn random() -> u64 {
-    use std::hash::{BuildHasher, Hasher};
-    #[expect(clippy::disallowed_methods, reason = "the core needs random numbers from outside")]
-    let state = std::collections::hash_map::RandomState::new();
-    state.build_hasher().finish()
+    fn history(
+        &self,
+        request: HistoryRequest,
+        budget: Duration,
+    ) -> BoxFuture<'_, Result<HistoryResponse, Error>> {
+        let request = HistoryRequest { header: self.scheduler.header(), ..request };
+        self.scheduler.history(request, budget).err_into().boxed()
+    }
+
+    fn gc(
+        &self,
+        change: Option<gc_request::Change>,
+        budget: Duration,
+    ) -> BoxFuture<'_, Result<GcResponse, Error>> {
+        let request = GcRequest { change, ..GcRequest::default() };
+        self.scheduler.call_with(Retry::Within(budget), request).err_into().boxed()
+    }
 }

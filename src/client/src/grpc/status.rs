@@ -170,13 +170,8 @@ impl ClusterStatus {
 impl Client {
     /// Collects the status of the cluster from the scheduler and all stores.
     pub async fn status(&self) -> Result<ClusterStatus> {
-        let regions = self
-            .driver
-            .transport
-            .scheduler
-            .all_regions()
-            .await
-            .map_err(SchedulerError::into_unreachable)?;
+        let regions =
+            self.scheduler().all_regions().await.map_err(SchedulerError::into_unreachable)?;
         self.status_with_regions(regions).await
     }
 
@@ -186,7 +181,7 @@ impl Client {
         &self,
         regions: impl IntoIterator<Item = (Region, Option<Peer>)>,
     ) -> Result<ClusterStatus> {
-        let scheduler = &self.driver.transport.scheduler;
+        let scheduler = self.scheduler();
         let members = self.members().await?;
         let stores = scheduler.stores().await.map_err(SchedulerError::into_unreachable)?;
         let cluster_id = scheduler.cluster_id();
@@ -199,7 +194,7 @@ impl Client {
 
     /// Gets the status of one store.
     pub async fn store_status(&self, id: StoreId) -> Result<StoreStatusResponse> {
-        let scheduler = &self.driver.transport.scheduler;
+        let scheduler = self.scheduler();
         let store = scheduler.store(id).await.map_err(SchedulerError::into_unreachable)?;
         let store = store.ok_or_else(|| Error::Refused(format!("there is no store {id}")))?;
         let row = store_row(store, scheduler.cluster_id(), &scheduler.security).await;
@@ -208,21 +203,12 @@ impl Client {
 
     /// Gets the status of all scheduler members.
     pub async fn members(&self) -> Result<Vec<MemberStatus>> {
-        let GetMembersResponse { members, leader, .. } = self
-            .driver
-            .transport
-            .scheduler
-            .member_list()
-            .await
-            .map_err(SchedulerError::into_unreachable)?;
+        let GetMembersResponse { members, leader, .. } =
+            self.scheduler().member_list().await.map_err(SchedulerError::into_unreachable)?;
         let leader_id = leader.map(|leader| leader.member_id);
         let ask = async |member: Member| MemberStatus {
             leads: leader_id == Some(member.member_id),
-            silence: unreachable_reason(
-                &member.client_urls,
-                &self.driver.transport.scheduler.security,
-            )
-            .await,
+            silence: unreachable_reason(&member.client_urls, &self.scheduler().security).await,
             name: member.name,
             id: member.member_id,
             client_urls: member.client_urls,

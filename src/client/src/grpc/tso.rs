@@ -10,7 +10,6 @@
 //! refused with an error.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -18,79 +17,39 @@ use proto::limits::TSO_COUNT_MAX;
 use proto::pdpb::{TsoRequest, TsoResponse};
 use tokio::sync::{mpsc, oneshot};
 
-use super::clock::Clock;
 use super::scheduler::requests::TimestampStream;
 use super::scheduler::{REQUEST_TIMEOUT, Scheduler, TIMESTAMP_RETRY_PAUSE};
-use crate::core::Instant;
-use crate::core::breaks::KnownRevision;
 use crate::error::{Error, Result};
 use crate::timestamp::LOGICAL_BITS;
+use crate::transport::Timestamp;
 
 /// A call that waits for the last of some consecutive timestamps.
 struct Waiting {
     count: u16,
-    reply: oneshot::Sender<Result<u64>>,
-}
-
-/// What the last response has told.
-#[derive(Debug, Default)]
-struct Latest {
-    timestamp: AtomicU64,
-    is_bootstrapped: AtomicBool,
+    reply: oneshot::Sender<Result<Timestamp>>,
 }
 
 /// A handle to the stream. Its task ends when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct Tso {
     sender: mpsc::UnboundedSender<Waiting>,
-    known_revision: Arc<Mutex<KnownRevision>>,
-    latest: Arc<Latest>,
     /// Why the last attempt to open the stream has failed; `None` if it has succeeded.
     open_failure: Arc<Mutex<Option<String>>>,
 }
 
 impl Tso {
     /// Starts the task, which connects on the first request. Must be called within a tokio runtime.
-    pub(crate) fn start(scheduler: Arc<Scheduler>, clock: Clock) -> Tso {
+    pub(crate) fn start(scheduler: Arc<Scheduler>) -> Tso {
         let (sender, queue) = mpsc::unbounded_channel();
-        let (known_revision, latest, open_failure) = Default::default();
-        let tso = Tso { sender, known_revision, latest, open_failure };
-        let latest = Arc::clone(&tso.latest);
-        let known_revision = Arc::clone(&tso.known_revision);
+        let tso = Tso { sender, open_failure: Arc::default() };
         let open_failure = Arc::clone(&tso.open_failure);
-        let waiting = Vec::new();
-        let task = Task { scheduler, queue, waiting, latest, known_revision, open_failure, clock };
+        let task = Task { scheduler, queue, waiting: Vec::new(), latest: 0, open_failure };
         tokio::spawn(task.run());
         tso
     }
 
-    /// What the last timestamp has told of the breaks in history.
-    pub(crate) fn known_revision(&self) -> KnownRevision {
-        *self.known_revision.lock()
-    }
-
-    /// The highest timestamp received so far, or 0.
-    pub(crate) fn latest(&self) -> u64 {
-        self.latest.timestamp.load(Ordering::Relaxed)
-    }
-
-    /// Whether the last response has come from a cluster that has its first regions.
-    pub(crate) fn is_bootstrapped(&self) -> bool {
-        self.latest.is_bootstrapped.load(Ordering::Relaxed)
-    }
-
-    /// See [`KnownRevision::doubt`].
-    pub(crate) fn doubt_revision(&self, now: Instant) {
-        self.known_revision.lock().doubt(now);
-    }
-
-    /// Gets the next timestamp; see [`crate::Client::timestamp`].
-    pub(crate) async fn next(&self, budget: Duration) -> Result<u64> {
-        self.last_of(1, budget).await
-    }
-
     /// Allocates `count` consecutive timestamps, and returns the last.
-    pub(crate) async fn last_of(&self, count: u16, budget: Duration) -> Result<u64> {
+    pub(crate) async fn last_of(&self, count: u16, budget: Duration) -> Result<Timestamp> {
         let (reply, response) = oneshot::channel();
         let ended = || Error::Unreachable("the timestamp stream has ended".to_owned());
         self.sender.send(Waiting { count, reply }).map_err(|_| ended())?;
@@ -110,10 +69,9 @@ struct Task {
     scheduler: Arc<Scheduler>,
     queue: mpsc::UnboundedReceiver<Waiting>,
     waiting: Vec<Waiting>,
-    latest: Arc<Latest>,
-    known_revision: Arc<Mutex<KnownRevision>>,
+    /// The highest timestamp received so far.
+    latest: u64,
     open_failure: Arc<Mutex<Option<String>>>,
-    clock: Clock,
 }
 
 impl Task {
@@ -129,10 +87,7 @@ impl Task {
                 tokio::time::sleep(TIMESTAMP_RETRY_PAUSE).await;
                 continue;
             };
-            let asked_at = self.clock.now();
             if let Some(response) = self.exchange(open).await {
-                self.known_revision.lock().on_timestamp(response.breaks_revision, asked_at);
-                self.latest.is_bootstrapped.store(response.is_bootstrapped, Ordering::Relaxed);
                 self.distribute(&response);
             } else {
                 self.scheduler.report_failure(&open.member);
@@ -192,8 +147,11 @@ impl Task {
         let mut left = u64::from(self.wanted());
         for Waiting { count, reply } in std::mem::take(&mut self.waiting) {
             left -= u64::from(count);
+            let TsoResponse { breaks_revision, is_bootstrapped, .. } = *response;
+            let timestamp =
+                |largest| Timestamp { value: largest - left, breaks_revision, is_bootstrapped };
             // A call may have stopped waiting.
-            let _ = reply.send(outcome.clone().map(|largest| largest - left));
+            let _ = reply.send(outcome.clone().map(timestamp));
         }
     }
 
@@ -215,7 +173,8 @@ impl Task {
             return malformed(format!("{timestamp:?} is out of range"));
         }
         let largest = physical << LOGICAL_BITS | logical;
-        let last = self.latest.timestamp.fetch_max(largest, Ordering::Relaxed);
+        let last = self.latest;
+        self.latest = last.max(largest);
         if largest.checked_sub(count).is_none_or(|below| below < last) {
             return malformed(format!(
                 "a batch of {count} up to {largest} overlaps with the earlier {last}"

@@ -97,10 +97,10 @@ impl Client {
         if keys.is_empty() {
             return Ok(Vec::new());
         }
-        let deadline = self.driver.deadline(&self.settings);
+        let deadline = self.deadline();
         let request = Request::BatchGet { keys: keys.clone() };
         let mut found = BTreeMap::new();
-        for reply in self.driver.batch(request, &self.settings, deadline).await? {
+        for reply in self.batch(request, &self.settings, deadline).await? {
             match reply {
                 Reply::Pairs(pairs) => found.extend(pairs),
                 other => return Err(other.unexpected()),
@@ -134,8 +134,8 @@ impl Client {
         if mutations.is_empty() {
             return Ok(());
         }
-        let deadline = self.driver.deadline(&self.settings);
-        self.driver.batch(Request::Write(mutations), &self.settings, deadline).await.map(drop)
+        let deadline = self.deadline();
+        self.batch(Request::Write(mutations), &self.settings, deadline).await.map(drop)
     }
 
     /// Removes all keys in [start, end); an empty `end` is +inf. Atomic per region.
@@ -155,9 +155,7 @@ impl Client {
 
     /// Runs a request with a single key, which never spans regions.
     pub(crate) async fn run_single(&self, request: Request) -> Result<Reply> {
-        let deadline = self.driver.deadline(&self.settings);
-        let reply = self.driver.run_single(request, &self.settings, deadline).await?;
-        Ok(reply.expect("a single key never spans regions"))
+        self.call_for_key(request, self.raw_extension(), self.deadline()).await
     }
 }
 

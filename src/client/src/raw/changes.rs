@@ -27,9 +27,8 @@ use crate::client::Client;
 use crate::core::batch::PartOutput;
 use crate::core::raw_extension::RawExtension;
 use crate::core::scan::{Next, Scan};
-use crate::core::{Page, Reply, Request, Settings};
+use crate::core::{Page, Reply, Request};
 use crate::error::{Error, Result};
-use crate::region::{Driver, Transport};
 
 /// The answer of one region to [`Client::raw_changes`].
 #[derive(Clone, Debug, Default)]
@@ -61,21 +60,8 @@ impl Client {
         limit: u32,
         query: RawChangesQuery,
     ) -> Result<RawChanges> {
-        self.driver.raw_changes(cf, (start, end), limit, query, &self.settings).await
-    }
-}
-
-impl<T: Transport> Driver<T> {
-    /// See [`Client::raw_changes`].
-    pub async fn raw_changes(
-        &self,
-        cf: RawCf,
-        (start, end): (Bytes, Bytes),
-        limit: u32,
-        query: RawChangesQuery,
-        settings: &Settings,
-    ) -> Result<RawChanges> {
-        let deadline = self.deadline(settings);
+        let settings = &self.settings;
+        let deadline = self.deadline();
         let scan = Scan::new(start, end.clone(), None);
         let limit = if query.cursor_only { 0 } else { limit.max(1) };
         let mut extension = RawExtension::for_changes(cf, query);

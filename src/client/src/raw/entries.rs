@@ -90,8 +90,9 @@ impl Client {
     }
 
     async fn write_to(&self, cf: RawCf, mutations: Vec<RawWrite>) -> Result<()> {
-        let Client { driver, settings } = &self.with_write_mode(WriteMode::ExactlyOnce);
-        let deadline = driver.deadline(settings);
+        let driver: &Client = &self.with_write_mode(WriteMode::ExactlyOnce);
+        let settings = &driver.settings;
+        let deadline = driver.deadline();
         let mut batch = Batch::new(Request::Write(mutations));
         let mut extension = RawExtension::new(cf);
         loop {
@@ -130,7 +131,7 @@ impl Client {
         check_key(&key)?;
         let range = ScanOptions::range(key.clone(), successor(&key));
         let mut scanner =
-            self.scan_entries(self.driver.raw_cf, ScanOptions { limit: Some(1), ..range });
+            self.scan_entries(self.shared.raw_cf, ScanOptions { limit: Some(1), ..range });
         Ok(scanner.next_page().await?.and_then(|mut page| page.pop()))
     }
 
@@ -154,10 +155,11 @@ impl Client {
         check_key(&key).and(check_value(&expected)).and(check_value(&value))?;
         let swap =
             RawWrite::CompareAndSwap { key, expected: Some(expected), value, ttl_seconds: 0 };
-        let Client { driver, settings } = self;
+        let driver: &Client = self;
+        let settings = &driver.settings;
         let request = Arc::new(Request::Write(vec![swap]));
-        let mut extension = RawExtension::for_swap(driver.raw_cf, times);
-        let deadline = driver.deadline(settings);
+        let mut extension = RawExtension::for_swap(driver.shared.raw_cf, times);
+        let deadline = driver.deadline();
         match driver.run_extended(request, settings, deadline, &mut extension).await? {
             PartOutput::Reply(Reply::Swapped { swapped, previous }) => Ok((swapped, previous)),
             PartOutput::Reply(other) => Err(other.unexpected()),
@@ -169,9 +171,10 @@ impl Client {
 impl EntryScanner {
     /// Reads the next entries in scan order; `None` at the end. The list is never empty.
     pub async fn next_page(&mut self) -> Result<Option<Vec<Entry>>> {
-        let Client { driver, settings } = &self.client;
+        let driver: &Client = &self.client;
+        let settings = &driver.settings;
         loop {
-            let deadline = driver.deadline(settings);
+            let deadline = driver.deadline();
             let page = match driver.with_core(|core| self.scan.next(&mut core.regions)) {
                 Next::Page(page) => page,
                 Next::Missing(missing) => {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 
-use super::{Driver, Transport};
+use crate::client::Client;
 use crate::core::{Instant, Settings};
 use crate::error::Result;
 use crate::txn::{Machine, Next, Task, TaskId, TaskOutput};
@@ -26,8 +26,8 @@ pub(crate) trait TimestampCheck: Send + Sync {
 }
 
 /// A state machine and its running tasks.
-pub(crate) struct MachineRun<M, T> {
-    driver: Arc<Driver<T>>,
+pub(crate) struct MachineRun<M> {
+    driver: Client,
     settings: Settings,
     /// `None`: each task has a whole budget.
     deadline: Option<Instant>,
@@ -36,10 +36,10 @@ pub(crate) struct MachineRun<M, T> {
     timestamp_check: Option<Arc<dyn TimestampCheck>>,
 }
 
-impl<T: Transport> Driver<T> {
+impl Client {
     /// Runs a state machine of a transaction to its end, with its tasks in parallel.
     pub async fn drive<M: Machine>(
-        self: &Arc<Self>,
+        &self,
         machine: M,
         settings: &Settings,
         deadline: Instant,
@@ -50,15 +50,15 @@ impl<T: Transport> Driver<T> {
     }
 }
 
-impl<M: Machine, T: Transport> MachineRun<M, T> {
+impl<M: Machine> MachineRun<M> {
     /// Starts nothing yet; see [`MachineRun::until_done`].
     pub(crate) fn new(
-        driver: &Arc<Driver<T>>,
+        driver: &Client,
         machine: M,
         settings: &Settings,
         deadline: impl Into<Option<Instant>>,
-    ) -> MachineRun<M, T> {
-        let driver = Arc::clone(driver);
+    ) -> MachineRun<M> {
+        let driver = driver.clone();
         let running = FuturesUnordered::new();
         let deadline = deadline.into();
         MachineRun {
@@ -96,7 +96,7 @@ impl<M: Machine, T: Transport> MachineRun<M, T> {
                 wake.is_some() || !running.is_empty(),
                 "the machine is idle but waits for nothing"
             );
-            let sleep = driver.sleep_until(wake.unwrap_or_default());
+            let sleep = driver.transport().sleep_until(wake.unwrap_or_default());
             tokio::select! {
                 biased;
                 Some((id, result)) = running.next() => {
@@ -109,8 +109,8 @@ impl<M: Machine, T: Transport> MachineRun<M, T> {
 
     fn start(&self, id: TaskId, task: Task) {
         let MachineRun { driver, settings, deadline, .. } = self;
-        let deadline = deadline.unwrap_or_else(|| driver.deadline(settings));
-        let driver = Arc::clone(driver);
+        let deadline = deadline.unwrap_or_else(|| driver.deadline());
+        let driver = driver.clone();
         let settings = *settings;
         let check = self.timestamp_check.as_ref().filter(|_| task == Task::Timestamp).cloned();
         self.running.push(Box::pin(async move {

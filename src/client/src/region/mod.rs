@@ -1,92 +1,30 @@
 //! Carries out the decisions of [`crate::core`]: sends requests to stores and to the scheduler,
 //! waits, and passes the results back.
-//!
-//! It reaches the network and the clock only through a [`Transport`], and needs no runtime. So the
-//! simulator runs it in virtual time. The module is public for that purpose alone.
 
-mod attempt;
+mod call;
 pub(crate) mod machine_run;
+mod silence;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use futures::stream::{FuturesUnordered, StreamExt};
-use parking_lot::Mutex;
-use proto::flotillapb::RawCf;
 
-use self::attempt::Inquiries;
+use crate::client::Client;
 use crate::core::backoff::Backoff;
 use crate::core::batch::{Batch, Next, PartOutput};
-pub use crate::core::raw_extension::RawExtension;
 use crate::core::scan::Missing;
-use crate::core::{
-    Attempt, Call, Core, Instant, LookupRange, Reply, Request, RouteKey, SchedulerRequest,
-    Settings, Step,
-};
+use crate::core::{Instant, LookupRange, Reply, Request, RouteKey, Settings};
 use crate::error::{Error, Result};
-pub use crate::transport::{NoResponse, RegionAndLeader, Response, SentRequest, Transport};
+use crate::transport::{RawExtension, RegionAndLeader};
 use crate::txn::{self, Task};
 
 /// Most concurrent parts of one batch.
 const CONCURRENT_PARTS_MAX: usize = 16;
 
-/// Most client ids that are allocated at once.
-const CLIENT_IDS_MAX: u32 = 16;
-
-/// The core of a client and its transport.
-#[derive(Debug)]
-pub struct Driver<T> {
-    /// The network and the clock.
-    pub transport: T,
-    /// The column family of the raw calls that name none.
-    pub(crate) raw_cf: RawCf,
-    core: Mutex<Core>,
-    inquiries: Inquiries,
-    /// How many client ids to allocate next time.
-    client_id_count: AtomicU32,
-}
-
-/// A running call. If it is dropped before its end, its session is retired.
-struct Running<'a> {
-    core: &'a Mutex<Core>,
-    call: Call,
-}
-
-impl Drop for Running<'_> {
-    fn drop(&mut self) {
-        self.call.abandon(&mut self.core.lock());
-    }
-}
-
-impl<T: Transport> Driver<T> {
-    /// A driver with empty caches.
-    pub fn new(transport: T, settings: Settings) -> Driver<T> {
-        Driver {
-            core: Mutex::new(Core::new(settings, transport.random())),
-            transport,
-            raw_cf: RawCf::Default,
-            inquiries: Inquiries::default(),
-            client_id_count: AtomicU32::new(1),
-        }
-    }
-
-    pub(crate) fn now(&self) -> Instant {
-        self.transport.now()
-    }
-
-    /// The deadline of a call that starts now.
-    pub fn deadline(&self, settings: &Settings) -> Instant {
-        self.now() + settings.budget
-    }
-
-    /// Runs `work` with the core locked. The lock is never held across an await.
-    pub fn with_core<R>(&self, work: impl FnOnce(&mut Core) -> R) -> R {
-        work(&mut self.core.lock())
-    }
-
+impl Client {
     /// Runs a request to a single region: one key, or one page of a scan. Returns `None` if the
     /// region has split, so that a page has to be clipped again.
-    pub async fn run_single(
+    pub(crate) async fn run_page(
         &self,
         request: Request,
         settings: &Settings,
@@ -104,7 +42,7 @@ impl<T: Transport> Driver<T> {
         settings: &Settings,
         deadline: Instant,
     ) -> Result<PartOutput> {
-        let mut extension = (self.raw_cf != RawCf::Default).then(|| RawExtension::new(self.raw_cf));
+        let mut extension = self.raw_extension();
         self.run_call(request, settings, deadline, extension.as_mut()).await.0
     }
 
@@ -119,41 +57,16 @@ impl<T: Transport> Driver<T> {
         self.run_call(request, settings, deadline, Some(extension)).await.0
     }
 
-    /// Runs one call. Also returns whether one of its attempts may have been applied without a
-    /// response; see [`Call::is_lost`].
     async fn run_call(
         &self,
         request: Arc<Request>,
         settings: &Settings,
         deadline: Instant,
-        mut extension: Option<&mut RawExtension>,
+        extension: Option<&mut RawExtension>,
     ) -> (Result<PartOutput>, bool) {
-        let call = Call::new(request, settings, self.now()).with_deadline(deadline);
-        let mut running = Running { core: &self.core, call };
-        let call = &mut running.call;
-        loop {
-            let step = call.poll(&mut self.core.lock(), self.now());
-            match step {
-                Step::Done(outcome) => return (outcome.map(PartOutput::Reply), call.is_lost()),
-                Step::Regroup => return (Ok(PartOutput::Regroup), call.is_lost()),
-                Step::Wait(until) => self.sleep_until(until).await,
-                Step::Ask(SchedulerRequest::Region(route_key)) => {
-                    let answer = self.transport.region(&route_key).await;
-                    call.on_region(&mut self.core.lock(), self.now(), answer);
-                }
-                Step::Ask(SchedulerRequest::ClientIds) => {
-                    let answer = self.client_ids().await;
-                    call.on_client_ids(&mut self.core.lock(), self.now(), answer);
-                }
-                Step::Send(send) => {
-                    let attempt = self.attempt(&send, deadline, extension.as_deref_mut()).await;
-                    if !matches!(attempt, Attempt::Ok(_)) {
-                        self.transport.note_failed_attempt();
-                    }
-                    call.on_attempt(&mut self.core.lock(), self.now(), attempt);
-                }
-            }
-        }
+        let outcome = self.with_settings(*settings).call(request, extension, deadline).await;
+        let output = |reply: Option<Reply>| reply.map_or(PartOutput::Regroup, PartOutput::Reply);
+        (outcome.reply.map(output), outcome.is_lost)
     }
 
     /// Runs one task of a state machine.
@@ -174,8 +87,7 @@ impl<T: Transport> Driver<T> {
                 result.map(|()| txn::TaskOutput::Learned)
             }
             Task::Timestamp => {
-                let left = deadline.since(self.now());
-                self.transport.timestamp(left).await.map(txn::TaskOutput::Timestamp)
+                self.timestamp_before(deadline).await.map(txn::TaskOutput::Timestamp)
             }
         }
     }
@@ -194,20 +106,9 @@ impl<T: Transport> Driver<T> {
         }
     }
 
-    /// Allocates client ids for new sessions. The number doubles each time, so that a busy client
-    /// has a reserve for the time that the scheduler is down.
-    async fn client_ids(&self) -> std::result::Result<Vec<u64>, String> {
-        let wanted = self.client_id_count.load(Ordering::Relaxed);
-        let ids = self.transport.allocate_ids(wanted).await;
-        self.client_id_count.store((wanted * 2).min(CLIENT_IDS_MAX), Ordering::Relaxed);
-        // A scheduler that was restored from a backup hands its ids out again. A region would take
-        // the writes for retries of the earlier session, and not execute them.
-        Ok(ids?.into_iter().map(|id| id.wrapping_add(self.transport.random() >> 1)).collect())
-    }
-
     /// Runs a request that may span regions, with its parts in parallel. The replies are in any
     /// order.
-    pub async fn batch(
+    pub(crate) async fn batch(
         &self,
         request: Request,
         settings: &Settings,
@@ -217,7 +118,7 @@ impl<T: Transport> Driver<T> {
         let mut running = FuturesUnordered::new();
         loop {
             if running.len() < CONCURRENT_PARTS_MAX {
-                let next = batch.next(&mut self.core.lock().regions);
+                let next = self.with_core(|core| batch.next(&mut core.regions));
                 match next {
                     Next::Missing(wanted) => {
                         if let Err(error) = self.look_up(&wanted, settings, deadline).await {
@@ -298,8 +199,8 @@ impl<T: Transport> Driver<T> {
         wanted: Option<&LookupRange>,
     ) -> std::result::Result<Vec<RegionAndLeader>, String> {
         match wanted {
-            Some(wanted) => self.transport.regions(wanted).await,
-            None => Ok(self.transport.region(route_key).await?.into_iter().collect()),
+            Some(wanted) => self.transport().regions(wanted).await,
+            None => Ok(self.transport().region(route_key).await?.into_iter().collect()),
         }
     }
 
@@ -316,9 +217,8 @@ impl<T: Transport> Driver<T> {
             let failure = match self.ask_scheduler(route_key, wanted).await {
                 Ok(regions) => {
                     let none = regions.is_empty();
-                    let mut core = self.core.lock();
-                    core.update_regions(regions);
-                    if route_key.locate(&mut core.regions).is_some() {
+                    self.with_core(|core| core.update_regions(regions));
+                    if self.with_core(|core| route_key.locate(&mut core.regions).is_some()) {
                         return Ok(());
                     }
                     Ok(match none {
@@ -335,13 +235,8 @@ impl<T: Transport> Driver<T> {
                     Err(reason) => Error::Unreachable(reason),
                 });
             }
-            let delay = self.core.lock().delay(&mut backoff);
-            self.sleep_until(now + delay).await;
+            let delay = self.with_core(|core| core.delay(&mut backoff));
+            self.transport().sleep_until(now + delay).await;
         }
-    }
-
-    /// Waits until this time.
-    pub(crate) fn sleep_until(&self, until: Instant) -> impl Future<Output = ()> + Send {
-        self.transport.sleep_until(until)
     }
 }

@@ -13,7 +13,6 @@
 //! the locks already taken.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use bytes::Bytes;
 use proto::codec::encode;
@@ -277,9 +276,6 @@ impl Machine for Acquire {
         AcquireOutcome { release: release.filter(|_| result.is_err()), result }
     }
 }
-
-/// Time to live of pessimistic locks; each heartbeat extends it by the same time.
-pub const LOCK_TTL: Duration = Duration::from_secs(20);
 
 #[cfg(test)]
 mod tests {

@@ -40,7 +40,8 @@ impl Client {
         start_ts: u64,
         reader_ts: u64,
     ) -> Result<LockStatus> {
-        let Client { driver, settings } = self;
+        let driver: &Client = self;
+        let settings = &driver.settings;
         let found = self.look_up_lock(key, start_ts).await?;
         if found.commit_version > 0 {
             return Ok(LockStatus::Committed(found.commit_version));
@@ -50,7 +51,7 @@ impl Client {
         let Some(lock) = found.lock_info.or(secondary) else { return Ok(LockStatus::Unknown) };
 
         let resolver = Resolver::new(vec![lock], reader_ts, settings.budget);
-        let resolution = driver.drive(resolver, settings, driver.deadline(settings)).await?;
+        let resolution = driver.drive(resolver, settings, driver.deadline()).await?;
         if let Some(live) = resolution.live {
             return Ok(LockStatus::Alive { ttl_ms: live.lock_ttl });
         }

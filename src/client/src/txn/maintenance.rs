@@ -26,14 +26,15 @@ impl Client {
         from: Bytes,
         up_to: u64,
     ) -> Result<(Vec<LockInfo>, Option<Bytes>)> {
-        let Client { driver, settings } = self;
+        let driver: &Client = self;
+        let settings = &driver.settings;
         let scan = ScanLockRequest {
             max_version: up_to,
             start_key: from,
             limit: PAGE_LOCKS_MAX,
             ..ScanLockRequest::default()
         };
-        let deadline = driver.deadline(settings);
+        let deadline = driver.deadline();
         let scan = Execution::new([Command::ScanLock(scan)], 0, settings, deadline);
         let done = driver.drive(scan, settings, deadline).await.result?.pop();
         let Some((Command::ScanLock(sent), Answer::ScanLock(answer))) = done else {
@@ -51,9 +52,10 @@ impl Client {
     /// is empty only at the end of the range. `proto/proto/flotilla.proto` describes the
     /// call. Its context needs no region.
     pub async fn changes_page(&self, request: ChangesRequest) -> Result<ChangesResponse> {
-        let Client { driver, settings } = self;
+        let driver: &Client = self;
+        let settings = &driver.settings;
         let end_key = request.end_key.clone();
-        let deadline = driver.deadline(settings);
+        let deadline = driver.deadline();
         let read = Execution::new([Command::Changes(request)], 0, settings, deadline);
         let done = driver.drive(read, settings, deadline).await.result?.pop();
         let Some((Command::Changes(sent), Answer::Changes(mut page))) = done else {
@@ -74,8 +76,9 @@ impl Client {
         &self,
         wanted: ResolveLocksOptions,
     ) -> Result<(ResolveLocksReport, Option<StuckLock>)> {
-        let Client { driver, settings } = self;
-        let deadline = driver.deadline(settings);
+        let driver: &Client = self;
+        let settings = &driver.settings;
+        let deadline = driver.deadline();
         let machine = ResolveLocks::new(wanted, settings, deadline);
         driver.drive(machine, settings, deadline).await
     }
@@ -89,7 +92,8 @@ impl Client {
         start: impl Into<Bytes>,
         end: impl Into<Bytes>,
     ) -> Result<()> {
-        let Client { driver, settings } = self;
+        let driver: &Client = self;
+        let settings = &driver.settings;
         let mut start_key = start.into();
         let end_key = end.into();
         check_bound(&start_key)?;
@@ -100,10 +104,10 @@ impl Client {
                 end_key: end_key.clone(),
                 ..DeleteRangeRequest::default()
             };
-            let deadline = driver.deadline(settings);
+            let deadline = driver.deadline();
             let part = Execution::new([Command::DeleteRange(part)], 0, settings, deadline);
             let outcome = driver.drive(part, settings, deadline).await;
-            driver.transport.tso.doubt_revision(driver.now());
+            driver.doubt_revision();
             let done = outcome.result?;
             let Some((Command::DeleteRange(done), Answer::DeleteRange(_))) = done.first() else {
                 return Err(Error::Malformed(format!("{done:?} is no answer to a range deletion")));

@@ -15,21 +15,18 @@ use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
 use futures::FutureExt;
-use futures::future::{BoxFuture, RemoteHandle};
+use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use proto::coverage::{Coverage, Question};
 use proto::ids::StoreId;
-use proto::internalpb::changes_client::ChangesClient;
 use proto::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
-use proto::kvrpcpb::Context;
-use tonic::Code;
+use tokio::sync::oneshot;
 
 use crate::client::Client;
 use crate::core::Instant;
 use crate::error::{Error, Result};
-use crate::grpc::Driver;
-use crate::grpc::link::{RESPONSE_BYTES_MAX, identify};
 use crate::key_range::KeyRange;
+use crate::transport::{StoreFailure, TaskHandle, Transport};
 
 /// The longest wait for a store. To read all its regions instead would burden it more.
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -46,22 +43,12 @@ const PROBE_PAUSES: ExponentialBuilder = ExponentialBuilder::new()
 /// While keys are left, the scheduler is asked for new stores at most at this interval.
 const STORES_INTERVAL: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Failure {
-    /// The store has not answered, or is busy.
-    Unavailable,
-    /// The store does not allow the call.
-    Refused,
-    /// The store does not serve the call.
-    Unserved,
-}
-
-type Outcome = std::result::Result<ChangedRangesResponse, Failure>;
+type Outcome = std::result::Result<ChangedRangesResponse, StoreFailure>;
 
 /// Ends when its store answers again or is removed, and is cancelled when it is dropped.
 struct Probe {
-    failure: Failure,
-    task: RemoteHandle<()>,
+    failure: StoreFailure,
+    task: TaskHandle<()>,
 }
 
 impl Client {
@@ -69,7 +56,7 @@ impl Client {
     /// many regions the range has, and reads no data.
     pub fn changed_ranges(&self, range: KeyRange) -> ChangedRanges {
         ChangedRanges {
-            driver: Arc::clone(&self.driver),
+            transport: Arc::clone(&self.shared.transport),
             coverage: Coverage::new(range.start, range.end),
             failed: BTreeMap::new(),
             next_listing: Instant::default(),
@@ -82,7 +69,7 @@ impl Client {
 /// Each call returns ranges in ascending order. They may include keys that have not changed, such
 /// as those of stores that do not answer. Dropping a call's future loses nothing.
 pub struct ChangedRanges {
-    driver: Arc<Driver>,
+    transport: Arc<dyn Transport>,
     coverage: Coverage,
     /// The stores whose last request has failed.
     failed: BTreeMap<StoreId, Probe>,
@@ -130,16 +117,17 @@ impl ChangedRanges {
 
     /// Ends the holds of `reader` in the background. A store that is not reached ends its own.
     pub fn release_raw_writes(&self, reader: u64) {
-        for store in self.driver.transport.stores.known_ids() {
+        for store in self.transport.known_stores() {
             let request = self.coverage.release(store, reader);
-            tokio::spawn(call(Arc::clone(&self.driver), store, request));
+            drop(self.call(store, request));
         }
     }
 
     async fn ask(&mut self, question: Question) -> Result<Vec<KeyRange>> {
         self.failed.retain(|_, probe| (&mut probe.task).now_or_never().is_none());
-        let has_refusal = self.failed.values().any(|probe| probe.failure == Failure::Refused);
-        let deadline = self.driver.now() + if has_refusal { WAIT_BESIDE_REFUSAL } else { WAIT_MAX };
+        let has_refusal = self.failed.values().any(|probe| probe.failure == StoreFailure::Refused);
+        let deadline =
+            self.transport.now() + if has_refusal { WAIT_BESIDE_REFUSAL } else { WAIT_MAX };
         let mut requests = Requests::default();
         let leading = self.coverage.begin_round(question);
         self.send(&mut requests, leading, question);
@@ -163,23 +151,23 @@ impl ChangedRanges {
         question: Question,
         deadline: Instant,
     ) -> Result<()> {
-        let mut next_repeat = self.driver.now() + REPEAT_INTERVAL;
+        let mut next_repeat = self.transport.now() + REPEAT_INTERVAL;
         while !requests.awaited.is_subset(&requests.answered) && !self.coverage.is_complete() {
             let outcome = tokio::select! {
                 biased;
                 outcome = requests.running.next() => outcome,
-                () = self.driver.sleep_until(next_repeat.min(deadline)) => None,
+                () = self.transport.sleep_until(next_repeat.min(deadline)) => None,
             };
             if let Some((store, outcome)) = outcome {
                 self.on_outcome(requests, store, question, outcome)?;
-            } else if self.driver.now() >= deadline {
+            } else if self.transport.now() >= deadline {
                 for store in requests.awaited.difference(&requests.answered) {
-                    self.on_failure(*store, question, Failure::Unavailable);
+                    self.on_failure(*store, question, StoreFailure::Unavailable);
                 }
                 break;
             } else {
-                self.send(requests, self.driver.transport.stores.known_ids(), question);
-                next_repeat = self.driver.now() + REPEAT_INTERVAL;
+                self.send(requests, self.transport.known_stores(), question);
+                next_repeat = self.transport.now() + REPEAT_INTERVAL;
             }
         }
         Ok(())
@@ -187,14 +175,14 @@ impl ChangedRanges {
 
     /// The stores of the cluster. The list is renewed in the background, unless there is none yet.
     async fn all_stores(&mut self) -> Vec<StoreId> {
-        let stores = &self.driver.transport.stores;
-        let known = stores.known_ids();
+        let known = self.transport.known_stores();
         if known.is_empty() {
-            return stores.ids().await;
+            self.transport.refresh_stores().await;
+            return self.transport.known_stores();
         }
-        if self.driver.now() >= self.next_listing {
-            self.next_listing = self.driver.now() + STORES_INTERVAL;
-            drop(stores.refresh());
+        if self.transport.now() >= self.next_listing {
+            self.next_listing = self.transport.now() + STORES_INTERVAL;
+            drop(self.transport.refresh_stores());
         }
         known
     }
@@ -205,16 +193,22 @@ impl ChangedRanges {
             if self.failed.contains_key(&store) || !requests.awaited.insert(store) {
                 continue;
             }
-            // The call outlasts its round, so that a late answer ends the silence of its link.
-            let call = tokio::spawn(call(
-                Arc::clone(&self.driver),
-                store,
-                self.coverage.request(store, question),
-            ));
+            let outcome = self.call(store, self.coverage.request(store, question));
             let outcome =
-                call.map(move |ended| (store, ended.unwrap_or(Err(Failure::Unavailable))));
+                outcome.map(move |ended| (store, ended.unwrap_or(Err(StoreFailure::Unavailable))));
             requests.running.push(outcome.boxed());
         }
+    }
+
+    /// The call outlasts its round, so that a late answer ends the silence of its link.
+    fn call(&self, store: StoreId, request: ChangedRangesRequest) -> oneshot::Receiver<Outcome> {
+        let (sender, outcome) = oneshot::channel();
+        let transport = Arc::clone(&self.transport);
+        self.transport.spawn(Box::pin(async move {
+            // Sending fails if the round has ended.
+            let _ = sender.send(transport.changed_ranges(store, request, WAIT_MAX).await);
+        }));
+        outcome
     }
 
     fn on_outcome(
@@ -230,7 +224,7 @@ impl ChangedRanges {
                 requests.answered.insert(store);
                 self.coverage.on_answer(store, &answer);
             }
-            Err(Failure::Unserved) => {
+            Err(StoreFailure::Unserved) => {
                 let reason = format!("store {store} does not serve the call ChangedRanges");
                 return Err(Error::Refused(reason));
             }
@@ -239,45 +233,22 @@ impl ChangedRanges {
         Ok(())
     }
 
-    fn on_failure(&mut self, store: StoreId, question: Question, failure: Failure) {
+    fn on_failure(&mut self, store: StoreId, question: Question, failure: StoreFailure) {
         let request =
             ChangedRangesRequest { hold_for: 0, ..self.coverage.request(store, question) };
-        let probe = probe(Arc::clone(&self.driver), store, request);
-        let (remote, task) = probe.remote_handle();
-        tokio::spawn(remote);
+        let task = self.transport.spawn_owned(probe(Arc::clone(&self.transport), store, request));
         self.failed.insert(store, Probe { failure, task });
     }
 }
 
 /// The answer is not used, so the next round asks from the same version.
-async fn probe(driver: Arc<Driver>, store: StoreId, request: ChangedRangesRequest) {
+async fn probe(transport: Arc<dyn Transport>, store: StoreId, request: ChangedRangesRequest) {
     for pause in PROBE_PAUSES.build() {
-        driver.sleep_until(driver.now() + pause).await;
-        if !driver.transport.stores.known_ids().contains(&store)
-            || call(Arc::clone(&driver), store, request.clone()).await.is_ok()
+        transport.sleep(pause).await;
+        if !transport.known_stores().contains(&store)
+            || transport.changed_ranges(store, request.clone(), WAIT_MAX).await.is_ok()
         {
             return;
         }
-    }
-}
-
-async fn call(driver: Arc<Driver>, store: StoreId, mut request: ChangedRangesRequest) -> Outcome {
-    let stores = &driver.transport.stores;
-    request.context =
-        Some(Context { cluster_id: driver.transport.scheduler.cluster_id(), ..Context::default() });
-    let send = async |channel| {
-        let client = ChangesClient::with_interceptor(channel, identify);
-        client.max_decoding_message_size(RESPONSE_BYTES_MAX).changed_ranges(request).await
-    };
-    let answer = async { stores.link(store).await.ok()?.call(send).await };
-    let answer = tokio::time::timeout(WAIT_MAX, answer).await.ok().flatten();
-    match answer.ok_or(Failure::Unavailable)?.map(tonic::Response::into_inner) {
-        Ok(answer) if answer.region_error.is_some() => Err(Failure::Unavailable),
-        // The reads of the regions will report what is wrong.
-        Ok(answer) if !answer.error.is_empty() => Err(Failure::Refused),
-        Ok(answer) => Ok(answer),
-        Err(status) if status.code() == Code::PermissionDenied => Err(Failure::Refused),
-        Err(status) if status.code() == Code::Unimplemented => Err(Failure::Unserved),
-        Err(_) => Err(Failure::Unavailable),
     }
 }

@@ -11,7 +11,6 @@ mod signal;
 mod wakeups;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use futures::future::BoxFuture;
 
@@ -39,11 +38,11 @@ impl Client {
     /// snapshot, from [`Client::timestamp`], or the [`Watch::cursor`] of an earlier watch.
     /// [`crate::Database::watch`] offers it as a stream.
     pub fn watch(&self, range: KeyRange, after: u64) -> Watch {
-        let now = self.driver.now();
+        let now = self.now();
         Watch {
             feed: Feed::new((range.start.clone(), range.end.clone()), after, now),
             rounds: Some(Rounds {
-                driver: Arc::clone(&self.driver),
+                driver: self.clone(),
                 settings: self.settings,
                 range: range.clone(),
                 changed: self.changed_ranges(range.clone()),
@@ -56,7 +55,7 @@ impl Client {
             checks_breaks: true,
             is_break_check_due: true,
             reported_at: now,
-            _reader: self.driver.transport.readers.add(ReaderKind::Snapshot, after),
+            _reader: self.shared.readers.add(ReaderKind::Snapshot, after),
             client: self.clone(),
             range,
         }
@@ -132,6 +131,12 @@ impl Watch {
         self.feed.shared_prefix_bytes = None;
     }
 
+    /// Makes each round ask the stores which ranges have changed, as with many regions.
+    #[doc(hidden)]
+    pub fn always_ask_stores(&mut self) {
+        self.feed.regions_read_at_once = 0;
+    }
+
     /// Lets the watch go on past breaks in history. The caller must check [`Client::breaks`].
     pub fn ignore_breaks(&mut self) {
         self.checks_breaks = false;
@@ -156,10 +161,10 @@ impl Watch {
         self.check().await?;
         // Only now is the caller done with the last batch. Like a transaction, the watch gets a
         // barrier when its timestamp has half the life time of versions.
-        let driver = &self.client.driver;
+        let driver = &self.client;
         if let Some(age) = self.feed.age_of(self.cursor, driver.now()) {
             self._reader =
-                driver.transport.readers.add_aged(ReaderKind::Transaction, self.cursor, age);
+                driver.shared.readers.add_aged(ReaderKind::Transaction, self.cursor, age);
         }
         Box::pin(self.check_breaks()).await?;
         while self.cursor == self.feed.cursor() {
@@ -197,7 +202,7 @@ impl Watch {
 
     /// Fails once in each time budget for which a lock holds the cursor.
     fn report_hold(&mut self) -> Result<()> {
-        let now = self.client.driver.now();
+        let now = self.client.now();
         let budget = self.client.settings.budget;
         match self.feed.held(now) {
             Some((time, reason)) if time.min(now.since(self.reported_at)) >= budget => {

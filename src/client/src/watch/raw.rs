@@ -28,7 +28,7 @@ impl Client {
     /// Watches the newest state of up to 10,000 raw keys with up to 64 MiB.
     pub(crate) fn watch_raw(&self, range: KeyRange) -> RawWatch {
         let wakeups = Wakeups::new(self, &range, true);
-        let now = self.driver.now();
+        let now = self.now();
         RawWatch { client: self.clone(), range, wakeups, state: None, next_scan: Some((now, now)) }
     }
 }
@@ -75,7 +75,7 @@ impl RawWatch {
 
     /// Reads the range, and plans the next scan.
     async fn scan(&mut self) -> Result<BTreeMap<Bytes, Bytes>> {
-        let began = self.client.driver.now();
+        let began = self.client.now();
         let KeyRange { start, end } = self.range.clone();
         let mut pages = self.client.scan_entries(RawCf::Default, ScanOptions::range(start, end));
         let mut pairs = BTreeMap::new();
@@ -97,7 +97,7 @@ impl RawWatch {
                 )));
             }
         }
-        let now = self.client.driver.now();
+        let now = self.client.now();
         let clock_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         let expiry = Duration::from_millis(first_expiry_ms.saturating_sub(clock_ms) + 1);
         let idle = until_multiple(clock_ms, IDLE_INTERVAL).min(expiry.max(EXPIRY_WAIT_MIN));

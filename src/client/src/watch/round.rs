@@ -1,26 +1,21 @@
 //! Runs one round of a watch. If its range has many regions, it first asks the stores which of them
 //! have changed.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 
 use super::changed_ranges::ChangedRanges;
-use super::feed::{Change, Feed, PAGES_MAX, Round};
+use super::feed::{Change, Feed, Round};
+use crate::client::Client;
 use crate::core::Settings;
 use crate::error::Result;
-use crate::grpc::Driver;
 use crate::key_range::KeyRange;
 use crate::region::machine_run::MachineRun;
 use crate::txn::Machine;
 use crate::txn::region_fanout::{MissingRegions, end_within};
 
-/// A round can read this many regions at once, so it would only lose time by asking the stores.
-const FEW_REGIONS: usize = PAGES_MAX;
-
 /// What the rounds of one watch have in common.
 pub(super) struct Rounds {
-    pub(super) driver: Arc<Driver>,
+    pub(super) driver: Client,
     pub(super) settings: Settings,
     pub(super) range: KeyRange,
     pub(super) changed: ChangedRanges,
@@ -40,20 +35,20 @@ impl Rounds {
 
     async fn plan(&mut self, feed: Feed) -> Result<Round> {
         let budget = self.settings.budget;
-        if self.has_few_regions().await? {
+        if self.has_few_regions(feed.regions_read_at_once).await? {
             return Ok(Round::new(feed, budget));
         }
-        let present = self.driver.transport.tso.next(budget).await?;
+        let present = self.driver.timestamp().await?;
         let changed = self.changed.with_commits(feed.cursor(), feed.reach(present)).await?;
         let ranges = changed.into_iter().map(|range| (range.start, range.end));
         Ok(Round::of_ranges(feed, budget, present, ranges.collect()))
     }
 
-    async fn has_few_regions(&self) -> Result<bool> {
+    async fn has_few_regions(&self, regions_max: usize) -> Result<bool> {
         let KeyRange { start, end } = &self.range;
         let mut start: Bytes = start.clone();
         let mut regions = 0;
-        while regions < FEW_REGIONS {
+        while regions < regions_max {
             if !end.is_empty() && start >= *end {
                 return Ok(true);
             }
@@ -64,7 +59,7 @@ impl Rounds {
                     regions += 1;
                 }
                 Err(MissingRegions(lookup)) => {
-                    let deadline = self.driver.deadline(&self.settings);
+                    let deadline = self.driver.deadline();
                     self.driver.task(lookup, &self.settings, deadline).await?;
                 }
             }

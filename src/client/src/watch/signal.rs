@@ -15,7 +15,7 @@ impl Client {
     /// best how to read them.
     pub fn write_signal(&self, range: KeyRange) -> WriteSignal {
         let wakeups = Wakeups::new(self, &range, false);
-        let last = self.driver.now();
+        let last = self.now();
         WriteSignal { client: self.clone(), wakeups, last }
     }
 }
@@ -39,6 +39,6 @@ impl WriteSignal {
     pub async fn next(&mut self, pause: Duration) {
         let earliest = self.last + pause;
         self.wakeups.wait(earliest, earliest + SILENCE_MAX).await;
-        self.last = self.client.driver.now();
+        self.last = self.client.now();
     }
 }

@@ -12,34 +12,27 @@ use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
 use proto::flotillapb::WaitForWriteRequest;
 use proto::ids::StoreId;
-use proto::kvrpcpb::Context;
-use proto::limits::WAIT_FOR_WRITE_MS;
-use proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
-use proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
 
 use crate::client::Client;
 use crate::core::Instant;
-use crate::grpc::Driver;
 use crate::key_range::KeyRange;
+use crate::transport::Transport;
 
-const TIMEOUT: Duration = Duration::from_millis(2 * WAIT_FOR_WRITE_MS);
 /// Pause before a store that has failed is asked again.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// The interval at which the scheduler is asked for new stores.
 const STORES_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The mark of a store that has not answered.
-const NO_MARK: u64 = 0;
-
 enum Event {
-    Mark(StoreId, u64),
+    Mark(StoreId, Option<u64>),
     Stores(Vec<StoreId>),
 }
 
 pub(super) struct Wakeups {
-    driver: Arc<Driver>,
+    transport: Arc<dyn Transport>,
     request: WaitForWriteRequest,
-    marks: BTreeMap<StoreId, u64>,
+    /// The last mark of each store, unless it has not answered.
+    marks: BTreeMap<StoreId, Option<u64>>,
     running: FuturesUnordered<BoxFuture<'static, Event>>,
     /// The stores that have answered, and have to be asked again.
     answered: Vec<StoreId>,
@@ -48,13 +41,12 @@ pub(super) struct Wakeups {
 
 impl Wakeups {
     pub(super) fn new(client: &Client, range: &KeyRange, raw: bool) -> Wakeups {
-        let context = Some(Context { cluster_id: client.cluster_id(), ..Context::default() });
         let start_key = range.start.clone();
         let end_key = range.end.clone();
-        let request = WaitForWriteRequest { context, start_key, end_key, raw, mark: NO_MARK };
+        let request = WaitForWriteRequest { start_key, end_key, raw, ..Default::default() };
         let (marks, running, answered) = Default::default();
-        let driver = Arc::clone(&client.driver);
-        let wakeups = Wakeups { driver, request, marks, running, answered, is_woken: false };
+        let transport = Arc::clone(&client.shared.transport);
+        let wakeups = Wakeups { transport, request, marks, running, answered, is_woken: false };
         wakeups.list_stores(Duration::ZERO);
         wakeups
     }
@@ -62,18 +54,19 @@ impl Wakeups {
     /// Waits until `earliest`, and then for a write, but no longer than until `latest`. The caller
     /// must read afterwards. Dropping the future loses nothing.
     pub(super) async fn wait(&mut self, earliest: Instant, latest: Instant) {
-        let driver = Arc::clone(&self.driver);
+        let transport = Arc::clone(&self.transport);
         // A timer takes a millisecond even if its time has come.
-        if driver.now() < earliest {
-            driver.sleep_until(earliest).await;
+        if transport.now() < earliest {
+            transport.sleep_until(earliest).await;
         }
-        while !self.is_woken && driver.now() < latest {
+        while !self.is_woken && transport.now() < latest {
             for store in std::mem::take(&mut self.answered) {
                 self.ask(store);
             }
             tokio::select! {
+                biased;
                 Some(event) = self.running.next() => self.on_event(event),
-                () = driver.sleep_until(latest) => {}
+                () = transport.sleep_until(latest) => {}
             }
         }
         while let Some(Some(event)) = self.running.next().now_or_never() {
@@ -90,14 +83,14 @@ impl Wakeups {
     fn on_event(&mut self, event: Event) {
         match event {
             Event::Mark(store, mark) => {
-                self.is_woken |= self.marks.insert(store, mark).unwrap_or(NO_MARK) != mark;
+                self.is_woken |= self.marks.insert(store, mark).flatten() != mark;
                 self.answered.push(store);
             }
             Event::Stores(stores) => {
                 for store in stores {
                     self.marks.entry(store).or_insert_with(|| {
                         self.answered.push(store);
-                        NO_MARK
+                        None
                     });
                 }
                 self.list_stores(STORES_INTERVAL);
@@ -106,40 +99,36 @@ impl Wakeups {
     }
 
     fn list_stores(&self, after: Duration) {
-        let driver = Arc::clone(&self.driver);
+        let transport = Arc::clone(&self.transport);
         // The watches of a client ask at the same moment, and so share one call.
-        let at = driver.now().0.next_multiple_of(after.as_nanos().max(1) as u64);
+        let at = next_multiple(transport.now(), after);
         self.running.push(Box::pin(async move {
-            driver.sleep_until(Instant(at)).await;
-            Event::Stores(driver.transport.waiting_links.ids().await)
+            transport.sleep_until(at).await;
+            // After a failure the earlier list stays.
+            transport.refresh_stores().await;
+            Event::Stores(transport.known_stores())
         }));
     }
 
     fn ask(&mut self, store: StoreId) {
-        let driver = Arc::clone(&self.driver);
-        let mark = self.marks[&store];
-        if !driver.transport.waiting_links.contains(store) {
+        if !self.transport.known_stores().contains(&store) {
             self.marks.remove(&store);
             return;
         }
-        let request = WaitForWriteRequest { mark, ..self.request.clone() };
+        let transport = Arc::clone(&self.transport);
+        let mark = self.marks[&store];
+        let request =
+            WaitForWriteRequest { mark: mark.unwrap_or_default(), ..self.request.clone() };
         self.running.push(Box::pin(async move {
-            let new = wait_at(&driver, store, request).await;
-            if (mark, new) == (NO_MARK, NO_MARK) {
-                let at = driver.now().0.next_multiple_of(RETRY_PAUSE.as_nanos() as u64);
-                driver.sleep_until(Instant(at)).await;
+            let new = transport.wait_for_write(store, request).await;
+            if mark.is_none() && new.is_none() {
+                transport.sleep_until(next_multiple(transport.now(), RETRY_PAUSE)).await;
             }
             Event::Mark(store, new)
         }));
     }
 }
 
-async fn wait_at(driver: &Driver, store: StoreId, request: WaitForWriteRequest) -> u64 {
-    let Ok(link) = driver.transport.waiting_links.link(store).await else { return NO_MARK };
-    let bytes = request.start_key.len() + request.end_key.len();
-    match link.send(RequestCmd::WaitForWrite(request), bytes, TIMEOUT).await {
-        // A response with an error has no mark.
-        Ok(ResponseCmd::WaitForWrite(response)) => response.mark,
-        _ => NO_MARK,
-    }
+fn next_multiple(now: Instant, interval: Duration) -> Instant {
+    Instant(now.0.next_multiple_of(interval.as_nanos().max(1) as u64))
 }

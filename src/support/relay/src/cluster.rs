@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use admission::{Caller, CallerId, TunnelTargets};
 use client::scheduler::REQUEST_TIMEOUT;
-use client::{Client, RawCf, Settings};
+use client::{Client, RawCf, Settings, Stores};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use proto::flotillapb::{GatewayRegistration, HistoryRequest};
@@ -38,25 +38,10 @@ pub struct Cluster {
     clients: Mutex<BTreeMap<(Principal, RawCf), (Client, Instant)>>,
     /// It is held while a client connects, so that a burst of first calls makes one connection.
     connecting: tokio::sync::Mutex<()>,
-    stores: Mutex<KnownStores>,
     /// The registrations, and when they were read.
     gateways: Mutex<Option<(Vec<GatewayRegistration>, Instant)>>,
     /// The address of the gateway that was reached last, which is tried first.
     pub(crate) last_gateway: Mutex<String>,
-}
-
-#[derive(Default)]
-struct KnownStores {
-    addresses: BTreeMap<u64, String>,
-    /// The store whose heartbeat was the latest.
-    liveliest: u64,
-    asked_at: Option<Instant>,
-}
-
-impl KnownStores {
-    fn address(&self, store: Option<u64>) -> Option<String> {
-        self.addresses.get(&store.unwrap_or(self.liveliest)).cloned()
-    }
 }
 
 impl Cluster {
@@ -67,7 +52,6 @@ impl Cluster {
             server_stopping: stopping,
             clients: Mutex::default(),
             connecting: tokio::sync::Mutex::default(),
-            stores: Mutex::default(),
             gateways: Mutex::default(),
             last_gateway: Mutex::default(),
         }
@@ -112,7 +96,10 @@ impl Cluster {
         let client = Client::connect_with(&schedulers, Settings::default(), &security);
         let client = client.await?.in_column_family(cf);
         let mut clients = self.clients.lock();
-        clients.retain(|_, (_, used_at)| used_at.elapsed() < UNUSED_TIMEOUT);
+        // The relay's own client knows the stores, also while no scheduler answers.
+        clients.retain(|(principal, _), (_, used_at)| {
+            *principal == Principal::OwnClient || used_at.elapsed() < UNUSED_TIMEOUT
+        });
         clients.insert(key, (client.clone(), Instant::now()));
         Ok(client)
     }
@@ -157,55 +144,49 @@ impl Cluster {
         self: &Arc<Cluster>,
         store: Option<u64>,
     ) -> client::Result<Option<String>> {
-        if let Some(address) = self.known_address(store) {
-            return Ok(Some(address));
-        }
-        Box::pin(self.read_stores()).await?;
-        Ok(self.stores.lock().address(store))
-    }
-
-    /// Never waits for the scheduler: old addresses are read again in the background.
-    fn known_address(self: &Arc<Cluster>, store: Option<u64>) -> Option<String> {
-        let mut stores = self.stores.lock();
-        let address = stores.address(store)?;
-        self.read_stores_if_old(&mut stores);
-        Some(address)
+        self.find_store(|stores| match store {
+            Some(store) => stores.address(store.into()),
+            None => stores.address_of_any(),
+        })
+        .await
     }
 
     pub(crate) async fn is_address_of_store(
         self: &Arc<Cluster>,
         address: &str,
     ) -> client::Result<bool> {
-        if self.has_store_at(address) {
-            self.read_stores_if_old(&mut self.stores.lock());
-            return Ok(true);
-        }
-        Box::pin(self.read_stores()).await?;
-        Ok(self.has_store_at(address))
+        Ok(self.find_store(|stores| stores.has_address(address).then_some(())).await?.is_some())
     }
 
-    fn read_stores_if_old(self: &Arc<Cluster>, stores: &mut KnownStores) {
-        if stores.asked_at.is_none_or(|at| at.elapsed() >= ADDRESSES_AGE_MAX) {
-            stores.asked_at = Some(Instant::now());
-            let cluster = self.clone();
-            tokio::spawn(async move { cluster.read_stores().await });
+    /// Waits for the scheduler only if the store is unknown. Old addresses are read again in the
+    /// background.
+    async fn find_store<T>(
+        self: &Arc<Cluster>,
+        find: impl Fn(&Stores) -> Option<T>,
+    ) -> client::Result<Option<T>> {
+        let client = self.own_client().await?;
+        let stores = client.store_table();
+        let Some(found) = find(stores) else {
+            Box::pin(self.await_addresses(stores.refresh())).await?;
+            return Ok(find(stores));
+        };
+        if stores.is_older_than(ADDRESSES_AGE_MAX) {
+            let cluster = Arc::clone(self);
+            let refresh = stores.refresh();
+            tokio::spawn(async move { cluster.await_addresses(refresh).await });
         }
+        Ok(Some(found))
     }
 
-    async fn read_stores(&self) -> client::Result<()> {
-        let listed = self.own_client().await?.stores().await;
-        if listed.is_err() {
+    async fn await_addresses(
+        &self,
+        refresh: impl Future<Output = Result<(), String>>,
+    ) -> client::Result<()> {
+        let refreshed = refresh.await;
+        if refreshed.is_err() {
             self.drop_outdated_clients().await;
         }
-        let mut listed = listed?;
-        listed.retain(|store| !store.address.is_empty());
-        let liveliest = listed.iter().max_by_key(|store| store.last_heartbeat);
-        *self.stores.lock() = KnownStores {
-            liveliest: liveliest.map_or(0, |store| store.id),
-            addresses: listed.into_iter().map(|store| (store.id, store.address)).collect(),
-            asked_at: Some(Instant::now()),
-        };
-        Ok(())
+        refreshed.map_err(client::Error::Unreachable)
     }
 
     pub(crate) async fn gateways(&self) -> client::Result<Vec<GatewayRegistration>> {
@@ -233,18 +214,16 @@ impl Cluster {
         Ok(gateways)
     }
 
-    fn has_store_at(&self, address: &str) -> bool {
-        self.stores.lock().addresses.values().any(|known| known == address)
-    }
-
     async fn has_server_at(&self, address: &str) -> client::Result<bool> {
+        let client = self.own_client().await?;
+        let stores = client.store_table();
         let mut schedulers = (self.schedulers)();
-        schedulers.extend(self.own_client().await?.scheduler().addresses());
-        if self.has_store_at(address) || schedulers.iter().any(|url| host_port(url) == address) {
+        schedulers.extend(client.scheduler().addresses());
+        if stores.has_address(address) || schedulers.iter().any(|url| host_port(url) == address) {
             return Ok(true);
         }
-        self.read_stores().await?;
-        if self.has_store_at(address) {
+        self.await_addresses(stores.refresh()).await?;
+        if stores.has_address(address) {
             return Ok(true);
         }
         let gateways = self.read_gateways().await?;

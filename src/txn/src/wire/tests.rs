@@ -27,11 +27,11 @@ fn assert_refused<R: Rpc>(request: R, field: &str) {
     assert!(refusal.starts_with(field), "{refusal:?} does not name {field}");
 }
 
-fn put() -> TxnWrite {
-    TxnWrite { op: Op::Put.into(), key: key(), value: key(), ..TxnWrite::default() }
+fn put() -> Mutation {
+    Mutation { op: Op::Put.into(), key: key(), value: key(), ..Mutation::default() }
 }
 
-fn prewrite(mutation: TxnWrite) -> PrewriteRequest {
+fn prewrite(mutation: Mutation) -> PrewriteRequest {
     PrewriteRequest {
         mutations: vec![mutation],
         primary_lock: key(),
@@ -66,7 +66,7 @@ fn an_invalid_prewrite_names_the_field() {
         ("assertion_level: unknown: 9", &|r| r.assertion_level = 9),
         ("mutations: 131073", &|r| r.mutations = vec![put(); KEYS_MAX + 1]),
         ("mutations: ", &|r| {
-            r.mutations = vec![TxnWrite { value: vec![0; VALUE_BYTES_MAX].into(), ..put() }; 2];
+            r.mutations = vec![Mutation { value: vec![0; VALUE_BYTES_MAX].into(), ..put() }; 2];
         }),
         ("primary_lock: empty", &|r| r.primary_lock = Bytes::new()),
         ("start_version: zero", &|r| r.start_version = 0),
@@ -163,7 +163,7 @@ fn other_commands_are_refused_by_name() {
 
 #[test]
 fn pessimistic_locks_are_refused_by_name() {
-    let mutation = TxnWrite { op: Op::PessimisticLock.into(), key: key(), ..TxnWrite::default() };
+    let mutation = Mutation { op: Op::PessimisticLock.into(), key: key(), ..Mutation::default() };
     let good = PessimisticLockRequest {
         mutations: vec![mutation],
         primary_lock: key(),
@@ -191,7 +191,7 @@ fn pessimistic_locks_are_refused_by_name() {
 
 #[test]
 fn shared_locks_are_refused_by_name() {
-    let mutations = |op| vec![TxnWrite { op, key: key(), ..Default::default() }];
+    let mutations = |op| vec![Mutation { op, key: key(), ..Default::default() }];
     let primary_lock = key();
     let start_version = 10;
     let lock = PessimisticLockRequest { for_update_ts: 10, start_version, ..Default::default() };

@@ -15,6 +15,7 @@ use crate::txn::node::TxnEvent;
 use crate::txn::wire::{RequestBody, TxnAnswer, TxnRequest};
 use client::core::{Attempt, Instant, Payload, Reply, Request, RouteKey, StoreRequest};
 use client::scheduler::REQUEST_TIMEOUT;
+use client::transport::{StoreFailure, Timestamp};
 use proto::boundary::View;
 use proto::errorpb;
 use raftstore::msg::RequestHeader;
@@ -46,7 +47,7 @@ impl Cluster {
         self.await_time(Requester::Client(0, at), Nanos::ZERO);
     }
 
-    /// Number of clients with an active state machine, also in the background.
+    /// Number of clients with a transaction under way, also in the background.
     pub fn open_transactions(&self) -> usize {
         self.txns.clients.iter().filter(|client| !client.is_idle()).count()
     }
@@ -104,10 +105,18 @@ impl Cluster {
         let io_event = match (answer, what) {
             (ClientReply::Timestamps(last, count), Awaited::Timestamp(known)) => {
                 self.invariants.unique.timestamps(known, *last, *count)?;
-                IoEvent::Timestamp(Some(*last))
+                let breaks_revision = self.txns.losses.breaks.revision;
+                IoEvent::Timestamp(Some(Timestamp {
+                    value: *last,
+                    breaks_revision,
+                    is_bootstrapped: true,
+                }))
             }
             (ClientReply::Located(found), Awaited::Region) => {
                 IoEvent::Region(Ok(found.clone().map(|found| *found)))
+            }
+            (ClientReply::History(record), Awaited::History) => {
+                IoEvent::History(record.clone().ok().map(Box::new))
             }
             (ClientReply::NotLeading(hint), _) => {
                 self.try_next_scheduler(*hint);
@@ -145,18 +154,19 @@ impl Cluster {
     pub(in crate::cluster) fn on_txn_timeout(&mut self, attempt: u64) -> Result<bool, Failure> {
         let Some((requester, what)) = self.txns.waiting.remove(&attempt) else { return Ok(false) };
         self.trace.event(self.now(), 0x601, attempt);
-        if matches!(what, Awaited::Region | Awaited::Timestamp(_)) {
+        if matches!(what, Awaited::Region | Awaited::Timestamp(_) | Awaited::History) {
             self.try_next_scheduler(None);
         }
-        self.deliver(requester, timeout_event(what))?;
+        let io_event = self.txns.answers.remove(&attempt).unwrap_or_else(|| timeout_event(what));
+        self.deliver(requester, io_event)?;
         Ok(true)
     }
 
     fn deliver(&mut self, requester: Requester, io_event: IoEvent) -> Result<(), Failure> {
         match requester {
             Requester::Client(client, at) => self.serve_client(client, at, io_event),
-            Requester::Watcher(watcher, step, request) => {
-                self.serve_watcher((watcher, step), (request, io_event))
+            Requester::Watcher(watcher, life, request) => {
+                self.serve_watcher((watcher, life), (request, io_event))
             }
             Requester::Resolver(round, request) => self.on_resolver_event(round, request, io_event),
             Requester::Collector(_) if matches!(io_event, IoEvent::Time) => {
@@ -169,7 +179,9 @@ impl Cluster {
             }
             Requester::Store(fetch) => {
                 match io_event {
-                    IoEvent::Timestamp(timestamp) => self.on_timestamp(fetch, timestamp),
+                    IoEvent::Timestamp(timestamp) => {
+                        self.on_timestamp(fetch, timestamp.map(|timestamp| timestamp.value))
+                    }
                     _ => self.fetch_timestamp(fetch),
                 }
                 Ok(())
@@ -242,6 +254,26 @@ impl Cluster {
                 };
                 self.call_scheduler(attempt, node, question);
             }
+            IoRequest::History(request) => {
+                let attempt = self.await_event(requester, Awaited::History, timeout);
+                self.call_scheduler(
+                    attempt,
+                    self.scheduler_leader(),
+                    SchedulerCall::History(request),
+                );
+            }
+            IoRequest::ChangedRanges(store, request) => {
+                let answer =
+                    self.ask_store(store_index(store.get()), &request).unwrap_or_else(|failure| {
+                        self.txns.violation.get_or_insert(failure);
+                        None
+                    });
+                let answer =
+                    answer.map(|(answer, _)| Box::new(answer)).ok_or(StoreFailure::Unavailable);
+                let delay = self.client_delay();
+                let timer = self.await_event(requester, Awaited::Time, delay);
+                self.txns.answers.insert(timer, IoEvent::ChangedRanges(answer));
+            }
             IoRequest::Send(send) => self.send_command(requester, *send),
             IoRequest::AskForChanges(send, cf, query) => {
                 self.send_raw_read(requester, &send, changes_request(&send.body, cf, *query));
@@ -261,7 +293,7 @@ impl Cluster {
         let StoreRequest { region, epoch, peer, ref body, timeout, .. } = send;
         let Payload::Request { request, .. } = body else { panic!("transactions use no sessions") };
         let Request::Txn(command) = &**request else {
-            // The driver asks who leads in place of a silent peer.
+            // The library asks who leads in place of a silent peer.
             return self.send_raw_read(requester, &send, request_kind(body.clone(), self.cf));
         };
         let attempt = self.await_event(requester, Awaited::Attempt, timeout.into());
@@ -309,6 +341,7 @@ fn timeout_event(what: Awaited) -> IoEvent {
         }
         Awaited::Region => IoEvent::Region(Err(NO_SCHEDULER.to_owned())),
         Awaited::Timestamp(_) => IoEvent::Timestamp(None),
+        Awaited::History => IoEvent::History(None),
         Awaited::Time => IoEvent::Time,
     }
 }

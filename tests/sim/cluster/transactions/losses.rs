@@ -1,15 +1,15 @@
 //! Checks that no watcher and no snapshot goes silently past a loss of data or of the schedulers.
 //!
-//! Readers decide with the client library's rules. The call for the record of breaks is not
-//! simulated: they see the record of the scheduler that has handed out the last timestamp.
+//! A timestamp arrives with the revision of the record of breaks that the scheduler had when it
+//! sent the highest one so far.
 
 use crate::cluster::Cluster;
 use crate::invariants::Failure;
 use crate::txn::watcher::Watcher;
 use bytes::Bytes;
-use client::core::Settings;
 use client::core::breaks::{check_snapshot, check_watch};
 use proto::flotillapb::HistoryBreaks;
+use std::rc::Rc;
 
 const PROPERTY: &str = "no reader goes silently past a loss";
 
@@ -58,9 +58,9 @@ impl Cluster {
 
     /// Starts two watchers in a run without transactions. Their ranges end at some of `keys`.
     pub(crate) fn begin_idle_watches(&mut self, keys: Vec<Bytes>) {
-        self.txns.keys.accounts = keys;
+        Rc::make_mut(&mut self.txns.keys).accounts = keys;
         self.txns.config.watch_pause = self.config.election_timeout();
-        self.txns.watchers.resize_with(2, || Watcher::new(Settings::default()));
+        self.txns.watchers.resize_with(2, Watcher::default);
         self.begin_watches();
     }
 

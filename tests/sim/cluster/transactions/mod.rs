@@ -33,8 +33,8 @@ use crate::txn::collector::Collector;
 use crate::txn::keys::Keys;
 use crate::txn::watcher::Watcher;
 use crate::txn::wire::TxnRequest;
-use ::client::core::Settings;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use txn::TimeStamp;
 use txn::concurrency::Leadership;
 
@@ -47,11 +47,11 @@ pub(super) enum Requester {
     /// The collector's resolver, in this round.
     Resolver(u64, Option<RequestId>),
     Collector(u64),
-    /// A watcher, in this step.
+    /// A watcher, after so many stops.
     Watcher(usize, u64, Option<RequestId>),
     /// A store's executor that needs a timestamp.
     Store(TimestampFetch),
-    /// The driver of a program.
+    /// The client of a program.
     Program(RequestId),
 }
 
@@ -87,6 +87,7 @@ pub(super) enum Awaited {
     Region,
     /// A timestamp, and the latest one known when it was requested.
     Timestamp(u64),
+    History,
     Time,
 }
 
@@ -112,11 +113,13 @@ pub(crate) struct Transactions {
     waiting: BTreeMap<u64, (Requester, Awaited)>,
     /// The address of the program that waits for each of these calls to the scheduler.
     program_calls: BTreeMap<u64, u64>,
+    /// The answers of stores that are on their way, by the number of the timer that delivers them.
+    answers: BTreeMap<u64, IoEvent>,
     program_results: Vec<(RequestId, IoEvent)>,
     program_events: Vec<(u64, ProgramEvent)>,
     /// The scheduler node that handed out the last timestamp, and its term.
     clock: Option<(usize, Option<raft::Term>)>,
-    keys: Keys,
+    keys: Rc<Keys>,
     config: TxnConfig,
     rng: Rng,
     pub(crate) history: TxnHistory,
@@ -131,11 +134,11 @@ impl Transactions {
         let txn = config.txn.clone();
         // Unlike those of raw clients, these limits are not scaled: locks expire by timestamps, and
         // stores wait for them for fixed times.
-        let settings = Settings::default();
+        let settings = txn.client_settings();
         let keys = if txn.clients == 0 { Keys::default() } else { Keys::new(layout, txn.keys) };
         Transactions {
             clients: (0..txn.clients as u64).map(|id| Client::new(id, settings)).collect(),
-            watchers: (0..txn.watchers).map(|_| Watcher::new(settings)).collect(),
+            watchers: (0..txn.watchers).map(|_| Watcher::default()).collect(),
             watching: false,
             losses: losses::Losses::default(),
             collector: Collector::new(settings),
@@ -147,10 +150,11 @@ impl Transactions {
             stuck: None,
             waiting: BTreeMap::new(),
             program_calls: BTreeMap::new(),
+            answers: BTreeMap::new(),
             program_results: Vec::new(),
             program_events: Vec::new(),
             clock: None,
-            keys,
+            keys: Rc::new(keys),
             config: txn,
             // This stream is separate from the one that draws the parameters.
             rng: Rng::new(seed.rotate_left(32), Stream::Transactions),

@@ -1,12 +1,14 @@
 //! The requests of programs that run outside the cluster's event queue, such as backup commands.
 //!
-//! The requests of their drivers have ids. With each other request, a program names an *address*.
+//! The requests of their clients have ids. With each other request, a program names an *address*.
 //! The results of both kinds wait here until they are taken.
+
+use std::time::Duration;
 
 use super::Requester;
 use crate::call::Outcome;
 use crate::cluster::Cluster;
-use crate::library::{IoEvent, IoRequest, RequestId};
+use crate::library::{IoEvent, IoRequest, RequestId, Surroundings};
 use crate::request::ClientReply;
 use crate::scheduler::SchedulerCall;
 
@@ -18,12 +20,17 @@ pub enum ProgramEvent {
 }
 
 impl Cluster {
-    /// Executes a request of a driver.
+    /// The surroundings of clients whose watches are woken at this mean interval.
+    pub fn surroundings(&self, wakeup_interval: Duration) -> Surroundings {
+        Surroundings { store_count: self.store_count, wakeup_interval }
+    }
+
+    /// Executes a request of a client.
     pub fn send_for_program(&mut self, id: RequestId, request: IoRequest) {
         self.send_io_request(Requester::Program(id), request);
     }
 
-    /// The results for the drivers since the last call.
+    /// The results for the clients since the last call.
     pub fn take_program_results(&mut self) -> Vec<(RequestId, IoEvent)> {
         std::mem::take(&mut self.txns.program_results)
     }

@@ -6,6 +6,7 @@ use crate::invariants::Failure;
 use crate::library::{IoEvent, RequestId};
 use crate::time::Nanos;
 use crate::txn::watcher::{WatchContext, Watcher};
+use std::time::Duration;
 use txn::reply::{Change, ChangePage, Reply};
 
 pub(super) const PROPERTY: &str = "I12 a watch delivers every change once and in order";
@@ -14,7 +15,7 @@ impl Cluster {
     pub(super) fn begin_watches(&mut self) {
         self.txns.watching = true;
         for watcher in 0..self.txns.watchers.len() {
-            let requester = Requester::Watcher(watcher, self.txns.watchers[watcher].step, None);
+            let requester = Requester::Watcher(watcher, self.txns.watchers[watcher].life, None);
             self.await_time(requester, self.txns.config.watch_pause);
         }
     }
@@ -23,7 +24,7 @@ impl Cluster {
     pub(super) fn hurry_watches(&mut self) {
         if self.txns.watching {
             self.txns.config.watch_pause = Nanos::millis(50);
-            self.txns.watchers.iter_mut().for_each(Watcher::interrupt);
+            self.txns.watchers.iter_mut().for_each(Watcher::stop);
             self.begin_watches();
         }
     }
@@ -50,15 +51,15 @@ impl Cluster {
 
     pub(super) fn serve_watcher(
         &mut self,
-        (watcher, step): (usize, u64),
+        (watcher, life): (usize, u64),
         event: (Option<RequestId>, IoEvent),
     ) -> Result<(), Failure> {
-        if !self.txns.watching || self.txns.watchers[watcher].step != step {
+        if !self.txns.watching || self.txns.watchers[watcher].life != life {
             return Ok(());
         }
         let rest = self.idle_until.saturating_sub(self.now());
         if rest > Nanos::ZERO && event.0.is_none() {
-            self.await_time(Requester::Watcher(watcher, step, None), rest);
+            self.await_time(Requester::Watcher(watcher, life, None), rest);
             return Ok(());
         }
         self.trace.line(self.queue.now(), |line| {
@@ -66,28 +67,24 @@ impl Cluster {
         });
         let now = self.client_now();
         let latest_ts = self.latest_timestamp();
+        let surroundings = self.surroundings(Duration::from_nanos(self.txns.config.watch_pause.0));
         let txns = &mut self.txns;
         let mut context = WatchContext {
             now,
             rng: &mut txns.rng,
             keys: &txns.keys.accounts,
             latest_ts,
-            breaks: &txns.losses.breaks,
             safe_point: txns.safe_point,
             pause: txns.config.watch_pause,
+            surroundings,
         };
         let io_requests = txns.watchers[watcher].on_event(event, txns.working, &mut context);
         txns.losses.check(&txns.watchers[watcher])?;
+        let life = txns.watchers[watcher].life;
         for (request, io_request) in io_requests.map_err(|what| Failure::new(PROPERTY, what))? {
-            let step = self.txns.watchers[watcher].step;
-            self.send_io_request(Requester::Watcher(watcher, step, request), io_request);
+            self.send_io_request(Requester::Watcher(watcher, life, request), io_request);
         }
-        let Some(question) = self.txns.watchers[watcher].question() else { return Ok(()) };
-        let mut coverage = std::mem::take(&mut self.txns.watchers[watcher].coverage);
-        let ranges = self.ask_stores(&mut coverage, question)?;
-        self.txns.watchers[watcher].coverage = coverage;
-        self.txns.watchers[watcher].on_ranges_found(ranges);
-        self.serve_watcher((watcher, step), (None, IoEvent::Time))
+        self.check_stores()
     }
 }
 

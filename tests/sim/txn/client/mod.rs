@@ -1,26 +1,30 @@
-//! A client that runs one transaction after another, and may crash and start again.
+//! A client that runs one operation after another ([`steps`]), and records how each has ended. It
+//! may drop an operation, pause, or crash and start again.
 
-mod finish;
-mod probes;
 mod steps;
 
+use self::steps::{Done, Progress, Steps, Stop};
 use super::history::TxnHistory;
 use super::keys::{Keys, Seen};
-use super::operation::{Change, TxnOp};
-use super::probe::{Probe, ProbedChange};
-use super::work::{Work, WorkOutput};
+use super::operation::TxnOp;
+use super::probe::ProbedChange;
 use crate::checkers::Moment;
 use crate::checkers::replay::{End, Transaction};
 use crate::config::TxnConfig;
 use crate::library::{ClientProcess, IoEvent, IoRequest, JobId, RequestId};
 use crate::record::Recorder;
-use crate::rng::Rng;
-use bytes::Bytes;
+use crate::rng::{Rng, Stream};
+use crate::time::Nanos;
 use client::core::{Instant, Payload, Request, Settings};
-use client::txn::cursor::Cursor;
-use client::txn::{Command, Execution, ReadSet};
-use std::collections::{BTreeMap, VecDeque};
+use client::txn::Command;
+use client::{Error, Mode};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::Duration;
+
+/// The background tasks of a transaction end long before this time.
+const BACKGROUND_TIME_MAX: Duration = Duration::from_secs(3600);
 
 /// What a client uses but does not own.
 pub struct ClientContext<'a> {
@@ -28,7 +32,7 @@ pub struct ClientContext<'a> {
     pub rng: &'a mut Rng,
     pub history: &'a mut TxnHistory,
     pub recorder: &'a mut Recorder,
-    pub keys: &'a Keys,
+    pub keys: &'a Rc<Keys>,
     pub config: &'a TxnConfig,
 }
 
@@ -48,42 +52,21 @@ pub enum Receiver {
     Jobs(Option<RequestId>),
 }
 
-/// What the client's main job does.
-#[derive(Debug)]
-enum Stage {
-    Rest,
-    Begin,
-    Read,
-    /// Reads a range, page by page.
-    Scan(Cursor),
-    /// Locks these keys; whether their values are returned.
-    Lock(Vec<Bytes>, bool),
-    /// Sends a request that another client library could have sent.
-    Probe(Probe, ProbedChange),
-    /// Destroys a range, or leaves locks.
-    Maintain,
-    Sleep,
-    Commit,
-}
-
+/// The operation that is under way.
 #[derive(Debug)]
 struct Current {
     op: TxnOp,
-    pessimistic: bool,
-    record: Transaction,
-    seen: Seen,
-    /// The prefix that a serializable transaction scans before it reads its keys.
-    scanned: Option<Bytes>,
-    /// What was read at the start timestamp, and has not been validated by a lock.
-    unvalidated: ReadSet,
-    began: Instant,
-    primary: Option<Bytes>,
-    for_update_ts: u64,
-    /// Keys still to lock, in batches, and whether their values are returned.
-    to_lock: VecDeque<(Vec<Bytes>, bool)>,
-    changes: Option<Vec<(Bytes, Change)>>,
-    /// Requests to send before the commit; `None` until they are drawn.
-    probes: Option<VecDeque<Probe>>,
+    job: JobId,
+    progress: Rc<RefCell<Progress>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Crash,
+    /// The program drops the future of its operation, and goes on.
+    Drop,
+    /// The process stops, perhaps for longer than its lock TTL.
+    Pause,
 }
 
 #[derive(Debug)]
@@ -93,16 +76,13 @@ pub struct Client {
     /// Identifies the client to the checkers. Changes after an unknown outcome, because a checker
     /// expects no more operations of that process.
     process: u64,
-    jobs: ClientProcess<WorkOutput>,
-    settings: Settings,
-    /// The job of the current transaction. The others finish earlier ones, or keep locks alive.
-    main: Option<JobId>,
-    stage: Stage,
+    /// A job is an operation, or waits for the background tasks of one and returns `None`.
+    jobs: ClientProcess<Option<Result<Done, Stop>>>,
     current: Option<Current>,
     /// A change of the last transaction that committed.
     committed: Option<ProbedChange>,
-    /// The client crashes after this many events.
-    crash_after: Option<u64>,
+    /// The next fault, and the number of events until it.
+    fault: Option<(Fault, u64)>,
     /// Kind of the last request, for the crash statistics.
     sent: &'static str,
     /// Committed transactions since the last reset.
@@ -117,26 +97,24 @@ impl Client {
             id,
             life: 0,
             process: id,
-            jobs: ClientProcess::new(id),
-            settings,
-            main: None,
-            stage: Stage::Rest,
+            jobs: ClientProcess::new(id, settings),
             current: None,
             committed: None,
-            crash_after: None,
+            fault: None,
             sent: "nothing",
             served: 0,
         }
     }
 
-    /// Whether no state machine runs, not even in the background.
+    /// Whether no transaction is under way, not even in the background.
     pub fn is_idle(&self) -> bool {
         self.jobs.is_idle()
     }
 
     /// The start timestamp of the current transaction.
     pub fn start_ts(&self) -> Option<u64> {
-        self.current.as_ref().map(|current| current.record.start_ts).filter(|ts| *ts > 0)
+        let current = self.current.as_ref()?;
+        Some(current.progress.borrow().record.start_ts).filter(|start_ts| *start_ts > 0)
     }
 
     /// The address of the idle client.
@@ -156,62 +134,61 @@ impl Client {
         }
         match at.receiver {
             Receiver::Jobs(request) => self.jobs.deliver(request, io_event),
-            Receiver::Rest if matches!(self.stage, Stage::Rest) => {
-                let used = &mut context.history.used;
-                let op = TxnOp::draw(context.rng, context.keys, context.config, used);
-                let work = self.begin(op, context);
-                self.main = Some(self.start(work));
-            }
+            Receiver::Rest if self.current.is_none() => self.begin(context),
             Receiver::Rest => {}
         }
-        while let Some(ended) = self.run_jobs(context.now) {
-            let mut background = Vec::new();
-            let next = self.ended(ended, context, &mut background)?;
-            self.main = next.map(|work| self.start(work));
-            if self.main.is_none() {
-                io_requests.push(self.pause(context));
-            }
-            for work in background {
-                self.start(work);
-            }
+        if let Some(current) = &self.current {
+            current.progress.borrow_mut().now = context.recorder.moment();
         }
+        if let Some(result) = self.jobs.run(context.now).into_iter().find_map(|(_, ended)| ended) {
+            let end = self.judge(result, context)?;
+            self.close(end, context);
+            self.finish_in_background(context);
+            io_requests.push(self.rest(context));
+        }
+        self.take_requests(&mut io_requests);
         // Most timers belong to time limits that no longer matter.
-        let mut has_acted = at.receiver != Receiver::Jobs(None);
-        for (request, io_request) in self.jobs.take_requests() {
-            has_acted |= request.is_some();
-            self.note_sent(&io_request);
-            let address = Address { life: self.life, receiver: Receiver::Jobs(request) };
-            io_requests.push((address, io_request));
-        }
-        if has_acted {
-            self.maybe_crash(context, &mut io_requests);
+        let has_sent = io_requests.iter().any(|(_, it)| !matches!(it, IoRequest::Sleep(_)));
+        if has_sent || at.receiver != Receiver::Jobs(None) {
+            self.count_down_to_fault(context, &mut io_requests);
         }
         Ok(io_requests)
     }
 
-    /// Returns the output of the main job if that has ended.
-    fn run_jobs(&mut self, now: Instant) -> Option<WorkOutput> {
-        let mut ended = self.jobs.run(now).into_iter();
-        ended.find_map(|(job, output)| (Some(job) == self.main).then_some(output))
+    fn take_requests(&mut self, io_requests: &mut IoRequests) {
+        for (request, io_request) in self.jobs.take_requests() {
+            self.note_sent(&io_request);
+            let address = Address { life: self.life, receiver: Receiver::Jobs(request) };
+            io_requests.push((address, io_request));
+        }
     }
 
-    /// The pause before the next transaction.
-    fn pause(&self, context: &mut ClientContext<'_>) -> (Address, IoRequest) {
+    /// The pause before the next operation.
+    fn rest(&self, context: &mut ClientContext<'_>) -> (Address, IoRequest) {
         let pause = context.rng.around(context.config.think_time);
         (self.rested(), IoRequest::Sleep(context.now + Duration::from_nanos(pause.0)))
     }
 
-    /// Starts a transaction.
-    pub fn begin(&mut self, op: TxnOp, context: &mut ClientContext<'_>) -> Work {
-        let config = context.config;
-        let pessimistic = op != TxnOp::Survey && context.rng.chance(config.pessimistic_per_mille);
-        self.crash_after =
-            context.rng.chance(config.crash_per_mille).then(|| context.rng.between(1, 14));
+    /// Draws an operation and its fault, and starts it.
+    fn begin(&mut self, context: &mut ClientContext<'_>) {
+        let ClientContext { rng, config, keys, history, recorder, .. } = context;
+        let op = TxnOp::draw(rng, keys, config, &mut history.used);
+        // Every other client has snapshot isolation, so that all modes meet at the same keys.
+        let mode = match rng.chance(config.pessimistic_per_mille) {
+            true => Mode::Pessimistic,
+            false if self.id.is_multiple_of(2) => Mode::Serializable,
+            false => Mode::SnapshotIsolation,
+        };
+        let fault = match rng.chance(config.crash_per_mille) {
+            true => Some(*rng.pick(&[Fault::Crash, Fault::Crash, Fault::Crash, Fault::Drop])),
+            false => rng.chance(config.pause_per_mille / 4).then_some(Fault::Pause),
+        };
+        self.fault = fault.map(|fault| (fault, rng.between(1, 14)));
+        let began = recorder.moment();
         let record = Transaction {
             start_ts: 0,
-            // Every other client has snapshot isolation, so that all modes meet at the same keys.
-            is_serializable: op.is_ordinary() && (pessimistic || self.id.is_multiple_of(2)),
-            began: context.recorder.moment(),
+            is_serializable: op != TxnOp::Survey && mode != Mode::SnapshotIsolation,
+            began,
             reads: Vec::new(),
             locked: BTreeMap::new(),
             writes: BTreeMap::new(),
@@ -219,30 +196,78 @@ impl Client {
             ended: Moment::NEVER,
             end: End::Failed,
         };
-        self.current = Some(Current {
-            op,
-            pessimistic,
-            record,
+        let progress = Rc::new(RefCell::new(Progress { record, now: began, probes: 0 }));
+        let steps = Steps {
+            client: self.jobs.client.clone(),
+            op: op.clone(),
+            mode,
+            rng: Rng::new(rng.below(u64::MAX), Stream::Transactions),
+            config: config.clone(),
+            keys: Rc::clone(keys),
+            progress: Rc::clone(&progress),
+            committed: self.committed.clone(),
             seen: Seen::new(),
-            scanned: None,
-            unvalidated: ReadSet::default(),
-            began: context.now,
-            primary: None,
-            for_update_ts: 0,
-            to_lock: VecDeque::new(),
-            changes: None,
-            probes: None,
+        };
+        let job = self.jobs.start(async |_| Some(Box::pin(steps.run()).await));
+        self.current = Some(Current { op, job, progress });
+    }
+
+    /// Counts the result of the current operation. An unexpected error is a bug.
+    fn judge(
+        &mut self,
+        result: Result<Done, Stop>,
+        context: &mut ClientContext<'_>,
+    ) -> Result<End, String> {
+        let TxnHistory { counts, destroyed, .. } = context.history;
+        match result {
+            Ok(Done::Committed(commit_ts, change)) => {
+                self.committed = change;
+                return Ok(End::Committed(commit_ts));
+            }
+            Ok(Done::Surveyed(skews)) => {
+                counts.surveys += 1;
+                counts.skews += skews;
+                return Ok(End::Committed(self.start_ts().expect("it has begun")));
+            }
+            Err(Stop::Failed(Error::Undetermined(_))) => return Ok(End::Unknown),
+            Ok(Done::Destroyed) => counts.destroyed += 1,
+            Ok(Done::LeftLocks) => {}
+            Err(Stop::Failed(Error::TooOld(_) | Error::HistoryBreak(_))) => counts.too_old += 1,
+            Err(Stop::Failed(error)) if error.is_conflict() => counts.conflicts += 1,
+            Err(Stop::Failed(error)) if error.is_retryable() => {}
+            Err(Stop::Failed(error)) => return Err(format!("a client was told: {error}")),
+            // A probe expects the versions that its client has seen.
+            Err(Stop::WrongProbe(key, _)) if destroyed.iter().any(|all| all.contains(&key)) => {}
+            Err(Stop::WrongProbe(_, what) | Stop::WrongRead(what)) => return Err(what),
+        }
+        Ok(End::Failed)
+    }
+
+    /// Adds the current operation to the history, if it has got its start timestamp.
+    fn close(&mut self, end: End, context: &mut ClientContext<'_>) {
+        let has_begun = self.start_ts().is_some();
+        let Some(Current { op, progress, .. }) = self.current.take().filter(|_| has_begun) else {
+            return;
+        };
+        let Progress { record, probes, .. } = &*progress.borrow();
+        let now = context.recorder.moment();
+        let ended = if end == End::Unknown { Moment::NEVER } else { now };
+        let record = Transaction { end, ended, ..record.clone() };
+        context.history.counts.probes += probes;
+        context.history.close(self.process, &op, record, now, context.keys);
+        self.served += u64::from(matches!(end, End::Committed(_)));
+        if end == End::Unknown {
+            self.process += 1000;
+        }
+    }
+
+    /// Keeps the process running until the library's background tasks have ended.
+    fn finish_in_background(&mut self, context: &ClientContext<'_>) {
+        self.jobs.start(async |client| {
+            client.wait_for_background_tasks(BACKGROUND_TIME_MAX).await;
+            None
         });
-        self.stage = Stage::Begin;
-        Work::FetchTimestamp
-    }
-
-    fn start(&mut self, work: Work) -> JobId {
-        self.jobs.start(|driver| work.run(driver, self.settings))
-    }
-
-    fn deadline(&self, now: Instant) -> Instant {
-        now + self.settings.budget
+        self.jobs.run(context.now);
     }
 
     fn note_sent(&mut self, io_request: &IoRequest) {
@@ -253,7 +278,7 @@ impl Client {
             Command::Prewrite(r) if r.try_one_pc => "one-phase prewrite",
             Command::Prewrite(r) if r.use_async_commit => "async prewrite",
             Command::Prewrite(_) => "prewrite",
-            Command::Commit(_) if matches!(self.stage, Stage::Commit) => "commit of the primary",
+            Command::Commit(_) if self.current.is_some() => "commit of the primary",
             Command::Commit(_) => "commit of secondaries",
             Command::PessimisticLock(_) => "lock",
             Command::Get(_)
@@ -270,70 +295,39 @@ impl Client {
         };
     }
 
-    /// Crashes the client, which loses all state, if it has handled its last event.
-    fn maybe_crash(&mut self, context: &mut ClientContext<'_>, io_requests: &mut IoRequests) {
-        let Some(crash_after) = &mut self.crash_after else { return };
-        *crash_after -= 1;
-        if *crash_after > 0 {
+    fn count_down_to_fault(
+        &mut self,
+        context: &mut ClientContext<'_>,
+        io_requests: &mut IoRequests,
+    ) {
+        let Some((fault, events)) = self.fault.take() else { return };
+        if events > 1 {
+            self.fault = Some((fault, events - 1));
             return;
         }
-        self.crash_after = None;
-        self.life += 1;
-        self.main = None;
-        self.stage = Stage::Rest;
-        self.jobs = ClientProcess::new(self.id + 1000 * self.life);
-        *context.history.counts.crashes.entry(self.sent).or_default() += 1;
-        if let Some(current) = self.current.take().filter(|current| current.record.start_ts > 0) {
-            self.close(current, End::Unknown, context);
+        let job = self.current.as_ref().map(|current| current.job);
+        match (fault, job) {
+            // Requests already sent still arrive; their responses are dropped.
+            (Fault::Crash, _) => {
+                self.life += 1;
+                let settings = self.jobs.client.settings();
+                self.jobs = ClientProcess::new(self.id + 1000 * self.life, settings);
+                *context.history.counts.crashes.entry(self.sent).or_default() += 1;
+                self.close(End::Unknown, context);
+                io_requests.push(self.rest(context));
+            }
+            (Fault::Drop, Some(job)) => {
+                self.jobs.drop_job(job);
+                self.close(End::Unknown, context);
+                self.finish_in_background(context);
+                io_requests.push(self.rest(context));
+            }
+            (Fault::Drop, None) => {}
+            (Fault::Pause, _) => {
+                let pause = context.rng.span(Nanos::ZERO, context.config.lock_ttl.times(2));
+                self.jobs.pause_until(context.now + Duration::from_nanos(pause.0));
+            }
         }
-        // Requests already sent still arrive; their responses are dropped.
-        io_requests.push(self.pause(context));
+        self.take_requests(io_requests);
     }
-
-    fn execution(&self, commands: Vec<Command>, caller: u64, now: Instant) -> Work {
-        let execution = Execution::new(commands, caller, &self.settings, self.deadline(now));
-        Work::Execution(Box::new(execution))
-    }
-
-    /// The main job has finished. Returns the next one, or `None` at the end of the
-    /// transaction.
-    fn ended(
-        &mut self,
-        ended: WorkOutput,
-        context: &mut ClientContext<'_>,
-        background: &mut Vec<Work>,
-    ) -> Result<Option<Work>, String> {
-        let stage = std::mem::replace(&mut self.stage, Stage::Rest);
-        match (stage, ended) {
-            (Stage::Begin, WorkOutput::Asked(Ok(start_ts))) => Ok(self.begun(start_ts, context)),
-            (Stage::Begin, WorkOutput::Asked(Err(_))) => {
-                self.current = None;
-                Ok(None)
-            }
-            (Stage::Read, WorkOutput::Executed(outcome)) => self.read(outcome, context, background),
-            (Stage::Scan(cursor), WorkOutput::Executed(outcome)) => {
-                self.on_page_read(cursor, outcome, context, background)
-            }
-            (Stage::Lock(keys, values), WorkOutput::Acquired(ended)) => {
-                self.locked((keys, values), *ended, context, background)
-            }
-            (Stage::Probe(probe, change), WorkOutput::Executed(outcome)) => {
-                self.probed((probe, change), &outcome.result, context)
-            }
-            (Stage::Maintain, WorkOutput::Executed(outcome)) => {
-                self.maintained(outcome, context, background)
-            }
-            (Stage::Sleep, WorkOutput::Rested) => Ok(Some(self.commit(context))),
-            (Stage::Commit, WorkOutput::Committed(ended)) => {
-                self.committed(ended, context, background)?;
-                Ok(None)
-            }
-            (stage, ended) => panic!("{ended:?} does not end {stage:?}"),
-        }
-    }
-}
-
-/// The TTL, which counts from the start of the transaction, for locks taken at this age.
-fn ttl_ms(age: Duration, config: &TxnConfig) -> u64 {
-    u64::try_from((age + Duration::from_nanos(config.lock_ttl.0)).as_millis()).unwrap_or(u64::MAX)
 }

@@ -1,264 +1,294 @@
-//! The steps of a transaction before its commit: reads, locks and pauses.
+//! One operation of a client, as a program of the client library: its reads, locks, probes, pauses
+//! and commit.
 
-use super::{Client, ClientContext, Current, Stage, ttl_ms};
-use crate::checkers::replay::{End, Read};
+use crate::checkers::Moment;
+use crate::checkers::replay::{self, Read};
+use crate::config::TxnConfig;
 use crate::rng::Rng;
 use crate::time::Nanos;
-use crate::txn::keys::Seen;
-use crate::txn::operation::{self, TxnOp};
-use crate::txn::work::Work;
+use crate::txn::keys::{Keys, Seen};
+use crate::txn::operation::{self, Change, TxnOp};
+use crate::txn::probe::{Probe, ProbedChange, faulty_locks};
 use bytes::Bytes;
-use client::core::Pair;
-use client::txn::acquire::{self, Acquire, LockRequest};
-use client::txn::cursor::Cursor;
-use client::txn::execution::Outcome;
-use client::txn::heart_beat::HeartBeat;
-use client::txn::{Answer, Command};
-use proto::keys::prefix_end;
-use std::collections::VecDeque;
+use client::core::Instant;
+use client::database::Scan;
+use client::{Client, Error, Mode, ScanOptions, Transaction, TxnOptions};
+use proto::keys::successor;
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::time::Duration;
 
-/// The next state machine; `None` at the end of the transaction.
-pub(super) type Next = Result<Option<Work>, String>;
+/// What an operation has done so far. Its client keeps this if the operation is cut off.
+#[derive(Debug)]
+pub(super) struct Progress {
+    pub(super) record: replay::Transaction,
+    /// The moment of the event that is being handled.
+    pub(super) now: Moment,
+    pub(super) probes: u64,
+}
 
-impl Client {
-    pub(super) fn current(&mut self) -> &mut Current {
-        self.current.as_mut().expect("a transaction is under way")
-    }
+/// How an operation has succeeded.
+#[derive(Debug)]
+pub(super) enum Done {
+    /// It has committed at this timestamp, perhaps with a change that later probes can repeat.
+    Committed(u64, Option<ProbedChange>),
+    /// It has read all keys, and found so many pairs with write skew.
+    Surveyed(u64),
+    Destroyed,
+    LeftLocks,
+}
 
-    pub(super) fn begun(&mut self, start_ts: u64, context: &mut ClientContext<'_>) -> Option<Work> {
-        let current = self.current();
-        current.record.start_ts = start_ts;
-        let needs = current.op.needs();
-        if current.op == TxnOp::Survey {
-            let cursor = Cursor::new("a".into(), "z".into(), start_ts);
-            return Some(self.next_page(cursor.reverse(context.rng.chance(500)), context));
-        }
-        if let Some(commands) = current.op.maintenance(start_ts) {
-            self.stage = Stage::Maintain;
-            return Some(self.execution(commands, 0, context.now));
-        }
-        // The other pessimistic transactions read without locks, and lock only what they write.
-        if needs.is_empty() || (current.pessimistic && context.rng.chance(600)) {
-            current.to_lock = portions(needs, true, context.rng);
-            return self.go_on(context);
-        }
-        if current.record.is_serializable && context.rng.chance(400) {
-            // Keys of one kind come and go under such a prefix, as the entries of the index do.
-            let prefix = context.rng.pick(&Vec::from_iter(context.keys.all())).slice(..2);
-            let cursor = Cursor::new(prefix.clone(), prefix_end(&prefix), start_ts);
-            current.unvalidated.add_range(&prefix, &prefix_end(&prefix));
-            current.scanned = Some(prefix);
-            return Some(self.next_page(cursor.reverse(context.rng.chance(500)), context));
-        }
-        Some(self.read_needed_keys(context))
-    }
+/// Why an operation has ended early.
+#[derive(Debug)]
+pub(super) enum Stop {
+    Failed(Error),
+    /// A probe of this key has had an effect.
+    WrongProbe(Bytes, String),
+    WrongRead(String),
+}
 
-    fn read_needed_keys(&mut self, context: &mut ClientContext<'_>) -> Work {
-        let current = self.current();
-        let needs = current.op.needs();
-        if current.record.is_serializable {
-            needs.iter().for_each(|key| current.unvalidated.add_key(key));
-        }
-        let start_ts = current.record.start_ts;
-        let commands = match context.rng.chance(500) {
-            true => vec![Command::batch_get(needs, start_ts)],
-            false => needs.into_iter().map(|key| Command::get(key, start_ts)).collect(),
-        };
-        self.stage = Stage::Read;
-        self.execution(commands, start_ts, context.now)
-    }
-
-    fn next_page(&mut self, cursor: Cursor, context: &mut ClientContext<'_>) -> Work {
-        let page = cursor.page(context.rng.between(1, 40)).expect("it is not over");
-        let start_ts = self.current().record.start_ts;
-        self.stage = Stage::Scan(cursor);
-        self.execution(vec![page], start_ts, context.now)
-    }
-
-    pub(super) fn read(
-        &mut self,
-        outcome: Outcome,
-        context: &mut ClientContext<'_>,
-        background: &mut Vec<Work>,
-    ) -> Next {
-        let answers = match outcome.result {
-            Ok(answers) => answers,
-            Err(error) => return self.fail(error, context, background).map(|()| None),
-        };
-        let mut seen = Seen::new();
-        for (command, answer) in answers {
-            match (command, answer) {
-                (Command::Get(asked), Answer::Get(answer)) if !answer.not_found => {
-                    seen.insert(asked.key, answer.value);
-                }
-                (Command::Get(_), Answer::Get(_)) => {}
-                (_, Answer::BatchGet(answer)) => {
-                    seen.extend(answer.pairs.into_iter().map(|pair| (pair.key, pair.value)));
-                }
-                (command, answer) => return Err(format!("{answer:?} is no answer to {command:?}")),
-            }
-        }
-        let current = self.current();
-        let start_ts = current.record.start_ts;
-        current.saw(current.op.needs(), &seen, start_ts, false);
-        Ok(self.go_on(context))
-    }
-
-    pub(super) fn on_page_read(
-        &mut self,
-        mut cursor: Cursor,
-        outcome: Outcome,
-        context: &mut ClientContext<'_>,
-        background: &mut Vec<Work>,
-    ) -> Next {
-        let mut answers = match outcome.result {
-            Ok(answers) => answers,
-            Err(error) => return self.fail(error, context, background).map(|()| None),
-        };
-        let Some((Command::Scan(page), Answer::Scan(answer))) = answers.pop() else {
-            return Err("no answer to a scan".to_owned());
-        };
-        let pairs: Vec<Pair> =
-            answer.pairs.into_iter().map(|pair| (pair.key, pair.value)).collect();
-        cursor.on_page(&page, &pairs);
-        let current = self.current();
-        for (key, value) in pairs {
-            if current.seen.insert(key.clone(), value).is_some() {
-                return Err(format!("a walk met {key:?} twice"));
-            }
-        }
-        if !cursor.is_finished() {
-            return Ok(Some(self.next_page(cursor, context)));
-        }
-        let seen = std::mem::take(&mut current.seen);
-        let start_ts = current.record.start_ts;
-        let known = context.keys.all().into_iter().chain(context.keys.table());
-        if let Some(prefix) = current.scanned.clone() {
-            // The absent keys count as read too, so the checker takes a phantom for write skew.
-            let needs = current.op.needs();
-            let read = known.filter(|key| key.starts_with(&prefix) && !needs.contains(key));
-            current.saw(read.collect(), &seen, start_ts, false);
-            return Ok(Some(self.read_needed_keys(context)));
-        }
-        let judged = operation::check_snapshot(&seen, context.keys);
-        let skews = judged.map_err(|what| format!("at {start_ts} {what}: {seen:?}"))?;
-        context.history.counts.surveys += 1;
-        context.history.counts.skews += skews;
-        current.saw(known.collect(), &seen, start_ts, false);
-        self.finish(End::Committed(start_ts), context);
-        Ok(None)
-    }
-
-    /// Locks the next batch of keys; then computes the writes and locks their keys; then perhaps
-    /// pauses; then commits.
-    pub(super) fn go_on(&mut self, context: &mut ClientContext<'_>) -> Option<Work> {
-        let current = self.current.as_mut().expect("a transaction is under way");
-        if current.changes.is_none() && current.to_lock.is_empty() {
-            let start_ts = current.record.start_ts;
-            let changes = current.op.changes(&current.seen, context.keys, start_ts);
-            if current.pessimistic {
-                let held = |key: &Bytes| current.record.locked.contains_key(key);
-                let others = changes.iter().map(|(key, _)| key.clone()).filter(|key| !held(key));
-                current.to_lock = portions(others.collect(), false, context.rng);
-            }
-            current.changes = Some(changes);
-        }
-        if let Some((keys, values)) = current.to_lock.pop_front() {
-            let age = context.now.since(current.began);
-            let body = LockRequest {
-                start_ts: current.record.start_ts,
-                primary: current.primary.get_or_insert_with(|| keys[0].clone()).clone(),
-                keys: keys.clone(),
-                read: keys
-                    .iter()
-                    .filter(|key| current.unvalidated.contains(key))
-                    .cloned()
-                    .collect(),
-                values,
-                lock_ttl_ms: ttl_ms(age, context.config),
-                first: current.record.locked.is_empty(),
-            };
-            self.stage = Stage::Lock(keys, values);
-            let acquire = Acquire::new(body, &self.settings, self.deadline(context.now));
-            return Some(Work::Acquire(Box::new(acquire)));
-        }
-        if current.primary.is_none() && current.changes.as_ref().is_some_and(Vec::is_empty) {
-            let start_ts = current.record.start_ts;
-            self.finish(End::Committed(start_ts), context);
-            return None;
-        }
-        if let Some(probe) = self.next_probe(context) {
-            return Some(probe);
-        }
-        if context.rng.chance(context.config.pause_per_mille) {
-            // Some pauses are longer than the lock TTL.
-            let long = context.rng.chance(200);
-            let longest =
-                if long { context.config.lock_ttl.times(2) } else { context.config.think_time };
-            let span = context.rng.span(Nanos::ZERO, longest);
-            self.stage = Stage::Sleep;
-            return Some(Work::Sleep(context.now + Duration::from_nanos(span.0)));
-        }
-        Some(self.commit(context))
-    }
-
-    pub(super) fn locked(
-        &mut self,
-        (keys, values): (Vec<Bytes>, bool),
-        ended: acquire::AcquireOutcome,
-        context: &mut ClientContext<'_>,
-        background: &mut Vec<Work>,
-    ) -> Next {
-        background
-            .extend(ended.release.map(|release| self.execution(vec![release], 0, context.now)));
-        let acquired = match ended.result {
-            Ok(acquired) => acquired,
-            Err(error) => return self.fail(error, context, background).map(|()| None),
-        };
-        let current = self.current();
-        let at = acquired.for_update_ts;
-        current.for_update_ts = current.for_update_ts.max(at);
-        current.record.locked.extend(keys.iter().map(|key| (key.clone(), at)));
-        keys.iter().for_each(|key| current.unvalidated.remove_lone_key(key));
-        if values {
-            current.saw(keys, &acquired.values, at, true);
-        }
-        if context.rng.chance(context.config.pause_per_mille) {
-            let start_ts = current.record.start_ts;
-            let primary = current.primary.clone();
-            let age = context.now.since(current.began);
-            let ttl = ttl_ms(age, context.config);
-            let deadline = self.deadline(context.now);
-            let primary = primary.expect("there is a lock");
-            let beat = HeartBeat::new(primary, start_ts, ttl, &self.settings, deadline);
-            background.push(Work::Beat(Box::new(beat)));
-        }
-        Ok(self.go_on(context))
+impl From<Error> for Stop {
+    fn from(error: Error) -> Stop {
+        Stop::Failed(error)
     }
 }
 
-impl Current {
+pub(super) struct Steps {
+    pub(super) client: Client,
+    pub(super) op: TxnOp,
+    pub(super) mode: Mode,
+    pub(super) rng: Rng,
+    pub(super) config: TxnConfig,
+    pub(super) keys: Rc<Keys>,
+    pub(super) progress: Rc<RefCell<Progress>>,
+    /// A change of the client's last transaction that committed.
+    pub(super) committed: Option<ProbedChange>,
+    /// The values that were read.
+    pub(super) seen: Seen,
+}
+
+impl Steps {
+    pub(super) async fn run(mut self) -> Result<Done, Stop> {
+        let options = TxnOptions {
+            mode: self.mode,
+            async_commit: self.rng.chance(self.config.async_per_mille),
+            one_pc: self.rng.chance(self.config.one_phase_per_mille),
+        };
+        let began = self.client.transport().now();
+        let mut txn = self.client.begin(options).await?;
+        let start_ts = txn.start_ts();
+        self.progress.borrow_mut().record.start_ts = start_ts;
+        match self.op.clone() {
+            TxnOp::Survey => self.survey(start_ts).await,
+            TxnOp::Destroy([first, last]) => {
+                self.client.destroy_range(first, successor(&last)).await?;
+                Ok(Done::Destroyed)
+            }
+            TxnOp::LeaveLocks(keys, is_endless) => {
+                self.client.execute(faulty_locks(&keys, start_ts, is_endless)).await?;
+                Ok(Done::LeftLocks)
+            }
+            _ => match Box::pin(self.read_and_write(&mut txn, began)).await {
+                Ok(change) => self.commit(txn, change).await,
+                // A transaction that is only dropped is rolled back in the background.
+                Err(stop) if self.rng.chance(500) => Err(stop),
+                Err(stop) => {
+                    // After a failure, the locks expire.
+                    _ = txn.rollback().await;
+                    Err(stop)
+                }
+            },
+        }
+    }
+
+    /// Reads all keys at one timestamp, and checks what must hold between them.
+    async fn survey(&mut self, at: u64) -> Result<Done, Stop> {
+        let snapshot = self.client.snapshot(at);
+        let found = self.read_pages(snapshot.scan(ScanOptions::range("a", "z"))).await?;
+        let judged = operation::check_snapshot(&found, &self.keys);
+        let skews = judged.map_err(|what| Stop::WrongRead(format!("at {at} {what}: {found:?}")))?;
+        self.note_reads(self.known_keys(), &found, at, false);
+        Ok(Done::Surveyed(skews))
+    }
+
+    /// Does all that precedes the commit. Returns the change that probes are about.
+    async fn read_and_write(
+        &mut self,
+        txn: &mut Transaction,
+        began: Instant,
+    ) -> Result<Option<ProbedChange>, Stop> {
+        // The other pessimistic transactions read without locks, and lock only what they write.
+        if self.mode == Mode::Pessimistic && self.rng.chance(600) {
+            self.lock(txn, self.op.needs(), true).await?;
+        } else {
+            self.read(txn).await?;
+        }
+        let mut changes = self.op.changes(&self.seen, &self.keys, txn.start_ts());
+        // The first key that an optimistic transaction writes is its primary, as probes assume.
+        changes.sort_by_key(|(_, change)| !matches!(change, Change::Put(_)));
+        if self.mode == Mode::Pessimistic {
+            let locked = self.progress.borrow().record.locked.clone();
+            let keys = changes.iter().map(|(key, _)| key.clone());
+            self.lock(txn, keys.filter(|key| !locked.contains_key(key)).collect(), false).await?;
+        }
+        for (key, change) in changes.clone() {
+            let value = match change {
+                Change::Put(value) => Some(value),
+                Change::Delete => None,
+                Change::Lock => {
+                    txn.lock_keys(vec![key]).await?;
+                    continue;
+                }
+            };
+            self.progress.borrow_mut().record.writes.insert(key.clone(), value.clone());
+            txn.write(key, value).await?;
+        }
+        let change = self.probed_change(txn, changes.first(), began);
+        if let Some(change) = &change {
+            self.send_probes(change).await?;
+        }
+        self.maybe_pause().await;
+        Ok(change)
+    }
+
+    async fn commit(&self, txn: Transaction, change: Option<ProbedChange>) -> Result<Done, Stop> {
+        let now = self.progress.borrow().now;
+        self.progress.borrow_mut().record.committing = now;
+        let commit_ts = txn.commit().await?;
+        Ok(Done::Committed(commit_ts, change.map(|change| ProbedChange { commit_ts, ..change })))
+    }
+
+    /// Reads the keys that the operation needs, at the start timestamp.
+    async fn read(&mut self, txn: &Transaction) -> Result<(), Stop> {
+        let needs = self.op.needs();
+        if self.progress.borrow().record.is_serializable && self.rng.chance(400) {
+            // Keys of one kind come and go under such a prefix, as the entries of the index do.
+            let prefix = self.rng.pick(&Vec::from_iter(self.keys.all())).slice(..2);
+            let found = self.read_pages(txn.scan(ScanOptions::prefix(prefix.clone()))).await?;
+            // The absent keys count as read too, so the checker takes a phantom for write skew.
+            let mut read = self.known_keys();
+            read.retain(|key| key.starts_with(&prefix) && !needs.contains(key));
+            self.note_reads(read, &found, txn.start_ts(), false);
+        }
+        let mut found = Seen::new();
+        if self.rng.chance(500) {
+            found.extend(txn.batch_get(needs.clone()).await?);
+        } else {
+            let values =
+                futures::future::try_join_all(needs.iter().map(|key| txn.get(key))).await?;
+            let pairs = needs.iter().cloned().zip(values);
+            found.extend(pairs.filter_map(|(key, value)| Some((key, value?))));
+        }
+        self.note_reads(needs, &found, txn.start_ts(), false);
+        Ok(())
+    }
+
+    /// Reads a whole scan in small pages, in either direction.
+    async fn read_pages(&mut self, scan: Scan<'_>) -> Result<Seen, Stop> {
+        let mut scan = if self.rng.chance(500) { scan.reverse() } else { scan };
+        let mut found = Seen::new();
+        loop {
+            scan.expect_pairs(self.rng.between(1, 40) as u32);
+            let Some(page) = scan.next_page().await? else { return Ok(found) };
+            for (key, value) in page {
+                if found.insert(key.clone(), value).is_some() {
+                    return Err(Stop::WrongRead(format!("a scan met {key:?} twice")));
+                }
+            }
+        }
+    }
+
+    /// Takes pessimistic locks: all at once or one by one, in random order.
+    async fn lock(
+        &mut self,
+        txn: &mut Transaction,
+        mut keys: Vec<Bytes>,
+        reads_values: bool,
+    ) -> Result<(), Stop> {
+        self.rng.shuffle(&mut keys);
+        let batch_keys = if self.rng.chance(500) { keys.len().max(1) } else { 1 };
+        for batch in keys.chunks(batch_keys) {
+            let found = match reads_values {
+                true => Some(txn.batch_get_for_update(batch.to_vec()).await?),
+                false => txn.lock_keys(batch.to_vec()).await.map(|()| None)?,
+            };
+            let (_, at) = txn.pessimistic_primary().expect("it has a lock");
+            self.progress
+                .borrow_mut()
+                .record
+                .locked
+                .extend(batch.iter().map(|it| (it.clone(), at)));
+            if let Some(found) = found {
+                self.note_reads(batch.to_vec(), &Seen::from_iter(found), at, true);
+            }
+        }
+        Ok(())
+    }
+
+    /// The first change of the transaction, if that is an ordinary one and writes a value.
+    fn probed_change(
+        &self,
+        txn: &Transaction,
+        first: Option<&(Bytes, Change)>,
+        began: Instant,
+    ) -> Option<ProbedChange> {
+        let Some((key, Change::Put(value))) = first.filter(|_| self.op.is_ordinary()) else {
+            return None;
+        };
+        let locks = txn.pessimistic_primary();
+        let lock_ttl = self.client.transport().now().since(began) + self.client.settings().lock_ttl;
+        Some(ProbedChange {
+            start_ts: txn.start_ts(),
+            primary: locks.map_or(key, |(primary, _)| primary).clone(),
+            key: key.clone(),
+            value: value.clone(),
+            for_update_ts: locks.map_or(0, |(_, at)| at),
+            locked: locks.is_some(),
+            lock_ttl_ms: lock_ttl.as_millis() as u64,
+            commit_ts: 0,
+        })
+    }
+
+    /// Perhaps sends requests that another client library could have sent.
+    async fn send_probes(&mut self, current: &ProbedChange) -> Result<(), Stop> {
+        if !self.rng.chance(self.config.probe_per_mille) {
+            return Ok(());
+        }
+        for probe in Probe::draw(&mut self.rng, current, &self.seen, self.committed.is_some()) {
+            let change = self.committed.as_ref().filter(|_| probe.is_of_committed());
+            let change = change.unwrap_or(current);
+            self.progress.borrow_mut().probes += 1;
+            let result = self.client.execute(vec![probe.command(change)]).await;
+            let judged = probe.judge(change, &result);
+            if !judged.map_err(|what| Stop::WrongProbe(change.key.clone(), what))? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Some pauses are longer than the lock TTL, so that only heartbeats keep the locks.
+    async fn maybe_pause(&mut self) {
+        if self.rng.chance(self.config.pause_per_mille) {
+            let TxnConfig { lock_ttl, think_time, .. } = self.config;
+            let longest = if self.rng.chance(200) { lock_ttl.times(2) } else { think_time };
+            let pause = self.rng.span(Nanos::ZERO, longest);
+            self.client.transport().sleep(Duration::from_nanos(pause.0)).await;
+        }
+    }
+
+    fn known_keys(&self) -> Vec<Bytes> {
+        self.keys.all().into_iter().chain(self.keys.table()).collect()
+    }
+
     /// Records that `keys` were read at `at`; those in `found` have a value.
-    fn saw(&mut self, keys: Vec<Bytes>, found: &Seen, at: u64, locked: bool) {
+    fn note_reads(&mut self, keys: Vec<Bytes>, found: &Seen, at: u64, locked: bool) {
         for key in keys {
             let value = found.get(&key).cloned();
             if let Some(value) = &value {
                 self.seen.insert(key.clone(), value.clone());
             }
-            self.record.reads.push(Read { key, at, value, locked });
+            self.progress.borrow_mut().record.reads.push(Read { key, at, value, locked });
         }
-    }
-}
-
-/// Batches of keys to lock: all at once or one by one, in random order.
-fn portions(mut keys: Vec<Bytes>, values: bool, rng: &mut Rng) -> VecDeque<(Vec<Bytes>, bool)> {
-    if keys.is_empty() {
-        return VecDeque::new();
-    }
-    rng.shuffle(&mut keys);
-    match rng.chance(500) {
-        true => VecDeque::from([(keys, values)]),
-        false => keys.into_iter().map(|key| (vec![key], values)).collect(),
     }
 }

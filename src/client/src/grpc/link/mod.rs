@@ -14,6 +14,7 @@
 //!    count as not sent.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -40,7 +41,6 @@ use tonic::{Status, Streaming};
 
 use super::clock::Clock;
 use crate::core::silence::{Silence, is_dead};
-use crate::region::{NoResponse, SentRequest};
 
 /// Requests are merged into messages up to this size; a single one may be larger.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
@@ -62,6 +62,14 @@ const LINK_PING_INTERVAL: Duration = Duration::from_secs(4);
 const LINK_PING_TIMEOUT: Duration = Duration::from_secs(120);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const WINDOW_BYTES: u32 = 8 << 20;
+
+/// Why a request got no response.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct NoResponse {
+    /// Whether the request may have reached the store.
+    pub(crate) sent: bool,
+    pub(crate) reason: String,
+}
 
 pub(crate) type LinkResult = Result<ResponseCmd, NoResponse>;
 
@@ -154,9 +162,12 @@ impl Link {
         timeout: Duration,
     ) -> LinkResult {
         let mut sent = self.clone().start(cmd, bytes)?;
-        match tokio::time::timeout(timeout, sent.response()).await {
+        match tokio::time::timeout(timeout, poll_fn(|context| sent.poll_response(context))).await {
             Ok(response) => response,
-            Err(_) => Err(sent.give_up(format!("no answer within {timeout:?}"))),
+            Err(_) => Err(NoResponse {
+                sent: sent.give_up(),
+                reason: format!("no answer within {timeout:?}"),
+            }),
         }
     }
 
@@ -202,22 +213,17 @@ pub(crate) struct Pending {
     link: Link,
     id: u64,
     response: oneshot::Receiver<LinkResult>,
-    time_to_silence: Duration,
+    /// The earliest time after the start of the request at which the store can count as silent.
+    pub(crate) time_to_silence: Duration,
 }
 
-impl SentRequest for Pending {
-    type Response = ResponseCmd;
-
-    async fn response(&mut self) -> LinkResult {
+impl Pending {
+    pub(crate) fn poll_response(&mut self, context: &mut Context<'_>) -> Poll<LinkResult> {
         let dropped = |_| NoResponse { sent: true, reason: "the link was dropped".to_owned() };
-        (&mut self.response).await.map_err(dropped)?
+        Poll::Ready(ready!(self.response.poll_unpin(context)).map_err(dropped)?)
     }
 
-    fn time_to_silence(&self) -> Duration {
-        self.time_to_silence
-    }
-
-    fn until_silent(&self) -> BoxFuture<'static, ()> {
+    pub(crate) fn until_silent(&self) -> BoxFuture<'static, ()> {
         let shared = self.link.shared().clone();
         Box::pin(async move {
             loop {
@@ -230,12 +236,13 @@ impl SentRequest for Pending {
         })
     }
 
-    fn is_unsent(&self) -> bool {
+    pub(crate) fn is_unsent(&self) -> bool {
         self.id > self.link.shared().0.lock().last_taken_id
     }
 
-    fn give_up(self, reason: String) -> NoResponse {
-        NoResponse { sent: self.link.shared().cancel(self.id), reason }
+    /// Returns whether the request may have been sent.
+    pub(crate) fn give_up(self) -> bool {
+        self.link.shared().cancel(self.id)
     }
 }
 

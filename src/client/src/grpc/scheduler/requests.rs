@@ -13,6 +13,8 @@ use futures::future::BoxFuture;
 use proto::REGION_VERSION_KEY;
 use proto::boundary::BOUNDARY_BYTES_MAX;
 use proto::channel::Channel;
+use proto::cluster_version::VersionReport;
+use proto::flotillapb::{HistoryRequest, HistoryResponse};
 use proto::ids::{RegionId, StoreId};
 use proto::metapb::{Region, Store};
 use proto::pdpb::pd_client::PdClient;
@@ -25,11 +27,11 @@ use proto::scheduler_calls::SchedulerCall;
 use security::Security;
 use tonic::{Request, Streaming};
 
-use super::{Connection, REQUEST_TIMEOUT, Scheduler, SchedulerError, get_members};
+use super::{Connection, REQUEST_TIMEOUT, Retry, Scheduler, SchedulerError, get_members};
 use crate::core::{LookupRange, RouteKey};
 use crate::error::Error;
 use crate::grpc::link::RESPONSE_BYTES_MAX;
-use crate::region::RegionAndLeader;
+use crate::transport::RegionAndLeader;
 
 /// Interval of asking for new members. It is shorter than the time for which the scheduler keeps
 /// its members after one has joined.
@@ -138,6 +140,22 @@ impl Scheduler {
                 0 => Err(SchedulerError::refused(ErrorType::Unknown, "it allocated the id 0")),
                 id => Ok(id),
             }
+        })
+    }
+
+    /// Makes the call of [`crate::Client::history`] with the request's own header, within `budget`.
+    pub fn history(
+        &self,
+        request: HistoryRequest,
+        budget: Duration,
+    ) -> BoxFuture<'_, Result<HistoryResponse, SchedulerError>> {
+        Box::pin(async move {
+            let request = &request;
+            let rpc = |channel| async move {
+                let request = VersionReport::own(None).attach_to(request.clone());
+                HistoryRequest::send(request, channel).await
+            };
+            self.send(Retry::Within(budget), rpc).await
         })
     }
 

@@ -15,7 +15,6 @@ use tonic::Streaming;
 
 use super::*;
 use crate::error::Error;
-use crate::grpc::clock::Clock;
 use crate::grpc::tso::Tso;
 use crate::test_server::{Call, Reply, listen, not_served, serve, streaming, unary};
 
@@ -314,14 +313,14 @@ async fn a_call_with_a_budget_follows_the_leader_and_ends_at_a_denial() {
 #[tokio::test]
 async fn timestamps_grow_across_streams_and_leaders() {
     let members = Members::start(3).await;
-    let tso = Tso::start(members.connect(1).await, Clock::start());
+    let tso = Tso::start(members.connect(1).await);
     let mut seen = BTreeSet::new();
     for leader in [0, 2, 1] {
         members.set_leader(leader);
         let before = seen.last().copied().unwrap_or(0);
-        let asked = join_all((0..500).map(|_| tso.next(TIMEOUT))).await;
+        let asked = join_all((0..500).map(|_| tso.last_of(1, TIMEOUT))).await;
         for timestamp in asked {
-            let timestamp = timestamp.expect("there is a leader");
+            let timestamp = timestamp.expect("there is a leader").value;
             assert!(timestamp > before, "{timestamp} after {before}");
             assert!(seen.insert(timestamp), "{timestamp} came twice");
         }
@@ -333,18 +332,18 @@ async fn timestamps_grow_across_streams_and_leaders() {
 #[tokio::test]
 async fn timestamps_that_go_back_are_refused() {
     let members = Members::start(1).await;
-    let tso = Tso::start(members.connect(0).await, Clock::start());
-    let first = tso.next(TIMEOUT).await.expect("it leads");
+    let tso = Tso::start(members.connect(0).await);
+    let first = tso.last_of(1, TIMEOUT).await.expect("it leads").value;
     members.state.lock().clock -= 1;
-    let error = tso.next(TIMEOUT).await.expect_err("the same one again");
+    let error = tso.last_of(1, TIMEOUT).await.expect_err("the same one again");
     assert!(matches!(&error, Error::Malformed(why) if why.contains(&first.to_string())), "{error}");
 }
 
 #[tokio::test]
 async fn a_timestamp_request_without_a_leader_times_out() {
     let members = Members::start(1).await;
-    let tso = Tso::start(members.connect(0).await, Clock::start());
+    let tso = Tso::start(members.connect(0).await);
     members.set_leader(9);
-    let error = tso.next(Duration::from_millis(300)).await.expect_err("there is no leader");
+    let error = tso.last_of(1, Duration::from_millis(300)).await.expect_err("there is no leader");
     assert!(matches!(error, Error::Timeout { .. }), "{error}");
 }

@@ -41,8 +41,8 @@ impl Attempts<'_> {
     /// All attempts end at the deadline. None begins shortly before it, because a commit that is
     /// cut off has an unknown outcome.
     pub(crate) fn new(client: &Client) -> Attempts<'_> {
-        let deadline = client.driver.deadline(&client.settings);
-        let last_start = client.driver.now() + client.settings.budget / 10 * 9;
+        let deadline = client.deadline();
+        let last_start = client.now() + client.settings.budget / 10 * 9;
         let backoff = Backoff::new(client.settings.backoff_min, client.settings.backoff_max);
         Attempts { client, deadline, last_start, backoff }
     }
@@ -58,11 +58,15 @@ impl Attempts<'_> {
         what: &str,
         work: impl Future<Output = Result<T>>,
     ) -> Result<T> {
-        let left = self.deadline.since(self.client.driver.now());
-        tokio::time::timeout(left.saturating_add(REPORTING_TIME), work).await.unwrap_or_else(|_| {
-            let budget = self.client.settings.budget;
-            Err(Error::Timeout { budget, last: format!("{what} has not ended") })
-        })
+        let left = self.deadline.since(self.client.now());
+        self.client
+            .transport()
+            .within(left.saturating_add(REPORTING_TIME), work)
+            .await
+            .unwrap_or_else(|| {
+                let budget = self.client.settings.budget;
+                Err(Error::Timeout { budget, last: format!("{what} has not ended") })
+            })
     }
 
     /// Commits an attempt, or rolls it back. Returns the final result, or else `None` after the
@@ -88,12 +92,12 @@ impl Attempts<'_> {
             },
             Err(error) => {
                 // The error of the body is returned. If the rollback fails, the locks expire.
-                let left = txn.snapshot.deadline().since(self.client.driver.now());
-                let _ = tokio::time::timeout(left, txn.roll_back()).await;
+                let left = txn.snapshot.deadline().since(self.client.now());
+                self.client.transport().within(left, txn.roll_back()).await;
                 (error, txn.conflicted)
             }
         };
-        let driver = &self.client.driver;
+        let driver = self.client;
         if !is_conflict {
             return Some(Err(error));
         }
@@ -101,7 +105,7 @@ impl Attempts<'_> {
         if driver.now() + delay >= self.last_start {
             return Some(Err(error));
         }
-        tokio::time::sleep(delay).await;
+        driver.transport().sleep(delay).await;
         None
     }
 }

@@ -1,6 +1,5 @@
 //! Commits for programs that handle a full disk themselves.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +9,6 @@ use super::Transaction;
 use crate::client::Client;
 use crate::core::arguments::check_key;
 use crate::error::{Error, Result};
-use crate::grpc::Driver;
 use crate::txn::Command;
 
 /// The outcome of [`Transaction::commit_if_space`].
@@ -84,21 +82,21 @@ impl Client {
         match outcome {
             Err(Error::Refused(_) | Error::AlreadyExists { .. } | Error::Conflict(_)) => Ok(true),
             Err(Error::TooOld(_)) => Ok(true),
-            outcome => outcome.map(|()| true),
+            outcome => outcome.map(|_| true),
         }
     }
 }
 
 /// Limits the wait of a transaction for space, until it is dropped.
 struct WaitLimit {
-    driver: Arc<Driver>,
+    driver: Client,
     start_ts: u64,
 }
 
 impl WaitLimit {
     fn set(client: &Client, start_ts: u64, wait: Duration) -> WaitLimit {
-        client.driver.with_core(|core| core.space_waits.insert(start_ts, wait));
-        WaitLimit { driver: Arc::clone(&client.driver), start_ts }
+        client.with_core(|core| core.space_waits.insert(start_ts, wait));
+        WaitLimit { driver: client.clone(), start_ts }
     }
 
     fn refused_key(self) -> Option<Bytes> {

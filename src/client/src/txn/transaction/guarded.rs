@@ -23,13 +23,14 @@ impl Client {
     #[doc(hidden)]
     pub async fn commit(&self, request: Request) -> Result<u64> {
         let prepared = Arc::new(Prepared::new(request)?);
-        let Client { driver, settings } = self;
-        let deadline = driver.deadline(settings);
+        let driver: &Client = self;
+        let settings = &driver.settings;
+        let deadline = driver.deadline();
         // An attempt that the deadline cuts off has an unknown outcome.
         let last_start = driver.now() + settings.budget / 10 * 9;
         let mut backoff = Backoff::new(settings.backoff_min, settings.backoff_max);
         loop {
-            let error = match self.attempt(&prepared, deadline).await {
+            let error = match self.attempt_commit(&prepared, deadline).await {
                 Err(error) if prepared.may_retry(&error) => error,
                 result => return result,
             };
@@ -37,14 +38,15 @@ impl Client {
             if driver.now() + delay >= last_start {
                 return Err(Error::Timeout { budget: settings.budget, last: error.to_string() });
             }
-            tokio::time::sleep(delay).await;
+            self.transport().sleep(delay).await;
         }
     }
 
-    async fn attempt(&self, prepared: &Arc<Prepared>, deadline: Instant) -> Result<u64> {
-        let Client { driver, settings } = self;
+    async fn attempt_commit(&self, prepared: &Arc<Prepared>, deadline: Instant) -> Result<u64> {
+        let driver: &Client = self;
+        let settings = &driver.settings;
         let began = driver.now();
-        let start_ts = driver.transport.tso.next(deadline.since(began)).await?;
+        let start_ts = self.timestamp_before(deadline).await?;
         self.require_bootstrapped()?;
         check_not_after("at", prepared.at(), start_ts)?;
         let history = self.history_check(prepared);
@@ -55,7 +57,7 @@ impl Client {
             Some(_) => Box::pin(self.list_cleared(prepared, start_ts, deadline)).await?,
             None => Vec::new(),
         };
-        let ttl = commit_ttl(prepared.size_bytes());
+        let ttl = commit_ttl(settings, prepared.size_bytes());
         let ttl_ms = (driver.now().since(began) + ttl).as_millis() as u64;
         let attempt =
             Attempt::new(Arc::clone(prepared), (start_ts, ttl_ms), listed, settings, deadline)?;
@@ -69,7 +71,7 @@ impl Client {
             client.execute_in_background(ended.background);
             ended.result
         };
-        driver.transport.background.run_to_end(commit).await
+        driver.shared.background.run_to_end(commit).await
     }
 
     fn history_check(&self, prepared: &Prepared) -> Option<Arc<dyn TimestampCheck>> {
@@ -101,7 +103,7 @@ impl Client {
 
     /// Fails unless the last timestamp has come from a cluster that has its first regions.
     pub(super) fn require_bootstrapped(&self) -> Result<()> {
-        if self.driver.transport.tso.is_bootstrapped() {
+        if self.latest_timestamp().is_some_and(|latest| latest.is_bootstrapped) {
             return Ok(());
         }
         let reason = "the cluster has no regions yet, or is being recovered, or has a version \

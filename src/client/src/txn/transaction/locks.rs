@@ -9,14 +9,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use tokio::task::AbortHandle;
 
 use crate::client::Client;
 use crate::core::Instant;
 use crate::error::Result;
-use crate::grpc::Connections;
 use crate::region::machine_run::{MachineRun, RunningTasks};
-use crate::txn::acquire::{Acquire, AcquireOutcome, Acquired, LOCK_TTL, LockRequest};
+use crate::transport::TaskHandle;
+use crate::txn::acquire::{Acquire, AcquireOutcome, Acquired, LockRequest};
 use crate::txn::heart_beat::HeartBeat;
 use crate::txn::{Command, Machine};
 
@@ -27,7 +26,7 @@ pub(super) struct LockAttempt {
     /// Keys that the transaction had locked before. They stay locked.
     held: BTreeSet<Bytes>,
     /// The run is `None` once it has ended.
-    run: Option<MachineRun<Acquire, Connections>>,
+    run: Option<MachineRun<Acquire>>,
 }
 
 impl LockAttempt {
@@ -37,7 +36,8 @@ impl LockAttempt {
         held: &BTreeSet<Bytes>,
         deadline: Instant,
     ) -> LockAttempt {
-        let Client { driver, settings } = client;
+        let driver: &Client = client;
+        let settings = &driver.settings;
         let held = request.keys.iter().filter(|key| held.contains(*key)).cloned().collect();
         let acquire = Acquire::new(request, settings, deadline);
         let run = MachineRun::new(driver, acquire, settings, deadline);
@@ -62,7 +62,7 @@ impl LockAttempt {
         }
         let client = self.client.clone();
         let release = Command::PessimisticRollback(request);
-        self.client.driver.transport.background.start(async move {
+        self.client.shared.background.start(async move {
             // On an error other clients release the locks when they have expired.
             let _ = client.execute(vec![release.clone()]).await;
             if running.is_empty() {
@@ -89,7 +89,9 @@ const TXN_LIFETIME_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// Sends heartbeats in the background until it is dropped.
 #[derive(Debug)]
-pub(super) struct LockHeartbeat(AbortHandle);
+pub(super) struct LockHeartbeat {
+    _task: TaskHandle<()>,
+}
 
 impl LockHeartbeat {
     /// Starts heartbeats for locks that live for `ttl` from now on. The first one is sent after
@@ -113,7 +115,7 @@ impl LockHeartbeat {
         ttl: Duration,
     ) -> T {
         let mut work = std::pin::pin!(work);
-        if let Ok(done) = tokio::time::timeout(ttl / 2, &mut work).await {
+        if let Some(done) = client.transport().within(ttl / 2, &mut work).await {
             return done;
         }
         let _heartbeat = LockHeartbeat::start_after(Duration::ZERO, client, primary, start_ts, ttl);
@@ -127,31 +129,27 @@ impl LockHeartbeat {
         start_ts: u64,
         ttl: Duration,
     ) -> LockHeartbeat {
+        let transport = client.transport();
         let client = client.clone();
         let primary = primary.clone();
         let heartbeats = async move {
-            let began = tokio::time::Instant::now();
+            let began = client.now();
             let mut pause = first;
-            while began.elapsed() < TXN_LIFETIME_MAX {
-                tokio::time::sleep(pause).await;
-                let Client { driver, settings } = &client;
-                let deadline = driver.deadline(settings);
+            while client.now().since(began) < TXN_LIFETIME_MAX {
+                client.transport().sleep(pause).await;
+                let driver: &Client = &client;
+                let settings = &driver.settings;
+                let deadline = driver.deadline();
                 let primary = primary.clone();
-                let ttl_ms = LOCK_TTL.as_millis() as u64;
+                let ttl_ms = settings.lock_ttl.as_millis() as u64;
                 let beat = HeartBeat::new(primary, start_ts, ttl_ms, settings, deadline);
                 match driver.drive(beat, settings, deadline).await {
-                    Ok(()) => pause = LOCK_TTL / 2,
+                    Ok(()) => pause = settings.lock_ttl / 2,
                     // The primary may not be locked yet.
                     Err(_) => pause = ttl / 4,
                 }
             }
         };
-        LockHeartbeat(tokio::spawn(heartbeats).abort_handle())
-    }
-}
-
-impl Drop for LockHeartbeat {
-    fn drop(&mut self) {
-        self.0.abort();
+        LockHeartbeat { _task: transport.spawn_owned(heartbeats) }
     }
 }

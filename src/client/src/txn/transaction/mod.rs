@@ -32,19 +32,18 @@ use proto::kvrpcpb::{DiskFullOpt, Mutation, Op};
 
 use self::history::HistoryCheck;
 use self::locks::{LockAttempt, LockHeartbeat};
-use super::acquire::{LOCK_TTL, LockRequest};
+use super::acquire::LockRequest;
 use super::buffer::Buffer;
 use super::commit::{Commit, Plan};
 use crate::client::Client;
 use crate::core::arguments::{check_key, check_value};
-use crate::core::{Instant, Pair};
+use crate::core::{Instant, Pair, Settings};
 use crate::error::{Error, Result};
-use crate::grpc::Connections;
 use crate::key_value::{KeyValue, all_owned, named, owned};
 use crate::readers::ReaderKind;
 use crate::region::machine_run::MachineRun;
 use crate::scanner::ScanOptions;
-use crate::txn::{Command, Execution, Machine, ReadSet};
+use crate::txn::{Answer, Command, Execution, Machine, ReadSet};
 
 pub(crate) use attempts::{Attempts, note_waiting};
 pub use full_disk::SpaceOutcome;
@@ -96,7 +95,7 @@ impl Client {
             snapshot: self.snapshot_for(ReaderKind::Transaction, start_ts),
             options,
             disk_full_opt: DiskFullOpt::NotAllowedOnFull,
-            began: self.driver.now(),
+            began: self.now(),
             buffer: Buffer::default(),
             reads: Mutex::default(),
             checks_breaks: true,
@@ -112,12 +111,14 @@ impl Client {
         }
     }
 
-    /// Runs commands of a transaction.
-    async fn execute(&self, commands: Vec<Command>) -> Result<()> {
-        let Client { driver, settings } = self;
-        let deadline = driver.deadline(settings);
+    /// Runs commands as a writer, which waits for the locks of live transactions.
+    #[doc(hidden)]
+    pub async fn execute(&self, commands: Vec<Command>) -> Result<Vec<(Command, Answer)>> {
+        let driver: &Client = self;
+        let settings = &driver.settings;
+        let deadline = driver.deadline();
         let execution = Execution::new(commands, 0, settings, deadline);
-        driver.drive(execution, settings, deadline).await.result.map(drop)
+        driver.drive(execution, settings, deadline).await.result
     }
 
     fn execute_in_background(&self, commands: Vec<Command>) {
@@ -125,7 +126,7 @@ impl Client {
             return;
         }
         let client = self.clone();
-        self.driver.transport.background.start(async move {
+        self.shared.background.start(async move {
             // On an error other clients resolve the remaining locks.
             let _ = client.execute(commands).await;
         });
@@ -157,6 +158,12 @@ impl Transaction {
     /// Number of keys that were written or locked.
     pub fn key_count(&self) -> usize {
         self.buffer.len()
+    }
+
+    /// The primary key of the pessimistic locks, and the latest timestamp at which one was taken.
+    #[doc(hidden)]
+    pub fn pessimistic_primary(&self) -> Option<(&Bytes, u64)> {
+        Some((self.primary.as_ref()?, self.for_update_ts))
     }
 
     /// Lets the commit succeed although the transaction has read across a break in history. The
@@ -357,18 +364,19 @@ impl Transaction {
         let reads = self.reads.get_mut();
         let read = keys.difference(&self.validated).filter(|key| reads.contains(key));
         let read: Vec<Bytes> = read.cloned().collect();
+        let lock_ttl = self.snapshot.client().settings.lock_ttl;
         let request = LockRequest {
             start_ts: self.start_ts(),
             primary: self.primary.clone().unwrap_or(first),
             keys: keys.iter().cloned().collect(),
             read: read.clone(),
             values,
-            lock_ttl_ms: self.ttl_ms(LOCK_TTL),
+            lock_ttl_ms: self.ttl_ms(lock_ttl),
             first: self.primary.is_none(),
         };
         let client = self.snapshot.client();
         let primary = request.primary.clone();
-        let start_heartbeat = || LockHeartbeat::start(client, &primary, self.start_ts(), LOCK_TTL);
+        let start_heartbeat = || LockHeartbeat::start(client, &primary, self.start_ts(), lock_ttl);
         let heartbeat = self.primary.is_none().then(start_heartbeat);
         match LockAttempt::new(client, request, &self.locked, self.snapshot.deadline())
             .acquire()
@@ -399,7 +407,7 @@ impl Transaction {
     /// Time to live, counted from the start of the transaction, of a lock that should live for
     /// `ttl` from now on.
     fn ttl_ms(&self, ttl: Duration) -> u64 {
-        let age = self.snapshot.client().driver.now().since(self.began);
+        let age = self.snapshot.client().now().since(self.began);
         u64::try_from((age + ttl).as_millis()).unwrap_or(u64::MAX)
     }
 
@@ -434,8 +442,9 @@ impl Transaction {
             Some(primary) => primary,
             None => self.buffer.primary().expect("there are writes"),
         };
-        let ttl = commit_ttl(self.buffer.size_bytes()).max(match pessimistic {
-            true => LOCK_TTL,
+        let settings = self.snapshot.client().settings;
+        let ttl = commit_ttl(&settings, self.buffer.size_bytes()).max(match pessimistic {
+            true => settings.lock_ttl,
             false => Duration::ZERO,
         });
         let plan = Plan {
@@ -456,10 +465,10 @@ impl Transaction {
         if let Some(bound) = self.commit_bound {
             machine.set_bound(bound);
         }
-        let run = MachineRun::new(&client.driver, machine, &client.settings, deadline)
+        let run = MachineRun::new(client, machine, &client.settings, deadline)
             .with_timestamp_check(history_check.map(|check| Arc::new(check) as _));
         let commit = commit(client.clone(), run, lock, self.heartbeat.take());
-        client.driver.transport.background.run_to_end(commit).await
+        client.shared.background.run_to_end(commit).await
     }
 
     /// Returns `None` if no break can concern the transaction.
@@ -498,8 +507,8 @@ impl Transaction {
         self.heartbeat = None;
         let Some(command) = self.release_command() else { return Ok(()) };
         let client = self.snapshot.client().clone();
-        let background = Arc::clone(&client.driver.transport.background);
-        background.run_to_end(async move { client.execute(vec![command]).await }).await
+        let release = async move { client.execute(vec![command]).await.map(drop) };
+        self.snapshot.client().shared.background.run_to_end(release).await
     }
 
     /// Releases all pessimistic locks. They may be newer than `for_update_ts`: a failed request may
@@ -527,7 +536,7 @@ struct PrimaryLock {
 /// transaction has its `heartbeat` already.
 async fn commit(
     client: Client,
-    mut run: MachineRun<Commit, Connections>,
+    mut run: MachineRun<Commit>,
     lock: PrimaryLock,
     heartbeat: Option<LockHeartbeat>,
 ) -> Result<u64> {
@@ -553,15 +562,14 @@ impl Drop for Transaction {
         let message = format!(
             "the transaction {start_ts} was dropped with {keys} keys written or locked; it is rolled back"
         );
-        self.snapshot.client().driver.transport.background.notice(&message);
+        self.snapshot.client().shared.background.notice(&message);
         self.release_in_background();
     }
 }
 
 /// Time to live of the locks of a commit: long enough for the second phase of a large transaction.
-fn commit_ttl(bytes: usize) -> Duration {
-    const TTL_MIN: Duration = Duration::from_secs(3);
+fn commit_ttl(settings: &Settings, bytes: usize) -> Duration {
     const MS_PER_MIB: u64 = 1_000;
     let growth = Duration::from_millis((bytes as u64 >> 20) * MS_PER_MIB);
-    (TTL_MIN + growth).min(LOCK_TTL)
+    (settings.commit_lock_ttl + growth).min(settings.lock_ttl)
 }

@@ -16,7 +16,7 @@ impl Client {
     /// Allocates consecutive timestamps, at least one.
     pub async fn reserve_timestamps(&self, count: u16) -> Result<Range<u64>> {
         let count = count.max(1);
-        let last = self.driver.transport.tso.last_of(count, self.settings.budget).await?;
+        let last = self.last_of_timestamps(count, self.settings.budget).await?;
         Ok(last - u64::from(count) + 1..last.saturating_add(1))
     }
 

@@ -79,11 +79,20 @@ impl RowPage {
 }
 
 impl Client {
+    /// Fails unless the cluster has its first regions. That mostly needs no call.
+    #[doc(hidden)]
+    pub async fn require_regions(&self) -> Result<()> {
+        if self.require_bootstrapped().is_err() {
+            self.timestamp().await?;
+        }
+        self.require_bootstrapped()
+    }
+
     /// Checks a timestamp that a caller has named in `field`, or gets a new one.
     #[doc(hidden)]
     pub async fn timestamp_or_now(&self, field: &'static str, at: Option<u64>) -> Result<u64> {
-        let tso = &self.driver.transport.tso;
-        if let Some(at) = at.filter(|at| *at <= tso.latest() && tso.is_bootstrapped()) {
+        let latest = self.latest_timestamp().filter(|latest| latest.is_bootstrapped);
+        if let Some(at) = at.filter(|at| latest.is_some_and(|latest| *at <= latest.value)) {
             return Ok(at);
         }
         // A commit's timestamp may be the one that the scheduler gives out next.
@@ -104,11 +113,11 @@ impl Client {
     ) -> Result<RowPage> {
         let mut snapshot = self.snapshot_for(ReaderKind::Transaction, at);
         snapshot.checks_breaks = true;
-        snapshot.last_deadline = Some(self.driver.deadline(&self.settings));
+        snapshot.last_deadline = Some(self.deadline());
         let page = snapshot.read_page(keys, options).await?;
-        let transport = &self.driver.transport;
-        let age_ms = physical_ms(transport.tso.latest()).saturating_sub(physical_ms(at));
-        transport.readers.linger(at, Duration::from_millis(age_ms));
+        let now = self.latest_timestamp().map_or(at, |latest| latest.value);
+        let age_ms = physical_ms(now).saturating_sub(physical_ms(at));
+        self.shared.readers.linger(at, Duration::from_millis(age_ms));
         Ok(page)
     }
 }

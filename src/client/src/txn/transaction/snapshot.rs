@@ -45,7 +45,7 @@ impl Client {
     }
 
     pub(super) fn snapshot_for(&self, kind: ReaderKind, timestamp: u64) -> Snapshot {
-        let reader = Arc::new(self.driver.transport.readers.add(kind, timestamp));
+        let reader = Arc::new(self.shared.readers.add(kind, timestamp));
         // The reads of a transaction must not depend on the scheduler.
         let checks_breaks = kind == ReaderKind::Snapshot;
         Snapshot {
@@ -81,9 +81,10 @@ impl Snapshot {
     /// # Errors
     /// [`Error::Refused`] if the safe point has passed the snapshot, or the client is restricted.
     pub async fn hold(&self, name: impl Into<String>) -> Result<Barrier> {
-        let Client { driver, settings } = &self.client;
+        let driver: &Client = &self.client;
+        let settings = &driver.settings;
         let barrier =
-            Barrier::set(&driver.transport.scheduler, name.into(), self.timestamp, settings.budget);
+            Barrier::set(&driver.shared.transport, name.into(), self.timestamp, settings.budget);
         barrier.await.inspect(|_| self.reader.leave())
     }
 
@@ -114,15 +115,15 @@ impl Snapshot {
 
     /// The deadline of a call that begins now.
     pub(super) fn deadline(&self) -> Instant {
-        let Client { driver, settings } = &self.client;
-        let deadline = driver.deadline(settings);
+        let driver: &Client = &self.client;
+        let deadline = driver.deadline();
         self.last_deadline.map_or(deadline, |last| last.min(deadline))
     }
 
     /// A client whose budget ends at that deadline.
     pub(super) fn client_until_deadline(&self) -> Client {
         let mut client = self.client.clone();
-        client.settings.budget = self.deadline().since(client.driver.now());
+        client.settings.budget = self.deadline().since(client.now());
         client
     }
 
@@ -139,11 +140,12 @@ impl Snapshot {
     }
 
     pub(super) async fn read_key(&self, get: GetRequest) -> Result<GetResponse> {
-        let Client { driver, settings } = &self.client;
+        let driver: &Client = &self.client;
+        let settings = &driver.settings;
         let deadline = self.deadline();
         // Most reads meet no lock and need no `Execution`.
         let request = Request::Txn(Box::new(self.isolated(Command::Get(get.clone()))));
-        if let Some(Reply::Txn(answer)) = driver.run_single(request, settings, deadline).await?
+        if let Some(Reply::Txn(answer)) = driver.run_page(request, settings, deadline).await?
             && let Answer::Get(answer) = *answer
             && answer.error.is_none()
         {
@@ -223,7 +225,8 @@ impl Snapshot {
         bytes_max: usize,
         deadline: Instant,
     ) -> Result<Vec<(Command, Answer)>> {
-        let Client { driver, settings } = &self.client;
+        let driver: &Client = &self.client;
+        let settings = &driver.settings;
         let execution =
             Execution::new([self.isolated(command)], self.timestamp, settings, deadline)
                 .reading_at_most(bytes_max);

@@ -73,6 +73,9 @@ pub struct Feed {
     /// Whether a round whose changes exceed the memory gives up at once, and leaves the cursor
     /// where it is. Otherwise it reads on, and returns the oldest changes.
     pub stops_when_full: bool,
+    /// With more regions than this, a round first asks the stores which of them have changed. With
+    /// as many as it can read at once, it would only lose time by that.
+    pub(crate) regions_read_at_once: usize,
     /// See [`proto::kvrpcpb::ScanRequest::shared_prefix_bytes`].
     pub(crate) shared_prefix_bytes: Option<u32>,
     /// If the watch is behind: how far the next round reads beyond the cursor.
@@ -119,6 +122,7 @@ impl Feed {
             cursor: after,
             bytes_max: 64 << 20,
             stops_when_full: false,
+            regions_read_at_once: PAGES_MAX,
             window: None,
             pages_max: PAGES_MAX / 4,
             hold: None,
