@@ -13,7 +13,7 @@ use crate::core::{Core, Instant, Settings, WriteMode};
 use crate::error::{Error, Result};
 use crate::inquiries::Inquiries;
 use crate::readers::Readers;
-use crate::timestamp::physical_ms;
+use crate::timestamp::{check_not_after, physical_ms};
 use crate::transport::{Timestamp, Transport};
 
 /// The calls for tools: regions, stores, history and garbage collection. Programs read and write
@@ -133,6 +133,39 @@ impl Client {
     /// The highest timestamp that this client or one of its clones has received.
     pub(crate) fn latest_timestamp(&self) -> Option<Timestamp> {
         *self.shared.latest.lock()
+    }
+
+    /// Fails unless the last timestamp has come from a cluster that has its first regions.
+    pub(crate) fn require_bootstrapped(&self) -> Result<()> {
+        if self.latest_timestamp().is_some_and(|latest| latest.is_bootstrapped) {
+            return Ok(());
+        }
+        let reason = "the cluster has no regions yet, or is being recovered, or has a version \
+                      before 0.2.0";
+        Err(Error::Refused(reason.to_owned()))
+    }
+
+    /// Fails unless the cluster has its first regions. That mostly needs no call.
+    #[doc(hidden)]
+    pub async fn require_regions(&self) -> Result<()> {
+        if self.require_bootstrapped().is_err() {
+            self.timestamp().await?;
+        }
+        self.require_bootstrapped()
+    }
+
+    /// Checks a timestamp that a caller has named in `field`, or gets a new one.
+    #[doc(hidden)]
+    pub async fn timestamp_or_now(&self, field: &'static str, at: Option<u64>) -> Result<u64> {
+        let latest = self.latest_timestamp().filter(|latest| latest.is_bootstrapped);
+        if let Some(at) = at.filter(|at| latest.is_some_and(|latest| *at <= latest.value)) {
+            return Ok(at);
+        }
+        // A commit's timestamp may be the one that the scheduler gives out next.
+        let now = self.timestamp().await?;
+        self.require_bootstrapped()?;
+        let at = at.unwrap_or(now);
+        check_not_after(field, at, now).map(|()| at)
     }
 
     /// Refuses a timestamp of the caller that lies in the future.

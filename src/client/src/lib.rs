@@ -26,10 +26,15 @@
 //! **Breaks in history.** After a recovery or a destroyed range, watches and snapshots from before
 //! it fail with an error that names it ([`Error::is_history_break`]).
 //!
-//! **Structure.** `core` makes all decisions and does no IO. `driver` carries them out through
-//! a transport: `connections`, over gRPC, or that of the simulator.
+//! **Structure.** `database` has the calls that programs use. They lead to `txn`, `raw` and
+//! `watch`, whose requests `region` carries to their leaders. Time, tasks and the network come from
+//! a `transport`: that of `grpc`, or that of the simulator.
 
 #![warn(missing_docs)]
+
+// The tests in `tests/library` share `test_network.rs`, which knows this crate by that name.
+#[cfg(test)]
+use crate as library;
 
 mod background;
 mod client;
@@ -47,7 +52,9 @@ mod readers;
 mod region;
 mod scanner;
 #[cfg(test)]
-mod test_driver;
+mod test_network;
+#[cfg(test)]
+mod test_script;
 #[cfg(test)]
 mod test_server;
 pub mod timestamp;
@@ -55,8 +62,7 @@ pub mod timestamp;
 pub mod transport;
 #[doc(hidden)]
 pub mod txn;
-#[doc(hidden)]
-pub mod watch;
+mod watch;
 
 #[doc(inline)]
 pub use self::core::{Pair, RawWrite, Settings, WriteMode};
@@ -76,14 +82,14 @@ pub use raw::entries::{Entry, EntryScanner};
 pub use readers::Barrier;
 pub use scanner::ScanOptions;
 pub use security::{Security, SecurityConfig, SecurityError};
-#[doc(hidden)]
-pub use txn::lock_status::LockStatus;
 #[doc(inline)]
 pub use txn::resolve_locks::{ResolveLocksOptions, ResolveLocksReport, StuckLock};
 #[doc(hidden)]
 pub use txn::transaction::{Keys, PageOptions, RowPage};
 #[doc(inline)]
 pub use txn::transaction::{Mode, Snapshot, SpaceOutcome, Transaction, TxnOptions};
+#[doc(hidden)]
+pub use txn::{attempts::Attempts, lock_status::LockStatus};
 #[doc(inline)]
 pub use watch::{Watch, WriteSignal, changed_ranges::ChangedRanges, feed::Change};
 

@@ -52,8 +52,7 @@ pub(super) async fn delete_versions(source: &Source, mut start: Bytes, end: &Byt
     while start < *end {
         let request =
             DeleteRangeRequest { start_key: start, end_key: end.clone(), ..Default::default() };
-        let delete =
-            async || client.client.execute(vec![Command::DeleteRange(request.clone())]).await;
+        let delete = async || client.client.execute(Command::DeleteRange(request.clone())).await;
         let Some((Command::DeleteRange(done), _)) = world.insist(delete).await.pop() else {
             panic!("a deletion has got another answer");
         };

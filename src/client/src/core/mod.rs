@@ -1,5 +1,5 @@
-//! The decisions of the client, free of IO: no sockets, clock or threads, and no randomness but
-//! from an injected seed. The simulator runs the same code that talks to real stores.
+//! The values and rules of requests to regions: routes, sessions, retries and splitting. Nothing
+//! here waits; [`crate::region`] carries the requests out.
 //!
 //! Terms:
 //! - A [`Call`] is one request to one region, retried until it has an outcome. An *attempt* is one
@@ -18,7 +18,6 @@
 
 pub(crate) mod arguments;
 pub mod backoff;
-pub mod batch;
 #[doc(hidden)]
 pub mod breaks;
 pub mod cache;
@@ -27,11 +26,11 @@ pub mod classify;
 pub(crate) mod raw_extension;
 pub mod request;
 pub mod route_key;
-pub mod scan;
 pub mod session;
 #[doc(hidden)]
 pub mod silence;
 mod space_waits;
+pub(crate) mod split;
 pub mod state;
 pub mod time;
 pub mod txn_command;

@@ -31,7 +31,7 @@ impl SwapTimes {
 }
 
 /// The additions to one raw call.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct RawExtension {
     /// The column family.
     pub cf: RawCf,

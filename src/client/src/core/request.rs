@@ -144,6 +144,12 @@ pub enum Request {
     Txn(Box<Command>),
 }
 
+impl From<Command> for Request {
+    fn from(command: Command) -> Request {
+        Request::Txn(Box::new(command))
+    }
+}
+
 impl Request {
     /// The key by which the region of the request is located.
     pub fn route_key(&self) -> RouteKey {
@@ -229,6 +235,14 @@ pub enum Reply {
 }
 
 impl Reply {
+    /// The answer to a command of a transaction.
+    pub(crate) fn into_answer(self) -> Result<Answer, Error> {
+        match self {
+            Reply::Txn(answer) => Ok(*answer),
+            other => Err(other.unexpected()),
+        }
+    }
+
     /// The error for a reply that does not match the request.
     pub(crate) fn unexpected(&self) -> Error {
         let kind = match self {

@@ -24,6 +24,21 @@ impl RouteKey {
     }
 }
 
+/// Regions that a request needs, and that are not cached.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Missing {
+    /// The regions of this range, as many as the scheduler returns at once.
+    Ahead(LookupRange),
+    /// The region just below this key, for a reverse scan.
+    Below(Bytes),
+}
+
+impl From<LookupRange> for Missing {
+    fn from(wanted: LookupRange) -> Missing {
+        Missing::Ahead(wanted)
+    }
+}
+
 /// A key range [from, to) whose regions have to be looked up at the scheduler. The answer may be
 /// incomplete, but contains at least the region of `from`.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -67,10 +67,6 @@ impl Default for Settings {
     }
 }
 
-/// Identifies a task of a transaction's state machine, unique within one client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TaskId(pub u64);
-
 /// State that all calls of a client share.
 #[derive(Debug)]
 pub struct Core {
@@ -89,7 +85,6 @@ pub struct Core {
     pub(super) scheduler_down_until: Instant,
     /// When another server last answered while a store was silent.
     pub(crate) others_answered_at: Instant,
-    last_task_id: u64,
     jitter: Jitter,
 }
 
@@ -105,13 +100,10 @@ impl Core {
             unresponsive: UnresponsiveStores::default(),
             scheduler_down_until: Instant(0),
             others_answered_at: Instant(0),
-            last_task_id: 0,
             jitter: Jitter::new(seed),
         }
     }
-}
 
-impl Core {
     /// Puts region descriptions into the cache, with their leaders if known. Returns how many were
     /// accepted: outdated ones are not. A region that takes over keys of another one also takes
     /// over its sessions, as it does on the stores.
@@ -131,12 +123,6 @@ impl Core {
         let inserted =
             regions.into_iter().map(|(region, leader)| self.regions.insert(region, leader));
         inserted.filter(|is_new| *is_new).count()
-    }
-
-    /// A new task id.
-    pub fn task_id(&mut self) -> TaskId {
-        self.last_task_id += 1;
-        TaskId(self.last_task_id)
     }
 
     /// The next delay of `backoff`, with jitter.

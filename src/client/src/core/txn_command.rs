@@ -13,6 +13,7 @@ use proto::{flotillapb, kvrpcpb};
 
 use super::cache::Route;
 use super::route_key::RouteKey;
+use crate::error::Error;
 
 /// Longest time that one attempt waits for a lock in a store.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -84,6 +85,13 @@ pub enum Answer {
     Changes(flotillapb::ChangesResponse),
 }
 
+impl Answer {
+    /// The error for an answer that does not match its command.
+    pub(crate) fn unexpected(&self) -> Error {
+        Error::Malformed(format!("{self:?} does not answer its command"))
+    }
+}
+
 impl Command {
     /// A read of one key at the timestamp `version`.
     pub fn get(key: Bytes, version: u64) -> Command {
@@ -133,7 +141,9 @@ impl Command {
     /// Lets a read ignore the locks of these transactions: they will commit above its timestamp or
     /// not at all.
     pub(crate) fn ignore_locks_of(&mut self, pushed: &BTreeSet<u64>) {
-        if let Some(context) = self.context_of_read() {
+        if !pushed.is_empty()
+            && let Some(context) = self.context_of_read()
+        {
             context.resolved_locks = pushed.iter().copied().collect();
         }
     }

@@ -29,8 +29,9 @@ use crate::core::Settings;
 pub use crate::error::{Error, ErrorKind, Result};
 pub use crate::key_range::KeyRange;
 pub use crate::key_value::{KeyValue, Row};
-use crate::txn::transaction::{Attempts, TxnOptions, note_waiting};
+use crate::txn::attempts::Attempts;
 pub use crate::txn::transaction::{Mode, Snapshot, Transaction};
+use crate::txn::transaction::{TxnOptions, note_waiting};
 
 /// A connection to a cluster. Clones are cheap, share the connections, and may be used by many
 /// tasks at once.
@@ -214,11 +215,12 @@ impl Database {
         loop {
             let beginning = self.client().begin(options);
             let mut txn = attempts.bound("the start of the transaction", beginning).await?;
-            attempts.bound_calls(&mut txn);
+            txn.end_calls_at(attempts.deadline());
             let attempt = attempts.bound("the body of the transaction", body.clone()(&mut txn));
-            let outcome = note_waiting(Box::pin(attempt)).await;
-            if let Some(result) = attempts.end(txn, outcome).await {
-                return result;
+            let returned = note_waiting(Box::pin(attempt)).await;
+            let outcome = txn.end_attempt(returned).await;
+            if !(outcome.has_conflicted && attempts.pause().await) {
+                return outcome.result;
             }
         }
     }

@@ -6,12 +6,13 @@ use futures::stream::{self, TryStreamExt};
 use super::results::Results;
 use crate::client::Client;
 use crate::core::arguments::check_bound;
-use crate::core::scan::ScannedBytes;
-use crate::core::{self, Pair};
+use crate::core::{Page, Pair};
 use crate::error::Result;
 use crate::key_value::{KeyValue, named};
+use crate::raw::scan::RawPages;
+use crate::region::scan::{PageSource, ScannedPage, Scanner};
 use crate::scanner::ScanOptions;
-use crate::txn::transaction::{Snapshot, Transaction, TransactionScanner};
+use crate::txn::transaction::{Snapshot, SnapshotPages, Transaction, TransactionPages};
 
 /// A scan of a range. Await it to get all pairs at once, or turn it into a stream, which
 /// keeps one page in memory. The timeout applies to each page.
@@ -36,22 +37,35 @@ use crate::txn::transaction::{Snapshot, Transaction, TransactionScanner};
 #[derive(Debug)]
 #[must_use = "nothing is read until the scan is awaited, or its stream is polled"]
 pub struct Scan<'a> {
-    options: ScanOptions,
-    pages: Pages<'a>,
+    scanner: Scanner<Pages<'a>>,
+    /// Whether the bounds of the range are valid.
+    bounds: Result<()>,
 }
 
-/// Where the pages come from, and how far they were read.
+/// Where the pages come from.
 #[derive(Debug)]
 enum Pages<'a> {
-    Raw(Client, core::scan::Scan),
-    Transactional(TransactionScanner<'a>),
+    Raw(RawPages),
+    Snapshot(SnapshotPages<'a>),
+    Transaction(TransactionPages<'a>),
+}
+
+impl PageSource for Pages<'_> {
+    async fn read(&self, page: Page, is_bulk: bool) -> Result<ScannedPage> {
+        match self {
+            Pages::Raw(pages) => pages.read(page, is_bulk).await,
+            Pages::Snapshot(pages) => pages.read(page, is_bulk).await,
+            Pages::Transaction(pages) => pages.read(page, is_bulk).await,
+        }
+    }
 }
 
 impl Client {
     /// Scans raw keys.
     #[doc(hidden)]
     pub fn scan(&self, options: ScanOptions) -> Scan<'static> {
-        Scan { pages: Pages::Raw(self.clone(), options.clone().into_scan()), options }
+        let pages = RawPages { client: self.clone(), extension: self.raw_extension() };
+        Scan::new(Pages::Raw(pages), options)
     }
 }
 
@@ -59,7 +73,7 @@ impl Snapshot {
     /// Scans a [range](crate::KeyRange).
     pub fn scan(&self, range: impl Into<ScanOptions>) -> Scan<'_> {
         let options = range.into();
-        Scan { pages: Pages::Transactional(self.scanner(&options)), options }
+        Scan::new(Pages::Snapshot(self.pages(&options)), options)
     }
 }
 
@@ -67,33 +81,31 @@ impl Transaction {
     /// Scans a [range](crate::KeyRange). The transaction's own writes are included.
     pub fn scan(&self, range: impl Into<ScanOptions>) -> Scan<'_> {
         let options = range.into();
-        Scan { pages: Pages::Transactional(self.scanner(&options)), options }
+        Scan::new(Pages::Transaction(self.pages(&options)), options)
     }
 }
 
 impl<'a> Scan<'a> {
+    fn new(pages: Pages<'a>, options: ScanOptions) -> Scan<'a> {
+        let bounds = check_bound(&options.start).and(check_bound(&options.end));
+        Scan { scanner: Scanner::new(pages, options), bounds }
+    }
+
     /// Ends the scan after this many pairs.
-    pub fn limit(self, pairs: usize) -> Scan<'a> {
-        self.with(|options| options.limit = Some(pairs as u64))
+    pub fn limit(mut self, pairs: usize) -> Scan<'a> {
+        self.scanner.rest.limit = Some(pairs as u64);
+        self
     }
 
     /// Scans the same range from its last key to its first.
-    pub fn reverse(self) -> Scan<'a> {
-        self.with(|options| options.reverse = true)
+    pub fn reverse(mut self) -> Scan<'a> {
+        self.scanner.rest.reverse = true;
+        self
     }
 
     /// Leaves the values out.
-    pub fn keys_only(self) -> Scan<'a> {
-        self.with(|options| options.keys_only = true)
-    }
-
-    /// Begins again with other options.
-    fn with(mut self, change: impl FnOnce(&mut ScanOptions)) -> Scan<'a> {
-        change(&mut self.options);
-        match &mut self.pages {
-            Pages::Raw(_, scan) => *scan = self.options.clone().into_scan(),
-            Pages::Transactional(scanner) => scanner.restart(&self.options),
-        }
+    pub fn keys_only(mut self) -> Scan<'a> {
+        self.scanner.rest.keys_only = true;
         self
     }
 
@@ -115,38 +127,24 @@ impl<'a> Scan<'a> {
 /// The calls for servers and tools, which work with plain pairs.
 #[doc(hidden)]
 impl Scan<'_> {
-    /// Lets a scan of transactional keys ask for this many pairs at once, where its first page
-    /// would have 256. That saves round trips if the caller will read them all.
+    /// Lets the scan ask for this many pairs at once, where its first page would have 256. That
+    /// saves round trips if the caller will read them all.
     pub fn expect_pairs(&mut self, pairs: u32) {
-        if let Pages::Transactional(scanner) = &mut self.pages {
-            scanner.cursor.set_page_pairs(pairs);
-        }
+        self.scanner.expect_pairs(pairs);
     }
 
     /// Makes this a bulk read from its first page on, which a scan otherwise becomes after a MiB.
     /// The stores then read ahead in their files, and cache nothing.
     pub fn in_bulk(mut self) -> Self {
-        match &mut self.pages {
-            Pages::Raw(_, scan) => scan.scanned = ScannedBytes::BULK,
-            Pages::Transactional(scanner) => scanner.cursor.scanned = ScannedBytes::BULK,
-        }
+        self.scanner.read_in_bulk();
         self
     }
 
     /// Reads the next pairs in scan order; `None` at the end. The list is never empty.
     pub fn next_page(&mut self) -> BoxFuture<'_, Result<Option<Vec<Pair>>>> {
         Box::pin(async move {
-            let ScanOptions { start, end, .. } = &self.options;
-            check_bound(start).and(check_bound(end))?;
-            if !end.is_empty() && start >= end {
-                return Ok(None);
-            }
-            match &mut self.pages {
-                Pages::Raw(client, scan) => {
-                    client.scan_page(scan, &client.settings, client.deadline()).await
-                }
-                Pages::Transactional(scanner) => scanner.next_page().await,
-            }
+            self.bounds.clone()?;
+            Ok(self.scanner.next_page().await?.map(|page| page.pairs))
         })
     }
 

@@ -97,13 +97,15 @@ impl Client {
         if keys.is_empty() {
             return Ok(Vec::new());
         }
-        let deadline = self.deadline();
         let request = Request::BatchGet { keys: keys.clone() };
         let mut found = BTreeMap::new();
-        for reply in self.batch(request, &self.settings, deadline).await? {
-            match reply {
-                Reply::Pairs(pairs) => found.extend(pairs),
-                other => return Err(other.unexpected()),
+        for part in self.run_batch(request, self.raw_extension()).await? {
+            match part {
+                (_, Reply::Pairs(pairs)) => found.extend(pairs),
+                (Request::Get { key }, Reply::Value(value)) => {
+                    found.extend(value.map(|value| (key, value)));
+                }
+                (_, other) => return Err(other.unexpected()),
             }
         }
         Ok(keys
@@ -134,8 +136,7 @@ impl Client {
         if mutations.is_empty() {
             return Ok(());
         }
-        let deadline = self.deadline();
-        self.batch(Request::Write(mutations), &self.settings, deadline).await.map(drop)
+        self.run_batch(Request::Write(mutations), self.raw_extension()).await.map(drop)
     }
 
     /// Removes all keys in [start, end); an empty `end` is +inf. Atomic per region.
@@ -154,7 +155,7 @@ impl Client {
     }
 
     /// Runs a request with a single key, which never spans regions.
-    pub(crate) async fn run_single(&self, request: Request) -> Result<Reply> {
+    async fn run_single(&self, request: Request) -> Result<Reply> {
         self.call_for_key(request, self.raw_extension(), self.deadline()).await
     }
 }

@@ -16,19 +16,16 @@
 //! keys. Begin again without a cursor after data directories were put back from a copy, because the
 //! answer may then be wrong.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use proto::flotillapb::RawCf;
 use proto::kvrpcpb::{RawChangesPage, RawChangesQuery};
 
 use super::entries::{Entry, with_expiries};
 use crate::client::Client;
-use crate::core::batch::PartOutput;
 use crate::core::raw_extension::RawExtension;
-use crate::core::scan::{Next, Scan};
 use crate::core::{Page, Reply, Request};
 use crate::error::{Error, Result};
+use crate::region::fan_out::Part;
 
 /// The answer of one region to [`Client::raw_changes`].
 #[derive(Clone, Debug, Default)]
@@ -51,7 +48,7 @@ impl RawChanges {
 
 impl Client {
     /// Asks the first region of `[start, end)` for at most `limit` changed keys; an empty `end` is
-    /// unbounded. The header of `raw_changes.rs` tells how to go on.
+    /// unbounded. The header of `raw/changes.rs` tells how to go on.
     pub async fn raw_changes(
         &self,
         cf: RawCf,
@@ -60,32 +57,20 @@ impl Client {
         limit: u32,
         query: RawChangesQuery,
     ) -> Result<RawChanges> {
-        let settings = &self.settings;
-        let deadline = self.deadline();
-        let scan = Scan::new(start, end.clone(), None);
-        let limit = if query.cursor_only { 0 } else { limit.max(1) };
-        let mut extension = RawExtension::for_changes(cf, query);
-        loop {
-            let part = match self.with_core(|core| scan.next(&mut core.regions)) {
-                Next::Page(page) => Page { limit, ..page },
-                Next::Missing(missing) => {
-                    self.look_up_for_scan(&missing, settings, deadline).await?;
-                    continue;
-                }
-                Next::Finished => return Ok(RawChanges { end, ..RawChanges::default() }),
-            };
-            let request = Arc::new(Request::Scan(part.clone()));
-            let pairs = match self.run_extended(request, settings, deadline, &mut extension).await?
-            {
-                PartOutput::Reply(Reply::Pairs(pairs)) => pairs,
-                PartOutput::Reply(other) => return Err(other.unexpected()),
-                PartOutput::Regroup => continue,
-            };
-            let Some(page) = extension.changes else {
-                return Err(Error::Malformed("a page of raw changes has no cursor".to_owned()));
-            };
-            let entries = with_expiries(&pairs, extension.expiries)?;
-            return Ok(RawChanges { entries, page: *page, end: part.end });
+        if !end.is_empty() && start >= end {
+            return Ok(RawChanges { end, ..RawChanges::default() });
         }
+        let limit = if query.cursor_only { 0 } else { limit.max(1) };
+        let page = Request::Scan(Page { start, end, limit, reverse: false, keys_only: false });
+        let Part { request, reply, extension, .. } =
+            self.first_part(page, Some(RawExtension::for_changes(cf, query))).await;
+        let (sent, pairs) = match (request, reply?) {
+            (Request::Scan(sent), Reply::Pairs(pairs)) => (sent, pairs),
+            (_, other) => return Err(other.unexpected()),
+        };
+        let Some(RawExtension { changes: Some(page), expiries, .. }) = extension else {
+            return Err(Error::Malformed("a page of raw changes has no cursor".to_owned()));
+        };
+        Ok(RawChanges { entries: with_expiries(pairs, expiries)?, page: *page, end: sent.end })
     }
 }

@@ -1,19 +1,17 @@
 //! Raw values with their expiry: scans and writes of any column family, for copying data, and the
 //! forms of compare-and-swap that delete a key or keep the time at which its value expires.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use proto::flotillapb::{HistoryRequest, RawCf};
 use proto::keys::successor;
 
+use super::scan::RawPages;
 use crate::client::Client;
 use crate::core::arguments::{check_bound, check_key, check_value};
-use crate::core::batch::{self, Batch, PartOutput};
 use crate::core::raw_extension::{RawExtension, SwapTimes};
-use crate::core::scan::{Next, Scan};
 use crate::core::{Pair, RawWrite, Reply, Request, WriteMode};
 use crate::error::{Error, Result};
+use crate::region::scan::Scanner;
 use crate::scanner::ScanOptions;
 
 /// A key with its value and expiry.
@@ -40,16 +38,13 @@ impl Entry {
 
 /// A running scan over one raw column family. The time budget of the client applies to each page.
 #[derive(Debug)]
-pub struct EntryScanner {
-    client: Client,
-    cf: RawCf,
-    scan: Scan,
-}
+pub struct EntryScanner(Scanner<RawPages>);
 
 impl Client {
     /// Scans any raw column family, with the expiry of each value.
     pub fn scan_entries(&self, cf: RawCf, options: ScanOptions) -> EntryScanner {
-        EntryScanner { client: self.clone(), cf, scan: options.into_scan() }
+        let pages = RawPages { client: self.clone(), extension: Some(RawExtension::new(cf)) };
+        EntryScanner(Scanner::new(pages, options))
     }
 
     /// Writes the entries that have not expired by the cluster's time, and returns their number.
@@ -90,25 +85,8 @@ impl Client {
     }
 
     async fn write_to(&self, cf: RawCf, mutations: Vec<RawWrite>) -> Result<()> {
-        let driver: &Client = &self.with_write_mode(WriteMode::ExactlyOnce);
-        let settings = &driver.settings;
-        let deadline = driver.deadline();
-        let mut batch = Batch::new(Request::Write(mutations));
-        let mut extension = RawExtension::new(cf);
-        loop {
-            match driver.with_core(|core| batch.next(&mut core.regions)) {
-                batch::Next::Missing(wanted) => {
-                    let found = driver.look_up(&wanted, settings, deadline).await;
-                    found.unwrap_or_else(|error| batch.fail(error));
-                }
-                batch::Next::Part(part) => {
-                    let call =
-                        driver.run_extended(part.clone(), settings, deadline, &mut extension);
-                    batch.on_part(part, call.await);
-                }
-                batch::Next::Running | batch::Next::Finished => return batch.finish().map(drop),
-            }
-        }
+        let client = self.with_write_mode(WriteMode::ExactlyOnce);
+        client.run_batch(Request::Write(mutations), Some(RawExtension::new(cf))).await.map(drop)
     }
 
     /// Removes a key if its value is `expected`. Returns whether it was removed, and the previous
@@ -155,15 +133,10 @@ impl Client {
         check_key(&key).and(check_value(&expected)).and(check_value(&value))?;
         let swap =
             RawWrite::CompareAndSwap { key, expected: Some(expected), value, ttl_seconds: 0 };
-        let driver: &Client = self;
-        let settings = &driver.settings;
-        let request = Arc::new(Request::Write(vec![swap]));
-        let mut extension = RawExtension::for_swap(driver.shared.raw_cf, times);
-        let deadline = driver.deadline();
-        match driver.run_extended(request, settings, deadline, &mut extension).await? {
-            PartOutput::Reply(Reply::Swapped { swapped, previous }) => Ok((swapped, previous)),
-            PartOutput::Reply(other) => Err(other.unexpected()),
-            PartOutput::Regroup => unreachable!("a single key never spans regions"),
+        let extension = Some(RawExtension::for_swap(self.shared.raw_cf, times));
+        match self.call_for_key(Request::Write(vec![swap]), extension, self.deadline()).await? {
+            Reply::Swapped { swapped, previous } => Ok((swapped, previous)),
+            other => Err(other.unexpected()),
         }
     }
 }
@@ -171,44 +144,19 @@ impl Client {
 impl EntryScanner {
     /// Reads the next entries in scan order; `None` at the end. The list is never empty.
     pub async fn next_page(&mut self) -> Result<Option<Vec<Entry>>> {
-        let driver: &Client = &self.client;
-        let settings = &driver.settings;
-        loop {
-            let deadline = driver.deadline();
-            let page = match driver.with_core(|core| self.scan.next(&mut core.regions)) {
-                Next::Page(page) => page,
-                Next::Missing(missing) => {
-                    driver.look_up_for_scan(&missing, settings, deadline).await?;
-                    continue;
-                }
-                Next::Finished => return Ok(None),
-            };
-            let request = Arc::new(Request::Scan(page.clone()));
-            let mut extension = RawExtension::new(self.cf);
-            extension.is_bulk = self.scan.scanned.is_bulk();
-            let output = driver.run_extended(request, settings, deadline, &mut extension).await?;
-            let pairs = match output {
-                PartOutput::Reply(Reply::Pairs(pairs)) => pairs,
-                PartOutput::Reply(other) => return Err(other.unexpected()),
-                PartOutput::Regroup => continue,
-            };
-            let entries = with_expiries(&pairs, extension.expiries)?;
-            self.scan.on_page(&page, &pairs);
-            if !entries.is_empty() {
-                return Ok(Some(entries));
-            }
-        }
+        let page = self.0.next_page().await?;
+        page.map(|page| with_expiries(page.pairs, page.stamps)).transpose()
     }
 }
 
 /// Joins the pairs of a scan with their expiries.
-pub(crate) fn with_expiries(pairs: &[Pair], expiries: Vec<u64>) -> Result<Vec<Entry>> {
+pub(crate) fn with_expiries(pairs: Vec<Pair>, expiries: Vec<u64>) -> Result<Vec<Entry>> {
     if expiries.len() != pairs.len() {
         let counts = format!("{} pairs with {} expiries", pairs.len(), expiries.len());
         return Err(Error::Malformed(counts));
     }
     let entry = |((key, value), expires_at_ms)| Entry { key, value, expires_at_ms };
-    Ok(pairs.iter().cloned().zip(expiries).map(entry).collect())
+    Ok(pairs.into_iter().zip(expiries).map(entry).collect())
 }
 
 #[cfg(test)]
@@ -217,7 +165,7 @@ mod tests {
 
     #[test]
     fn a_page_without_its_expiries_is_malformed() {
-        let joined = with_expiries(&[("k".into(), "v".into())], Vec::new());
+        let joined = with_expiries(vec![("k".into(), "v".into())], Vec::new());
         assert_eq!(joined, Err(Error::Malformed("1 pairs with 0 expiries".to_owned())));
     }
 

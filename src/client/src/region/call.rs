@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use proto::flotillapb::RawCf;
 
 use crate::client::Client;
+use crate::core::txn_command::{Answer, Command};
 use crate::core::{Attempt, Call, Instant, Reply, Request, SchedulerRequest, Step, StoreRequest};
 use crate::error::Result;
 use crate::transport::RawExtension;
@@ -49,6 +50,15 @@ impl Client {
     ) -> Result<Reply> {
         let outcome = self.call(Arc::new(request), extension.as_mut(), deadline).await;
         Ok(outcome.reply?.expect("a single key never spans regions"))
+    }
+
+    /// Runs a command of a transaction that has a single key.
+    pub(crate) async fn command_for_key(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<Answer> {
+        self.call_for_key(command.into(), None, deadline).await?.into_answer()
     }
 
     /// Repeats a request until the leader of its region has answered, or the deadline has come.

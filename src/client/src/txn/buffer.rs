@@ -10,10 +10,10 @@ use crate::core::request::Pair;
 use crate::error::{Error, Result};
 
 /// Most bytes of keys and values in one transaction.
-pub const TXN_BYTES_MAX: usize = 64 << 20;
+pub(super) const TXN_BYTES_MAX: usize = 64 << 20;
 
 /// Most keys in one transaction.
-pub const TXN_KEYS_MAX: usize = 256 << 10;
+pub(super) const TXN_KEYS_MAX: usize = 256 << 10;
 
 /// The combined effect of all operations on one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl KeyWrite {
 
 /// The writes of one transaction.
 #[derive(Clone, Debug, Default)]
-pub struct Buffer {
+pub(super) struct Buffer {
     /// The writes, each with the sequence number of the first write of its key.
     writes: BTreeMap<Bytes, (KeyWrite, u64)>,
     bytes: usize,
@@ -71,19 +71,19 @@ pub struct Buffer {
 impl Buffer {
     /// The buffered state of a key: `None` if the transaction has not written it, `Some(None)` if
     /// it has removed it.
-    pub fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
+    pub(super) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.writes.get(key)?.0.value.clone()
     }
 
     /// Sets a value.
-    pub fn put(&mut self, key: Bytes, value: Bytes) -> Result<()> {
+    pub(super) fn put(&mut self, key: Bytes, value: Bytes) -> Result<()> {
         let write = KeyWrite { value: Some(Some(value)), ..self.known(&key) };
         self.set(key, write)
     }
 
     /// Sets the value of a key that must not exist. An `AlreadyExists` error refers to the
     /// transaction's own writes; those of others are checked by the commit.
-    pub fn insert(&mut self, key: Bytes, value: Bytes) -> Result<()> {
+    pub(super) fn insert(&mut self, key: Bytes, value: Bytes) -> Result<()> {
         let mut write = self.known(&key);
         match write.value {
             Some(Some(_)) => return Err(Error::AlreadyExists { key }),
@@ -97,14 +97,14 @@ impl Buffer {
 
     /// Removes a key. If the transaction has inserted it, the commit only checks that it does not
     /// exist.
-    pub fn delete(&mut self, key: Bytes) -> Result<()> {
+    pub(super) fn delete(&mut self, key: Bytes) -> Result<()> {
         let write = KeyWrite { value: Some(None), ..self.known(&key) };
         self.set(key, write)
     }
 
     /// Locks a key without changing it, so that the transaction conflicts with any other that
     /// writes it.
-    pub fn lock(&mut self, key: Bytes) -> Result<()> {
+    pub(super) fn lock(&mut self, key: Bytes) -> Result<()> {
         let write = KeyWrite { locked: true, ..self.known(&key) };
         self.set(key, write)
     }
@@ -128,40 +128,40 @@ impl Buffer {
     }
 
     /// Whether the transaction has written and locked nothing.
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.writes.is_empty()
     }
 
     /// Whether all buffered writes are locks without changes.
-    pub fn only_locks(&self) -> bool {
+    pub(super) fn only_locks(&self) -> bool {
         self.writes.values().all(|(write, _)| write.value.is_none())
     }
 
-    /// Bytes of keys and values.
-    pub fn size_bytes(&self) -> usize {
-        self.bytes
-    }
-
     /// Number of buffered keys.
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.writes.len()
     }
 
     /// The primary key: the first written key among those that get a lock.
-    pub fn primary(&self) -> Option<Bytes> {
+    pub(super) fn primary(&self) -> Option<Bytes> {
         let locking = self.writes.iter().filter(|(_, (write, _))| write.op() != Op::CheckNotExists);
         let first = locking.min_by_key(|(_, (_, sequence))| *sequence);
         first.or_else(|| self.writes.first_key_value()).map(|(key, _)| key.clone())
     }
 
     /// The mutations for the prewrite, in key order.
-    pub fn mutations(&self) -> Vec<Mutation> {
+    pub(super) fn mutations(&self) -> Vec<Mutation> {
         self.writes.iter().map(|(key, (write, _))| write.mutation(key)).collect()
     }
 
     /// Merges the buffered writes into the pairs that the stores returned for [lower, upper); an
     /// empty `upper` is +inf. `pairs` are in scan order.
-    pub fn merge(&self, pairs: Vec<Pair>, range: (&Bytes, &Bytes), reverse: bool) -> Vec<Pair> {
+    pub(super) fn merge(
+        &self,
+        pairs: Vec<Pair>,
+        range: (&Bytes, &Bytes),
+        reverse: bool,
+    ) -> Vec<Pair> {
         let (lower, upper) = range;
         let end = match upper.is_empty() {
             true => Bound::Unbounded,
@@ -293,7 +293,7 @@ mod tests {
             matches!(error, Error::TooLarge { unit: "bytes", limit: TXN_BYTES_MAX, .. }),
             "{error}"
         );
-        assert_eq!((buffer.len(), buffer.size_bytes()), (1, 1 + TXN_BYTES_MAX / 2));
+        assert_eq!((buffer.len(), buffer.bytes), (1, 1 + TXN_BYTES_MAX / 2));
         buffer.put("a".into(), "small".into()).unwrap();
         buffer.put("b".into(), half).unwrap();
     }

@@ -1,93 +1,76 @@
 //! Extends the time to live of a transaction's primary lock, and with it of the transaction. The
 //! age of the transaction is computed from the scheduler's timestamps.
 
+use std::future::pending;
+use std::time::Duration;
+
 use bytes::Bytes;
 use proto::kvrpcpb::TxnHeartBeatRequest;
 
-use super::execution::Execution;
-use super::machine::{Machine, Next, Task, TaskId, TaskOutput};
-use crate::core::state::{Core, Settings};
-use crate::core::time::Instant;
+use crate::client::Client;
 use crate::core::txn_command::Command;
 use crate::error::Result;
 use crate::timestamp::physical_ms;
 
-/// State machine that sends one heartbeat.
-#[derive(Debug)]
-pub struct HeartBeat {
-    primary: Bytes,
-    start_ts: u64,
-    ttl_ms: u64,
-    settings: Settings,
-    deadline: Instant,
-    stage: Stage,
+/// Locks are kept alive for at most this long. Then their transaction has presumably been
+/// forgotten.
+const TXN_LIFETIME_MAX: Duration = Duration::from_secs(60 * 60);
+
+/// The lock that heartbeats extend.
+pub(super) struct PrimaryLock {
+    pub(super) key: Bytes,
+    pub(super) start_ts: u64,
+    /// How long it lives from now on without a heartbeat.
+    pub(super) ttl: Duration,
 }
 
-#[derive(Debug)]
-enum Stage {
-    Timestamp(Option<TaskId>),
-    Send(Box<Execution>),
-    Done(Result<()>),
-}
-
-impl HeartBeat {
-    /// Extends the lock of `primary` so that it lives for `ttl_ms` from now on.
-    pub fn new(
-        primary: Bytes,
-        start_ts: u64,
-        ttl_ms: u64,
-        settings: &Settings,
-        deadline: Instant,
-    ) -> HeartBeat {
-        let stage = Stage::Timestamp(None);
-        HeartBeat { primary, start_ts, ttl_ms, settings: *settings, deadline, stage }
-    }
-}
-
-impl Machine for HeartBeat {
-    /// `RolledBack` if the primary lock does not exist any more.
-    type Output = Result<()>;
-
-    fn next(&mut self, core: &mut Core, now: Instant) -> Next {
-        match &mut self.stage {
-            Stage::Timestamp(Some(_)) => Next::Idle(None),
-            Stage::Timestamp(asked) => {
-                let id = core.task_id();
-                *asked = Some(id);
-                Next::Start(id, Task::Timestamp)
-            }
-            Stage::Send(execution) => execution.next(core, now),
-            Stage::Done(_) => Next::Done,
+impl PrimaryLock {
+    /// Sends heartbeats until the future is dropped. Most transactions end before the first.
+    pub(super) async fn keep_alive(&self, client: &Client) {
+        let began = client.now();
+        let mut pause = self.ttl / 2;
+        while client.now().since(began) < TXN_LIFETIME_MAX {
+            client.transport().sleep(pause).await;
+            pause = match Box::pin(self.extend(client)).await {
+                Ok(()) => client.settings.lock_ttl / 2,
+                // The primary may not be locked yet.
+                Err(_) => self.ttl / 4,
+            };
         }
     }
 
-    fn on_task(&mut self, core: &mut Core, now: Instant, id: TaskId, result: Result<TaskOutput>) {
-        match &mut self.stage {
-            Stage::Timestamp(_) => match result {
-                Ok(TaskOutput::Timestamp(timestamp)) => {
-                    let age_ms = physical_ms(timestamp).saturating_sub(physical_ms(self.start_ts));
-                    let command = Command::TxnHeartBeat(TxnHeartBeatRequest {
-                        primary_lock: self.primary.clone(),
-                        start_version: self.start_ts,
-                        advise_lock_ttl: age_ms.saturating_add(self.ttl_ms),
-                        ..TxnHeartBeatRequest::default()
-                    });
-                    let execution = Execution::new([command], 0, &self.settings, self.deadline);
-                    self.stage = Stage::Send(Box::new(execution));
-                }
-                Ok(other) => panic!("{other:?} is no timestamp"),
-                Err(error) => self.stage = Stage::Done(Err(error)),
-            },
-            Stage::Send(execution) => execution.on_task(core, now, id, result),
-            Stage::Done(_) => {}
+    /// Runs `work`, and keeps the lock alive meanwhile.
+    pub(super) async fn keep_alive_during<T>(
+        &self,
+        client: &Client,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let heartbeats = async {
+            self.keep_alive(client).await;
+            pending().await
+        };
+        tokio::select! {
+            biased;
+            output = work => output,
+            never = heartbeats => never,
         }
     }
 
-    fn finish(self) -> Result<()> {
-        match self.stage {
-            Stage::Send(execution) => execution.finish().result.map(drop),
-            Stage::Done(result) => result,
-            Stage::Timestamp(_) => panic!("finish was called before Done"),
-        }
+    async fn extend(&self, client: &Client) -> Result<()> {
+        let now_ms = physical_ms(client.timestamp().await?);
+        let age = Duration::from_millis(now_ms.saturating_sub(physical_ms(self.start_ts)));
+        let heartbeat = TxnHeartBeatRequest {
+            primary_lock: self.key.clone(),
+            start_version: self.start_ts,
+            advise_lock_ttl: ttl_ms(age, client.settings.lock_ttl),
+            ..TxnHeartBeatRequest::default()
+        };
+        client.execute(Command::TxnHeartBeat(heartbeat)).await.map(drop)
     }
+}
+
+/// The time to live of a lock counts from the start of its transaction. This is that of a lock
+/// which lives for `ttl` from now on, in a transaction of this `age`.
+pub(super) fn ttl_ms(age: Duration, ttl: Duration) -> u64 {
+    u64::try_from(age.saturating_add(ttl).as_millis()).unwrap_or(u64::MAX)
 }

@@ -8,20 +8,16 @@ use crate::error::{Conflict, Error};
 
 /// The kinds of key errors that a transaction handles differently.
 #[derive(Clone, Debug, PartialEq)]
-pub enum KeyErrorKind {
+pub(crate) enum KeyErrorKind {
     /// The key is locked by another transaction. The lock may be resolved.
     Locked(Box<LockInfo>),
     /// A reader has pushed the `min_commit_ts` of the primary lock: the commit needs a later
     /// timestamp.
-    CommitTooEarly {
-        /// Lowest allowed commit timestamp.
-        min_commit_ts: u64,
-    },
+    CommitTooEarly,
     /// The store has neither a lock nor a record of the transaction.
     NotFound,
-    /// The key that a lock names as its primary is not the primary. Contains the lock of that key,
-    /// if any.
-    PrimaryMismatch(Option<Box<LockInfo>>),
+    /// The key that a lock names as its primary is not the primary.
+    PrimaryMismatch,
     /// The response would exceed the size limit of a message.
     AnswerTooLarge(String),
     /// A final error; a retry would not help.
@@ -29,7 +25,7 @@ pub enum KeyErrorKind {
 }
 
 /// Classifies a key error. `Locked` always contains a lock that can be resolved.
-pub fn classify_key_error(error: KeyError) -> KeyErrorKind {
+pub(crate) fn classify_key_error(error: KeyError) -> KeyErrorKind {
     let cause = error.abort_cause();
     // No `..` here, so that a new variant breaks the build.
     let KeyError {
@@ -54,14 +50,14 @@ pub fn classify_key_error(error: KeyError) -> KeyErrorKind {
             _ => KeyErrorKind::Locked(Box::new(lock)),
         };
     }
-    if let Some(expired) = commit_ts_expired {
-        return KeyErrorKind::CommitTooEarly { min_commit_ts: expired.min_commit_ts };
+    if commit_ts_expired.is_some() {
+        return KeyErrorKind::CommitTooEarly;
     }
     if txn_not_found.is_some() {
         return KeyErrorKind::NotFound;
     }
-    if let Some(mismatch) = primary_mismatch {
-        return KeyErrorKind::PrimaryMismatch(mismatch.lock_info.map(Box::new));
+    if primary_mismatch.is_some() {
+        return KeyErrorKind::PrimaryMismatch;
     }
     if cause == Cause::ReplyTooLarge {
         return KeyErrorKind::AnswerTooLarge(abort);

@@ -4,11 +4,11 @@
 use bytes::Bytes;
 use proto::kvrpcpb::{CheckTxnStatusRequest, CheckTxnStatusResponse};
 
+use super::resolver::{ResolveFor, resolve};
 use crate::client::Client;
 use crate::core::txn_status::TxnStatus;
-use crate::core::{Reply, Request};
-use crate::error::{Error, Result};
-use crate::txn::{Answer, Command, Resolver};
+use crate::error::Result;
+use crate::txn::{Answer, Command};
 
 /// What [`Client::resolve_lock`] has found out about the transaction of a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,16 +32,14 @@ pub enum LockStatus {
 
 impl Client {
     /// Resolves the lock of the transaction `start_ts` on a key, as a reader at `reader_ts` would,
-    /// or a writer if that is 0. A live transaction is not ended.
+    /// or else a writer. A live transaction is not ended.
     #[doc(hidden)]
     pub async fn resolve_lock(
         &self,
         key: Bytes,
         start_ts: u64,
-        reader_ts: u64,
+        reader_ts: Option<u64>,
     ) -> Result<LockStatus> {
-        let driver: &Client = self;
-        let settings = &driver.settings;
         let found = self.look_up_lock(key, start_ts).await?;
         if found.commit_version > 0 {
             return Ok(LockStatus::Committed(found.commit_version));
@@ -50,12 +48,12 @@ impl Client {
         // A rollback record tells nothing: the transaction may have gone on without this key.
         let Some(lock) = found.lock_info.or(secondary) else { return Ok(LockStatus::Unknown) };
 
-        let resolver = Resolver::new(vec![lock], reader_ts, settings.budget);
-        let resolution = driver.drive(resolver, settings, driver.deadline()).await?;
+        let caller = reader_ts.map_or(ResolveFor::Writer, |at| ResolveFor::Reader { at });
+        let resolution = resolve(self, vec![lock], caller, self.deadline()).await?;
         if let Some(live) = resolution.live {
             return Ok(LockStatus::Alive { ttl_ms: live.lock_ttl });
         }
-        Ok(match driver.with_core(|core| core.txn_statuses.get(start_ts)) {
+        Ok(match self.with_core(|core| core.txn_statuses.get(start_ts)) {
             Some(TxnStatus::Committed(commit_ts)) => LockStatus::Committed(commit_ts),
             Some(TxnStatus::RolledBack) => LockStatus::RolledBack,
             None if resolution.pushed.is_empty() => LockStatus::Released,
@@ -73,13 +71,9 @@ impl Client {
             resolving_pessimistic_lock: true,
             ..CheckTxnStatusRequest::default()
         });
-        let answer = match self.run_single(Request::Txn(Box::new(check))).await? {
-            Reply::Txn(answer) => *answer,
-            other => return Err(other.unexpected()),
-        };
-        match answer {
+        match self.command_for_key(check, self.deadline()).await? {
             Answer::CheckTxnStatus(found) => Ok(found),
-            other => Err(Error::Malformed(format!("{other:?} is no status of a transaction"))),
+            other => Err(other.unexpected()),
         }
     }
 }

@@ -14,19 +14,19 @@ const RANGES_MAX: usize = 16 << 10;
 
 /// A set of keys with a bounded number of ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReadSet {
+pub(super) struct ReadSet {
     keys: KeySet,
 }
 
 impl ReadSet {
     /// Adds one key.
-    pub fn add_key(&mut self, key: &[u8]) {
+    pub(super) fn add_key(&mut self, key: &[u8]) {
         self.keys.insert_key(key);
         self.limit_ranges();
     }
 
     /// Adds the keys of `[start, end)`. An empty `end` is +inf.
-    pub fn add_range(&mut self, start: &[u8], end: &[u8]) {
+    pub(super) fn add_range(&mut self, start: &[u8], end: &[u8]) {
         self.keys.insert(start, end);
         self.limit_ranges();
     }
@@ -42,17 +42,17 @@ impl ReadSet {
     }
 
     /// Whether nothing was read.
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 
     /// Whether a key was read.
-    pub fn contains(&self, key: &Bytes) -> bool {
+    pub(super) fn contains(&self, key: &Bytes) -> bool {
         self.keys.contains(key)
     }
 
     /// Takes a key out if it is a range by itself.
-    pub fn remove_lone_key(&mut self, key: &Bytes) {
+    pub(super) fn remove_lone_key(&mut self, key: &Bytes) {
         self.keys.remove_lone_key(key);
     }
 

@@ -5,17 +5,12 @@
 //! `end_alive`. So are locks that cannot be resolved, for example because they name no valid
 //! primary. The caller continues from page to page.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use proto::keys::successor;
 use proto::kvrpcpb::{LockInfo, ScanLockRequest};
 
-use super::execution::{Execution, Outcome};
-use super::machine::{Machine, Next, TaskId, TaskOutput};
-use super::resolver::{Resolution, Resolver};
-use crate::core::state::{Core, Settings};
-use crate::core::time::Instant;
+use super::resolver::{ResolveFor, resolve};
+use crate::client::Client;
 use crate::core::txn_command::{Answer, Command};
 use crate::error::{Error, Result};
 
@@ -56,175 +51,79 @@ pub struct StuckLock {
     pub error: Error,
 }
 
-/// Locks that are resolved together.
-#[derive(Clone, Debug, Default)]
-struct LockBatch {
-    locks: Vec<LockInfo>,
-    /// Whether their transactions are rolled back even if they are live.
-    rollback: bool,
-}
-
-/// State machine that resolves one page of locks.
-#[derive(Debug)]
-pub struct ResolveLocks {
-    end_alive: u64,
-    budget: Duration,
-    report: ResolveLocksReport,
-    stuck: Option<StuckLock>,
-    stage: Stage,
-}
-
-#[derive(Debug)]
-enum Stage {
-    /// Scanning a region for locks.
-    Scan(Box<Execution>),
-    /// Resolving a batch; the listed ones are next.
-    Resolve(Box<Resolver>, LockBatch, Vec<LockBatch>),
-    Done(Result<()>),
-}
-
-impl ResolveLocks {
-    /// Resolves the page that starts at `wanted.from`, until `deadline` at the latest.
-    pub fn new(
-        wanted: ResolveLocksOptions,
-        settings: &Settings,
-        deadline: Instant,
-    ) -> ResolveLocks {
+impl Client {
+    /// Reads one page of the locks of the transactions that have started up to a timestamp, without
+    /// resolving them. Also returns the key at which the next page begins, if there is one.
+    #[doc(hidden)]
+    pub async fn lock_page(
+        &self,
+        from: Bytes,
+        up_to: u64,
+    ) -> Result<(Vec<LockInfo>, Option<Bytes>)> {
         let scan = Command::ScanLock(ScanLockRequest {
-            max_version: wanted.up_to,
-            start_key: wanted.from,
+            max_version: up_to,
+            start_key: from,
             limit: LOCKS_MAX,
             ..ScanLockRequest::default()
         });
-        let scan = Execution::new([scan], 0, settings, deadline);
-        ResolveLocks {
-            end_alive: wanted.end_alive,
-            budget: settings.budget,
-            report: ResolveLocksReport::default(),
-            stuck: None,
-            stage: Stage::Scan(Box::new(scan)),
-        }
+        let (sent, locks) = match self.execute_page(scan).await? {
+            (Command::ScanLock(sent), Answer::ScanLock(answer)) => (sent, answer.locks),
+            (_, other) => return Err(other.unexpected()),
+        };
+        let next = match locks.last() {
+            Some(last) if locks.len() >= LOCKS_MAX as usize => Some(successor(&last.key)),
+            _ => Some(sent.end_key).filter(|end| !end.is_empty()),
+        };
+        Ok((locks, next))
     }
 
-    /// Continues with the next stage after the current one has ended.
-    fn advance(&mut self) {
-        let ended = std::mem::replace(&mut self.stage, Stage::Done(Ok(())));
-        self.stage = match ended {
-            Stage::Scan(scan) => match self.on_locks(scan.finish()) {
-                Ok(stage) => stage,
-                Err(error) => Stage::Done(Err(error)),
-            },
-            Stage::Resolve(resolver, batch, mut next) => match resolver.finish() {
-                Ok(Resolution { live, pushed: _ }) => {
-                    let alive = live.map(|lock| lock.lock_version);
-                    self.report.alive = [self.report.alive, alive].into_iter().flatten().min();
-                    self.resolve(next)
+    /// Resolves one page of the locks of old transactions. Garbage collection needs this before it
+    /// can remove old versions.
+    ///
+    /// A lock that cannot be resolved, for example because it names no valid primary, is left alone
+    /// and reported.
+    pub async fn resolve_lock_page(
+        &self,
+        ResolveLocksOptions { from, up_to, end_alive }: ResolveLocksOptions,
+    ) -> Result<(ResolveLocksReport, Option<StuckLock>)> {
+        let deadline = self.deadline();
+        let (locks, rest) = self.lock_page(from, up_to).await?;
+        let count = locks.len();
+        let (too_old, others) = locks.into_iter().partition(|lock| lock.lock_version <= end_alive);
+        let mut batches: Vec<(Vec<LockInfo>, _)> =
+            vec![(others, ResolveFor::Writer), (too_old, ResolveFor::Collector)];
+        let mut kept = Vec::new();
+        let mut stuck = Vec::new();
+        while let Some((mut locks, caller)) = batches.pop() {
+            let error = match resolve(self, locks.clone(), caller, deadline).await {
+                Ok(resolution) => {
+                    kept.extend(resolution.live.map(|lock| lock.lock_version));
+                    continue;
                 }
-                Err(error) if is_final(&error) => {
-                    match &batch.split()[..] {
-                        [LockBatch { locks, .. }] => self.keep_stuck(&locks[0], error),
-                        parts => next.extend_from_slice(parts),
-                    }
-                    self.resolve(next)
+                Err(error) if is_final(&error) => error,
+                Err(error) => return Err(error),
+            };
+            // Each transaction is tried alone, until the one that is stuck is found.
+            locks.sort_by_key(|lock| lock.lock_version);
+            let txns = Vec::from_iter(locks.chunk_by(|a, b| a.lock_version == b.lock_version));
+            match &txns[..] {
+                [[lock, ..]] => {
+                    let start_ts = lock.lock_version;
+                    // The reason may be temporary, so the record with the outcome is kept for now.
+                    kept.extend((start_ts > end_alive).then_some(start_ts));
+                    stuck.push(StuckLock { start_ts, key: lock.key.clone(), error });
                 }
-                Err(error) => Stage::Done(Err(error)),
-            },
-            done @ Stage::Done(_) => done,
-        };
-    }
-
-    fn on_locks(&mut self, outcome: Outcome) -> Result<Stage> {
-        let answer = outcome.result?.into_iter().next();
-        let Some((Command::ScanLock(asked), Answer::ScanLock(answer))) = answer else {
-            let what = format!("{answer:?} is no answer to a lock scan");
-            return Err(Error::Malformed(what));
-        };
-        let locks = answer.locks;
-        self.report.locks = locks.len();
-        self.report.rest = match locks.last() {
-            Some(last) if locks.len() >= asked.limit as usize => Some(successor(&last.key)),
-            _ => (!asked.end_key.is_empty()).then_some(asked.end_key),
-        };
-        let (too_old, others): (Vec<_>, Vec<_>) =
-            locks.into_iter().partition(|lock| lock.lock_version <= self.end_alive);
-        let others = LockBatch { locks: others, rollback: false };
-        Ok(self.resolve(vec![others, LockBatch { locks: too_old, rollback: true }]))
-    }
-
-    /// Resolves the last batch first.
-    fn resolve(&self, mut batches: Vec<LockBatch>) -> Stage {
-        batches.retain(|batch| !batch.locks.is_empty());
-        let Some(batch) = batches.pop() else { return Stage::Done(Ok(())) };
-        let locks = batch.locks.clone();
-        let resolver = match batch.rollback {
-            true => Resolver::rollback_all(locks, self.budget),
-            false => Resolver::new(locks, 0, self.budget),
-        };
-        Stage::Resolve(Box::new(resolver), batch, batches)
-    }
-
-    fn keep_stuck(&mut self, lock: &LockInfo, error: Error) {
-        let start_ts = lock.lock_version;
-        let key = lock.key.clone();
-        // The reason may be temporary: until `end_alive`, the record with the outcome is kept.
-        let kept = (start_ts > self.end_alive).then_some(start_ts);
-        self.report.alive = [self.report.alive, kept].into_iter().flatten().min();
-        if self.stuck.as_ref().is_none_or(|stuck| start_ts < stuck.start_ts) {
-            self.stuck = Some(StuckLock { start_ts, key, error });
+                _ => batches.extend(txns.iter().map(|locks| (locks.to_vec(), caller))),
+            }
         }
-    }
-}
-
-impl LockBatch {
-    /// One batch for each transaction.
-    fn split(mut self) -> Vec<LockBatch> {
-        self.locks.sort_by_key(|lock| lock.lock_version);
-        let is_one_txn = |a: &LockInfo, b: &LockInfo| a.lock_version == b.lock_version;
-        let txns = self.locks.chunk_by(is_one_txn);
-        txns.map(|locks| LockBatch { locks: locks.to_vec(), rollback: self.rollback }).collect()
+        let report = ResolveLocksReport { locks: count, alive: kept.into_iter().min(), rest };
+        Ok((report, stuck.into_iter().min_by_key(|lock| lock.start_ts)))
     }
 }
 
 /// Whether another attempt would fail in the same way.
 fn is_final(error: &Error) -> bool {
     matches!(error, Error::Malformed(_) | Error::Refused(_) | Error::RolledBack(_))
-}
-
-impl Machine for ResolveLocks {
-    /// A lock that cannot be resolved is reported, and is no error.
-    type Output = Result<(ResolveLocksReport, Option<StuckLock>)>;
-
-    fn next(&mut self, core: &mut Core, now: Instant) -> Next {
-        loop {
-            let next = match &mut self.stage {
-                Stage::Scan(scan) => scan.next(core, now),
-                Stage::Resolve(resolver, ..) => resolver.next(core, now),
-                Stage::Done(_) => return Next::Done,
-            };
-            match next {
-                Next::Done => self.advance(),
-                next => return next,
-            }
-        }
-    }
-
-    fn on_task(&mut self, core: &mut Core, now: Instant, id: TaskId, result: Result<TaskOutput>) {
-        match &mut self.stage {
-            Stage::Scan(scan) => scan.on_task(core, now, id, result),
-            Stage::Resolve(resolver, ..) if resolver.owns(id) => {
-                resolver.on_task(core, now, id, result);
-            }
-            // The task belongs to an earlier stage.
-            Stage::Resolve(..) | Stage::Done(_) => {}
-        }
-    }
-
-    fn finish(self) -> Self::Output {
-        match self.stage {
-            Stage::Done(result) => result.map(|()| (self.report, self.stuck)),
-            Stage::Scan(_) | Stage::Resolve(..) => panic!("finish was called before Done"),
-        }
-    }
 }
 
 #[cfg(test)]
@@ -234,17 +133,16 @@ mod tests {
     };
 
     use super::*;
-    use crate::test_driver::{TestDriver, answered, lock};
+    use crate::test_script::{Script, answered, lock};
 
     fn page(from: &'static str, end_alive: u64) -> ResolveLocksOptions {
         ResolveLocksOptions { from: from.into(), up_to: 900, end_alive }
     }
 
     /// One region has an expired lock and a live one.
-    fn resolve_page(driver: &mut TestDriver, wanted: ResolveLocksOptions) -> ResolveLocksReport {
-        let deadline = driver.deadline();
-        let machine = ResolveLocks::new(wanted, &Settings::default(), deadline);
-        let report = driver.drive(machine, |command, _| match command {
+    fn resolve_page(script: &mut Script, wanted: ResolveLocksOptions) -> ResolveLocksReport {
+        let client = script.client.clone();
+        let report = script.run(client.resolve_lock_page(wanted), |command, _| match command {
             Command::ScanLock(asked) if asked.start_key.is_empty() => {
                 assert_eq!((&asked.end_key[..], asked.max_version), (&b"m"[..], 900));
                 let locks = vec![lock("a", "a", 500, 1), lock("b", "b", 600, u64::MAX)];
@@ -269,8 +167,8 @@ mod tests {
 
     #[test]
     fn expired_locks_are_resolved_and_live_ones_reported() {
-        let mut driver = TestDriver::new(&["m"]);
-        let report = resolve_page(&mut driver, page("", 0));
+        let mut script = Script::new(&["m"]);
+        let report = resolve_page(&mut script, page("", 0));
         assert_eq!(
             report,
             ResolveLocksReport { locks: 2, alive: Some(600), rest: Some("m".into()) }
@@ -279,14 +177,14 @@ mod tests {
             Command::ResolveLock { request, .. } => Some(request.start_version),
             _ => None,
         };
-        assert_eq!(driver.commands.iter().filter_map(resolved).collect::<Vec<_>>(), [500]);
-        assert_eq!(resolve_page(&mut driver, page("m", 0)), ResolveLocksReport::default());
+        assert_eq!(script.commands.iter().filter_map(resolved).collect::<Vec<_>>(), [500]);
+        assert_eq!(resolve_page(&mut script, page("m", 0)), ResolveLocksReport::default());
     }
 
     #[test]
     fn a_live_transaction_that_is_too_old_is_rolled_back() {
-        let mut driver = TestDriver::new(&["m"]);
-        let report = resolve_page(&mut driver, page("", 600));
+        let mut script = Script::new(&["m"]);
+        let report = resolve_page(&mut script, page("", 600));
         assert_eq!((report.locks, report.alive), (2, None));
     }
 
@@ -298,29 +196,30 @@ mod tests {
 
     /// Returns the start of the oldest transaction that has to be kept.
     fn resolve_beside_a_stuck_lock(end_alive: u64) -> Option<u64> {
-        let mut driver = TestDriver::new(&[]);
-        let deadline = driver.deadline();
-        let machine = ResolveLocks::new(page("", end_alive), &Settings::default(), deadline);
-        let report = driver.drive(machine, |command, _| match command {
-            Command::ScanLock(_) => {
-                let locks = vec![lock("a", "x", 500, 1), lock("b", "b", 600, 1)];
-                answered(Answer::ScanLock(ScanLockResponse { locks, ..Default::default() }))
-            }
-            Command::CheckTxnStatus(asked) => {
-                let mismatch = PrimaryMismatch { lock_info: Some(lock("x", "y", 500, 1)) };
-                let error = KeyError { primary_mismatch: Some(mismatch), ..KeyError::default() };
-                let error = (asked.lock_ts == 500).then_some(error);
-                answered(Answer::CheckTxnStatus(CheckTxnStatusResponse {
-                    error,
-                    ..Default::default()
-                }))
-            }
-            Command::ResolveLock { request, .. } => {
-                assert_eq!(request.start_version, 600);
-                answered(Answer::ResolveLock(ResolveLockResponse::default()))
-            }
-            other => panic!("{other:?}"),
-        });
+        let mut script = Script::new(&[]);
+        let client = script.client.clone();
+        let report =
+            script.run(client.resolve_lock_page(page("", end_alive)), |command, _| match command {
+                Command::ScanLock(_) => {
+                    let locks = vec![lock("a", "x", 500, 1), lock("b", "b", 600, 1)];
+                    answered(Answer::ScanLock(ScanLockResponse { locks, ..Default::default() }))
+                }
+                Command::CheckTxnStatus(asked) => {
+                    let mismatch = PrimaryMismatch { lock_info: Some(lock("x", "y", 500, 1)) };
+                    let error =
+                        KeyError { primary_mismatch: Some(mismatch), ..KeyError::default() };
+                    let error = (asked.lock_ts == 500).then_some(error);
+                    answered(Answer::CheckTxnStatus(CheckTxnStatusResponse {
+                        error,
+                        ..Default::default()
+                    }))
+                }
+                Command::ResolveLock { request, .. } => {
+                    assert_eq!(request.start_version, 600);
+                    answered(Answer::ResolveLock(ResolveLockResponse::default()))
+                }
+                other => panic!("{other:?}"),
+            });
         let (report, stuck) = report.unwrap();
         let stuck = stuck.unwrap();
         assert_eq!((stuck.start_ts, &stuck.key[..]), (500, &b"a"[..]));

@@ -12,102 +12,74 @@
 //! A pessimistic transaction makes the same check when it locks a key that it has read, up to the
 //! timestamp of that lock ([`super::acquire`]).
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
 use proto::flotillapb::{ChangesRequest, ChangesResponse};
 use proto::gateway_rows::shared_prefix_bytes;
-use proto::key_set::KeySet;
 use proto::kvrpcpb::ReadRange;
 
-use super::execution::Execution;
-use crate::core::state::Settings;
+use super::execution::{Execution, Role};
+use crate::client::Client;
 use crate::core::time::Instant;
 use crate::core::txn_command::{Answer, Command};
 use crate::error::{Conflict, Error, Result};
 
-/// The progress of a check.
-#[derive(Debug)]
-pub(super) struct Validation {
+/// Fails with a conflict if a key of `reads` has changed since it was read, up to the timestamp `at`.
+pub(super) async fn validate(
+    client: &Client,
+    reads: &[ReadRange],
     start_ts: u64,
-    pub(super) commit_ts: u64,
-    /// The end of each unchecked range by the timestamp of its read and its start.
-    unchecked: BTreeMap<(u64, Bytes), Bytes>,
+    at: u64,
+    deadline: Instant,
+) -> Result<()> {
+    let mut unchecked = Vec::from_iter(reads.iter().map(|read| changes_of(read, at)));
+    while !unchecked.is_empty() {
+        let mut execution = Execution::new(client, Role::Validator { start_ts, at }, deadline);
+        for page in execution.run(std::mem::take(&mut unchecked)).await? {
+            let (Command::Changes(request), Answer::Changes(page)) = page else {
+                return Err(page.1.unexpected());
+            };
+            unchecked.extend(check_page(request, page, start_ts)?);
+        }
+    }
+    Ok(())
 }
 
-impl Validation {
-    pub(super) fn new(reads: Vec<ReadRange>, start_ts: u64, commit_ts: u64) -> Validation {
-        // A commit may have read a range and listed another at the same timestamp. They are joined,
-        // so that the rest of one never takes the place of the other.
-        let mut by_time: BTreeMap<u64, KeySet> = BTreeMap::new();
-        for ReadRange { start_key, end_key, after } in reads {
-            by_time.entry(after).or_default().insert(&start_key, &end_key);
-        }
-        let mut unchecked = BTreeMap::new();
-        for (after, keys) in by_time {
-            unchecked.extend(keys.ranges().map(|range| ((after, range.start_key), range.end_key)));
-        }
-        Validation { start_ts, commit_ts, unchecked }
-    }
+fn changes_of(ReadRange { start_key, end_key, after }: &ReadRange, up_to: u64) -> Command {
+    Command::Changes(ChangesRequest {
+        context: None,
+        start_key: start_key.clone(),
+        end_key: end_key.clone(),
+        after: *after,
+        up_to,
+        is_validation: true,
+        shared_prefix_bytes: Some(shared_prefix_bytes(start_key, end_key)),
+    })
+}
 
-    /// Reads the next page of each unchecked range. Returns `None` if there is no such range.
-    pub(super) fn next_pages(&self, settings: &Settings, deadline: Instant) -> Option<Execution> {
-        if self.unchecked.is_empty() {
-            return None;
-        }
-        let page = |((after, start), end): (&(u64, Bytes), &Bytes)| {
-            Command::Changes(ChangesRequest {
-                context: None,
-                start_key: start.clone(),
-                end_key: end.clone(),
-                after: *after,
-                up_to: self.commit_ts,
-                is_validation: true,
-                shared_prefix_bytes: Some(shared_prefix_bytes(start, end)),
-            })
-        };
-        let pages = self.unchecked.iter().map(page);
-        Some(Execution::of_lock_holder(self.start_ts, pages, self.commit_ts, settings, deadline))
+/// Fails if the page has a change. Returns the rest of the request, if the page has ended early.
+fn check_page(
+    request: ChangesRequest,
+    page: ChangesResponse,
+    start_ts: u64,
+) -> Result<Option<Command>> {
+    if let Some(change) = page.changes.into_iter().next() {
+        return Err(Error::Conflict(Box::new(Conflict {
+            key: change.key,
+            start_ts,
+            other_start_ts: change.start_ts,
+            other_commit_ts: change.commit_ts,
+        })));
     }
-
-    /// Takes the answers of [`Validation::next_pages`]. Fails if they show a change.
-    pub(super) fn on_pages(&mut self, answers: Vec<(Command, Answer)>) -> Result<()> {
-        for answer in answers {
-            let (Command::Changes(request), Answer::Changes(page)) = answer else {
-                panic!("{answer:?} is no page of changes");
-            };
-            self.on_page(request, page)?;
-        }
-        Ok(())
+    let has_rest = !page.next_key.is_empty();
+    if page.resolved != request.up_to || (has_rest && page.next_key <= request.start_key) {
+        return Err(Error::Malformed("a page of changes outside of its request".to_owned()));
     }
-
-    fn on_page(&mut self, request: ChangesRequest, page: ChangesResponse) -> Result<()> {
-        if let Some(change) = page.changes.into_iter().next() {
-            return Err(Error::Conflict(Box::new(Conflict {
-                key: change.key,
-                start_ts: self.start_ts,
-                other_start_ts: change.start_ts,
-                other_commit_ts: change.commit_ts,
-            })));
-        }
-        // The request was clipped to its region, and the store may have ended the page earlier.
-        let checked_end = if page.next_key.is_empty() { request.end_key } else { page.next_key };
-        let has_advanced = checked_end.is_empty() || checked_end > request.start_key;
-        if page.resolved != self.commit_ts || !has_advanced {
-            return Err(Error::Malformed("a page of changes outside of its request".to_owned()));
-        }
-        let end = self.unchecked.remove(&(request.after, request.start_key));
-        let end = end.expect("a page begins its range");
-        if !checked_end.is_empty() && (end.is_empty() || checked_end < end) {
-            self.unchecked.insert((request.after, checked_end), end);
-        }
-        Ok(())
-    }
+    Ok(has_rest.then(|| Command::Changes(ChangesRequest { start_key: page.next_key, ..request })))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_script::{Script, answered};
 
     #[test]
     fn overlapping_ranges_are_checked_to_their_ends() {
@@ -116,15 +88,25 @@ mod tests {
             end_key: end.into(),
             after: 5,
         };
-        let mut validation = Validation::new([("a", "z"), ("b", "k")].map(read).into(), 5, 9);
-        // A region ends at "g".
-        for (after, start_key) in Vec::from_iter(validation.unchecked.keys().cloned()) {
-            let page =
-                ChangesRequest { start_key, end_key: "g".into(), after, ..Default::default() };
-            validation
-                .on_page(page, ChangesResponse { resolved: 9, ..Default::default() })
-                .unwrap();
-        }
-        assert_eq!(validation.unchecked, BTreeMap::from([((5, "g".into()), "z".into())]));
+        let reads = [("a", "z"), ("b", "k")].map(read);
+        let mut script = Script::new(&["g"]);
+        let client = script.client.clone();
+        let mut checked = Vec::new();
+        let validation = validate(&client, &reads, 5, 9, client.deadline());
+        let outcome = script.run(validation, |command, _| {
+            let Command::Changes(ChangesRequest { start_key, end_key, .. }) = command else {
+                panic!("unexpected {command:?}")
+            };
+            checked.push(format!("{}-{}", start_key.escape_ascii(), end_key.escape_ascii()));
+            let next_key = if start_key == "a" { "c" } else { "" }.into();
+            answered(Answer::Changes(ChangesResponse {
+                resolved: 9,
+                next_key,
+                ..Default::default()
+            }))
+        });
+        checked.sort();
+        assert_eq!(outcome, Ok(()));
+        assert_eq!(checked, ["a-g", "b-g", "c-g", "g-k", "g-z"]);
     }
 }

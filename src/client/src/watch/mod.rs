@@ -4,7 +4,7 @@
 //! Tests: `tests/processes/watch.rs`.
 
 pub(crate) mod changed_ranges;
-pub mod feed;
+pub(crate) mod feed;
 mod raw;
 mod round;
 mod signal;
@@ -31,7 +31,7 @@ use crate::watch::feed::{Change, Feed};
 const BATCH_CHANGES: usize = 1024;
 
 /// What a round gives back: the feed for the next one, and the changes.
-type EndedRound = (Rounds, (Feed, Result<Vec<Change>>));
+type EndedRound = (Rounds, Feed, Result<Vec<Change>>);
 
 impl Client {
     /// Watches transactional data for the commits above the timestamp `after`, which is that of a
@@ -40,10 +40,9 @@ impl Client {
     pub fn watch(&self, range: KeyRange, after: u64) -> Watch {
         let now = self.now();
         Watch {
-            feed: Feed::new((range.start.clone(), range.end.clone()), after, now),
+            feed: Feed::new(&range, after, now),
             rounds: Some(Rounds {
-                driver: self.clone(),
-                settings: self.settings,
+                client: self.clone(),
                 range: range.clone(),
                 changed: self.changed_ranges(range.clone()),
             }),
@@ -161,10 +160,9 @@ impl Watch {
         self.check().await?;
         // Only now is the caller done with the last batch. Like a transaction, the watch gets a
         // barrier when its timestamp has half the life time of versions.
-        let driver = &self.client;
-        if let Some(age) = self.feed.age_of(self.cursor, driver.now()) {
+        if let Some(age) = self.feed.age_of(self.cursor, self.client.now()) {
             self._reader =
-                driver.shared.readers.add_aged(ReaderKind::Transaction, self.cursor, age);
+                self.client.shared.readers.add_aged(ReaderKind::Transaction, self.cursor, age);
         }
         Box::pin(self.check_breaks()).await?;
         while self.cursor == self.feed.cursor() {
@@ -218,13 +216,13 @@ impl Watch {
             let (earliest, latest) = self.feed.next_round();
             self.wakeups.wait(earliest, latest).await;
             let mut rounds = self.rounds.take().expect("no round is running");
-            let feed = self.feed.clone();
+            let mut feed = self.feed.clone();
             self.round = Some(Box::pin(async move {
-                let outcome = rounds.run(feed).await;
-                (rounds, outcome)
+                let changes = rounds.run(&mut feed).await;
+                (rounds, feed, changes)
             }));
         }
-        let (rounds, (mut feed, changes)) = self.round.as_mut().expect("a round has begun").await;
+        let (rounds, mut feed, changes) = self.round.as_mut().expect("a round has begun").await;
         self.round = None;
         self.rounds = Some(rounds);
         // The limits may have been set during the round.

@@ -10,13 +10,9 @@ use txn::record::{Write, WriteKind};
 use crate::cluster::Cluster;
 
 /// One transfer between two accounts.
-#[derive(Clone)]
+#[derive(Default)]
 pub(crate) struct Transfer {
     pub(crate) start_ts: u64,
-    pub(crate) started_ms: u64,
-    pub(crate) accounts: [Bytes; 2],
-    pub(crate) amount: i64,
-    pub(crate) locked_at: u64,
     /// How it was committed, for failure messages.
     pub(crate) note: String,
     /// The balances that it read.

@@ -12,7 +12,11 @@ mod moving_regions;
 mod operation_orders;
 mod reserved_timestamps;
 mod round_trips;
+#[path = "../../src/test_network.rs"]
+mod test_network;
 #[path = "../../src/test_server.rs"]
 mod test_server;
 mod transactions;
 mod watches;
+
+use client as library;

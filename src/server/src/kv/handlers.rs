@@ -116,7 +116,7 @@ pub(crate) trait ClusterOperations: Send + Sync + 'static {
         &self,
         key: Bytes,
         start_ts: u64,
-        reader_ts: u64,
+        reader_ts: Option<u64>,
     ) -> BoxFuture<'static, client::Result<client::LockStatus>>;
 
     /// Destroys a range; an empty `end` is unbounded. The future ends when the range is gone, or

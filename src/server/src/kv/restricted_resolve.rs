@@ -116,7 +116,8 @@ impl KvHandlers {
             Ok(cluster) => cluster,
             Err(invalid) => return self.reject(invalid),
         };
-        let status = cluster.resolve_lock(key.clone(), request.lock_ts, request.caller_start_ts);
+        let reader_ts = Some(request.caller_start_ts).filter(|timestamp| *timestamp != 0);
+        let status = cluster.resolve_lock(key.clone(), request.lock_ts, reader_ts);
         // After a failure the lock is still there. The error may name a foreign key.
         status_response(status.await.unwrap_or(LockStatus::Unknown), key, request)
     }

@@ -85,7 +85,9 @@ impl Steps {
                 Ok(Done::Destroyed)
             }
             TxnOp::LeaveLocks(keys, is_endless) => {
-                self.client.execute(faulty_locks(&keys, start_ts, is_endless)).await?;
+                for lock in faulty_locks(&keys, start_ts, is_endless) {
+                    self.client.execute(lock).await?;
+                }
                 Ok(Done::LeftLocks)
             }
             _ => match Box::pin(self.read_and_write(&mut txn, began)).await {
@@ -258,7 +260,7 @@ impl Steps {
             let change = self.committed.as_ref().filter(|_| probe.is_of_committed());
             let change = change.unwrap_or(current);
             self.progress.borrow_mut().probes += 1;
-            let result = self.client.execute(vec![probe.command(change)]).await;
+            let result = self.client.execute(probe.command(change)).await;
             let judged = probe.judge(change, &result);
             if !judged.map_err(|what| Stop::WrongProbe(change.key.clone(), what))? {
                 break;

@@ -1,8 +1,7 @@
 //! One request to one region, retried until it has an outcome.
 //!
-//! A `Call` is a state machine. The driver of the client, whichever transport it has, calls
-//! `poll` to learn the next step, carries it out, passes the result to the matching `on_…` method,
-//! and polls again.
+//! A `Call` is a state machine. Its driver, in `region/call.rs`, calls `poll` to learn the next
+//! step, carries it out, passes the result to the matching `on_…` method, and polls again.
 //!
 //! Steps of a write: `Ask(Region)`, if the region is not cached → `Ask(ClientIds)` and
 //! `Send(OpenSession)`, if no idle session is open in the region → `Send(Write, session)` →

@@ -3,28 +3,36 @@
 use proto::flotillapb::{ChangesRequest, ChangesResponse};
 use proto::kvrpcpb::{
     Action, BatchGetResponse, CheckSecondaryLocksResponse, CheckTxnStatusResponse, GetResponse,
-    Mutation, PessimisticLockRequest, PessimisticLockResponse, PessimisticRollbackResponse,
-    PrewriteRequest, PrewriteResponse, ResolveLockResponse, TxnNotFound,
+    KeyError, KvPair, Mutation, PessimisticLockRequest, PessimisticLockResponse,
+    PessimisticRollbackResponse, PrewriteRequest, PrewriteResponse, ResolveLockResponse,
+    TxnNotFound,
 };
 
-use super::super::machine::TaskOutput;
-use super::super::resolver::Resolution;
 use super::*;
 use crate::core::txn_status::TxnStatus;
-use crate::test_driver::{TestDriver, answered, lock, locked};
+use crate::core::{Attempt, Settings};
+use crate::test_script::{Script, answered, lock, locked, lost, unsent};
 
 const ALIVE_MS: u64 = 1 << 40;
+const READER: Role = Role::Reader { at: 900 << 18 };
 
-fn read(
-    driver: &mut TestDriver,
-    answer: impl FnMut(&Command, &mut u64) -> Result<TaskOutput>,
-) -> Outcome {
-    let command = Command::get("k".into(), 900 << 18);
-    let execution = Execution::new([command], 900 << 18, &Settings::default(), driver.deadline());
-    driver.drive(execution, answer)
+type Answers = Result<Vec<(Command, Answer)>>;
+
+fn execute(
+    script: &mut Script,
+    role: Role,
+    command: Command,
+    answer: impl FnMut(&Command, &mut u64) -> Attempt,
+) -> Answers {
+    let mut execution = Execution::new(&script.client, role, script.client.deadline());
+    script.run(execution.run(vec![command]), answer)
 }
 
-fn names(driver: &TestDriver) -> Vec<&'static str> {
+fn read(script: &mut Script, answer: impl FnMut(&Command, &mut u64) -> Attempt) -> Answers {
+    execute(script, READER, Command::get("k".into(), 900 << 18), answer)
+}
+
+fn names(script: &Script) -> Vec<&'static str> {
     let name = |command: &Command| match command {
         Command::Get(_) => "get",
         Command::BatchGet(_) => "batch_get",
@@ -34,7 +42,7 @@ fn names(driver: &TestDriver) -> Vec<&'static str> {
         Command::PessimisticRollback(_) => "release",
         other => panic!("unexpected {other:?}"),
     };
-    driver.commands.iter().map(name).collect()
+    script.commands.iter().map(name).collect()
 }
 
 /// A store with one lock until it is resolved. `status` and `secondaries` return the state of its
@@ -43,7 +51,7 @@ fn store(
     lock: LockInfo,
     status: impl Fn(&proto::kvrpcpb::CheckTxnStatusRequest) -> CheckTxnStatusResponse,
     secondaries: impl Fn(&[Bytes]) -> CheckSecondaryLocksResponse,
-) -> impl FnMut(&Command, &mut u64) -> Result<TaskOutput> {
+) -> impl FnMut(&Command, &mut u64) -> Attempt {
     let mut resolved = false;
     move |command, _| {
         answered(match command {
@@ -84,96 +92,101 @@ fn alive(lock: LockInfo) -> CheckTxnStatusResponse {
 
 #[test]
 fn a_lock_of_a_committed_transaction_is_resolved_and_its_status_cached() {
-    let mut driver = TestDriver::new(&["m"]);
+    let mut script = Script::new(&["m"]);
     for round in 0..2 {
         let outcome =
-            read(&mut driver, store(lock("k", "p", 5, 10), |_| committed(70), no_secondaries));
-        assert!(matches!(&outcome.result.unwrap()[0].1, Answer::Get(r) if r.value == "v"));
+            read(&mut script, store(lock("k", "p", 5, 10), |_| committed(70), no_secondaries));
+        assert!(matches!(&outcome.unwrap()[0].1, Answer::Get(r) if r.value == "v"));
         let expected: &[&str] = match round {
             0 => &["get", "status", "resolve", "get"],
             _ => &["get", "resolve", "get"],
         };
-        assert_eq!(names(&driver), expected);
-        let Command::ResolveLock { request, .. } = &driver.commands[expected.len() - 2] else {
+        assert_eq!(names(&script), expected);
+        let Command::ResolveLock { request, .. } = &script.commands[expected.len() - 2] else {
             panic!("a resolve command");
         };
         assert_eq!((request.start_version, request.commit_version), (5, 70));
         assert_eq!(request.keys, ["k"], "a small transaction: only the locks that were met");
-        driver.commands.clear();
+        script.commands.clear();
     }
-    assert_eq!(driver.now, Instant(0), "there is no wait for expired locks");
+    assert_eq!(script.elapsed(), Duration::ZERO, "there is no wait for expired locks");
 }
 
 #[test]
 fn the_outdated_primary_of_a_pessimistic_lock_decides_nothing() {
-    let mut driver = TestDriver::new(&[]);
+    let mut script = Script::new(&[]);
     let lock_type = proto::kvrpcpb::Op::PessimisticLock as i32;
     let left = LockInfo { lock_type, ..lock("a", "old", 5, 10) };
     let written = lock("k", "p", 5, 10);
-    let resolver = Resolver::rollback_all(vec![left, written.clone()], Duration::MAX);
+    let client = script.client.clone();
+    let locks = vec![left, written.clone()];
+    let resolving = resolve(&client, locks, ResolveFor::Collector, client.deadline());
     let store =
         store(written, |r| committed(if r.primary_key == "p" { 70 } else { 0 }), no_secondaries);
-    driver.drive(resolver, store).unwrap();
+    script.run(resolving, store).unwrap();
     let is_commit = |command: &Command| matches!(command, Command::ResolveLock { request, .. } if request.commit_version == 70);
-    assert!(driver.commands.iter().any(is_commit), "{:?}", driver.commands);
+    assert!(script.commands.iter().any(is_commit), "{:?}", script.commands);
 }
 
 #[test]
 fn all_locks_of_a_large_transaction_in_a_region_are_resolved() {
-    let mut driver = TestDriver::new(&[]);
+    let mut script = Script::new(&[]);
     let large = LockInfo { txn_size: 100, ..lock("k", "p", 5, 10) };
     let rolled_back = |_: &_| CheckTxnStatusResponse::default();
-    read(&mut driver, store(large, rolled_back, no_secondaries)).result.unwrap();
-    let Command::ResolveLock { at, request } = &driver.commands[2] else { panic!("resolved") };
+    read(&mut script, store(large, rolled_back, no_secondaries)).unwrap();
+    let Command::ResolveLock { at, request } = &script.commands[2] else { panic!("resolved") };
     assert_eq!((&at[..], request.keys.len(), request.commit_version), (&b"k"[..], 0, 0));
 }
 
 #[test]
 fn a_read_waits_for_a_live_lock_until_the_deadline() {
-    let mut driver = TestDriver::new(&[]);
+    let mut script = Script::new(&[]);
     let live = lock("k", "p", 5, ALIVE_MS);
-    let outcome = read(&mut driver, store(live.clone(), |_| alive(live.clone()), no_secondaries));
-    let error = outcome.result.unwrap_err();
+    let outcome = read(&mut script, store(live.clone(), |_| alive(live.clone()), no_secondaries));
+    let error = outcome.unwrap_err();
     assert!(matches!(&error, Error::Locked { holder_ts: 5, key, .. } if key == "k"), "{error}");
-    assert_eq!(driver.now, Instant(0) + Settings::default().budget);
-    assert!(driver.commands.len() < 1_000, "no backoff: {}", driver.commands.len());
-    assert!(!names(&driver).contains(&"resolve"), "live locks are not resolved");
+    assert_eq!(script.elapsed(), Settings::default().budget);
+    assert!(script.commands.len() < 1_000, "no backoff: {}", script.commands.len());
+    assert!(!names(&script).contains(&"resolve"), "live locks are not resolved");
 }
 
 #[test]
 fn a_timeout_while_a_live_lock_is_checked_again_names_the_lock() {
-    let timeout = Error::Timeout { budget: Duration::ZERO, last: String::new() };
     // A check that starts just before the deadline gets no response at all.
-    for failure in [timeout, Error::Unreachable(String::new())] {
+    for failure in [lost(), unsent()] {
         let live = lock("k", "p", 5, ALIVE_MS);
         let mut store = store(live.clone(), |_| alive(live.clone()), no_secondaries);
         let mut checks = 0;
-        let outcome = read(&mut TestDriver::new(&[]), |command, timestamp| {
+        let outcome = read(&mut Script::new(&[]), |command, timestamp| {
             checks += usize::from(matches!(command, Command::CheckTxnStatus(_)));
             match checks {
                 0 | 1 => store(command, timestamp),
-                _ => Err(failure.clone()),
+                _ => failure.clone(),
             }
         });
-        let error = outcome.result.unwrap_err();
+        let error = outcome.unwrap_err();
         assert!(matches!(error, Error::Locked { holder_ts: 5, .. }), "{error}");
     }
 }
 
 /// Runs a prewrite with start timestamp 900 that meets a live lock of `holder` on `k`. Returns its
-/// error and the time until then. `lost`: an earlier attempt got no response.
-fn prewrite_against(holder: u64, keys: &[&'static str], lost: bool) -> (Error, Duration) {
-    let mut driver = TestDriver::new(&["b"]);
+/// error and the time until then. `is_lost`: an earlier attempt got no response.
+fn prewrite_against(holder: u64, keys: &[&'static str], is_lost: bool) -> (Error, Duration) {
+    let mut script = Script::new(&["b"]);
     let put = |key: &&'static str| Mutation { key: (*key).into(), ..Mutation::default() };
     let command = Command::Prewrite(PrewriteRequest {
         start_version: 900 << 18,
         mutations: keys.iter().map(put).collect(),
+        use_async_commit: true,
         ..PrewriteRequest::default()
     });
     let live = lock("k", "p", holder << 18, ALIVE_MS);
-    let execution = Execution::new([command], 0, &Settings::default(), driver.deadline());
-    let outcome = driver.drive(execution, |command, _| {
-        let answer = Box::new(match command {
+    let mut losses = is_lost.then(lost).into_iter();
+    let outcome = execute(&mut script, Role::Writer, command, |command, _| {
+        if let Some(loss) = losses.next() {
+            return loss;
+        }
+        answered(match command {
             Command::Prewrite(r) => {
                 let met = r.mutations.iter().any(|mutation| mutation.key == "k");
                 let errors = if met { locked(live.clone()).into_iter().collect() } else { vec![] };
@@ -181,10 +194,9 @@ fn prewrite_against(holder: u64, keys: &[&'static str], lost: bool) -> (Error, D
             }
             Command::CheckTxnStatus(_) => Answer::CheckTxnStatus(alive(live.clone())),
             other => panic!("unexpected {other:?}"),
-        });
-        Ok(TaskOutput::Answer { answer, lost })
+        })
     });
-    (outcome.result.unwrap_err(), driver.now.since(Instant(0)))
+    (outcome.unwrap_err(), script.elapsed())
 }
 
 #[test]
@@ -203,13 +215,11 @@ fn a_prewrite_that_holds_locks_does_not_wait_long() {
 /// Validates a read of `k` for the start timestamp 900, and meets a live lock of `holder`. Returns
 /// the error and the time until then.
 fn validation_against(holder: u64) -> (Error, Duration) {
-    let mut driver = TestDriver::new(&[]);
+    let mut script = Script::new(&[]);
     let live = lock("k", "p", holder << 18, ALIVE_MS);
-    let reads = std::iter::once(Command::Changes(ChangesRequest::default()));
-    let settings = Settings::default();
-    let execution =
-        Execution::of_lock_holder(900 << 18, reads, 950 << 18, &settings, driver.deadline());
-    let outcome = driver.drive(execution, |command, _| {
+    let role = Role::Validator { start_ts: 900 << 18, at: 950 << 18 };
+    let read = Command::Changes(ChangesRequest::default());
+    let outcome = execute(&mut script, role, read, |command, _| {
         answered(match command {
             Command::Changes(_) => {
                 Answer::Changes(ChangesResponse { locks: vec![live.clone()], ..Default::default() })
@@ -218,7 +228,7 @@ fn validation_against(holder: u64) -> (Error, Duration) {
             other => panic!("unexpected {other:?}"),
         })
     });
-    (outcome.result.unwrap_err(), driver.now.since(Instant(0)))
+    (outcome.unwrap_err(), script.elapsed())
 }
 
 #[test]
@@ -241,15 +251,13 @@ fn a_prewrite_that_may_have_committed_is_not_aborted() {
 
 #[test]
 fn lock_waits_in_stores_end_before_the_deadline() {
-    let mut driver = TestDriver::new(&[]);
-    let deadline = driver.deadline();
+    let mut script = Script::new(&[]);
     let command = Command::PessimisticLock(PessimisticLockRequest {
         mutations: vec![Mutation { key: "k".into(), ..Mutation::default() }],
         ..PessimisticLockRequest::default()
     });
-    let execution = Execution::new([command], 0, &Settings::default(), deadline);
     let live = lock("k", "p", 5, ALIVE_MS);
-    driver.drive(execution, |command, _| {
+    _ = execute(&mut script, Role::Writer, command, |command, _| {
         answered(match command {
             Command::PessimisticLock(_) => Answer::PessimisticLock(PessimisticLockResponse {
                 errors: locked(live.clone()).into_iter().collect(),
@@ -263,16 +271,16 @@ fn lock_waits_in_stores_end_before_the_deadline() {
         Command::PessimisticLock(r) => Some(r.wait_timeout),
         _ => None,
     };
-    let waits: Vec<i64> = driver.commands.iter().filter_map(wait).skip(1).collect();
+    let waits: Vec<i64> = script.commands.iter().filter_map(wait).collect();
     assert_eq!(waits.first(), Some(&1_000));
     assert!(waits.is_sorted_by(|a, b| a >= b) && waits.last() < Some(&60), "{waits:?}");
 }
 
 #[test]
 fn a_reader_ignores_locks_that_will_commit_above_it() {
-    let mut driver = TestDriver::new(&[]);
+    let mut script = Script::new(&[]);
     let live = lock("k", "p", 5, ALIVE_MS);
-    let outcome = read(&mut driver, |command, _| {
+    let outcome = read(&mut script, |command, _| {
         answered(match command {
             Command::Get(r) => match &r.context {
                 Some(context) if context.resolved_locks == [5] => {
@@ -288,8 +296,8 @@ fn a_reader_ignores_locks_that_will_commit_above_it() {
             other => panic!("unexpected {other:?}"),
         })
     });
-    assert!(outcome.result.is_ok());
-    assert_eq!((names(&driver), driver.now), (vec!["get", "status", "get"], Instant(0)));
+    assert!(outcome.is_ok());
+    assert_eq!((names(&script), script.elapsed()), (vec!["get", "status", "get"], Duration::ZERO));
 }
 
 #[test]
@@ -305,13 +313,13 @@ fn a_missing_primary_is_rolled_back_only_after_the_lock_has_expired() {
             CheckTxnStatusResponse { error, ..Default::default() }
         }
     };
-    let mut driver = TestDriver::new(&[]);
-    read(&mut driver, store(lock("k", "p", 5, 10), not_found, no_secondaries)).result.unwrap();
-    assert_eq!(names(&driver), ["get", "status", "status", "resolve", "get"]);
-    let mut driver = TestDriver::new(&[]);
+    let mut script = Script::new(&[]);
+    read(&mut script, store(lock("k", "p", 5, 10), not_found, no_secondaries)).unwrap();
+    assert_eq!(names(&script), ["get", "status", "status", "resolve", "get"]);
+    let mut script = Script::new(&[]);
     let young = lock("k", "p", 5, ALIVE_MS);
-    let outcome = read(&mut driver, store(young, not_found, no_secondaries));
-    assert!(matches!(outcome.result, Err(Error::Locked { .. })));
+    let outcome = read(&mut script, store(young, not_found, no_secondaries));
+    assert!(matches!(outcome, Err(Error::Locked { .. })));
 }
 
 #[test]
@@ -345,11 +353,11 @@ fn an_expired_async_commit_is_decided_by_all_its_locks() {
     let cases: [(Secondaries<'_>, u64); 3] =
         [(&all_locked, 60), (&one_missing, 0), (&one_committed, 99)];
     for (secondaries, commit_ts) in cases {
-        let mut driver = TestDriver::new(&["m"]);
+        let mut script = Script::new(&["m"]);
         let store = store(met.clone(), |_| alive(primary.clone()), secondaries);
-        read(&mut driver, store).result.unwrap();
+        read(&mut script, store).unwrap();
         let mut resolved: Vec<Bytes> = Vec::new();
-        for command in &driver.commands {
+        for command in &script.commands {
             if let Command::ResolveLock { request, .. } = command {
                 assert_eq!(request.commit_version, commit_ts);
                 resolved.extend(request.keys.iter().cloned());
@@ -360,44 +368,26 @@ fn an_expired_async_commit_is_decided_by_all_its_locks() {
     }
 }
 
-/// A resolver beside which another one learns of a commit while the first waits for an answer.
-struct Overtaken(Resolver);
-
-impl Machine for Overtaken {
-    type Output = Result<Resolution>;
-
-    fn next(&mut self, core: &mut Core, now: Instant) -> Next {
-        self.0.next(core, now)
-    }
-
-    fn on_task(&mut self, core: &mut Core, now: Instant, id: TaskId, result: Result<TaskOutput>) {
-        if !matches!(result, Ok(TaskOutput::Timestamp(_))) {
-            core.txn_statuses.insert(5, TxnStatus::Committed(70));
-        }
-        self.0.on_task(core, now, id, result);
-    }
-
-    fn finish(self) -> Self::Output {
-        self.0.finish()
-    }
-}
-
 #[test]
 fn a_commit_that_is_collected_before_its_status_is_asked_is_no_error() {
-    let mut driver = TestDriver::new(&[]);
+    let mut script = Script::new(&[]);
+    let client = script.client.clone();
     let met = lock("k", "p", 5, 10);
-    let resolver = Resolver::new(vec![met.clone()], 0, Settings::default().budget);
-    let rolled_back = |_: &_| CheckTxnStatusResponse::default();
-    driver.drive(Overtaken(resolver), store(met, rolled_back, no_secondaries)).unwrap();
-    assert_eq!(driver.core.txn_statuses.get(5), Some(TxnStatus::Committed(70)));
+    // Another call learns of the commit while this one waits for its answer.
+    let rolled_back = |_: &_| {
+        client.with_core(|core| core.txn_statuses.insert(5, TxnStatus::Committed(70)));
+        CheckTxnStatusResponse::default()
+    };
+    read(&mut script, store(met, rolled_back, no_secondaries)).unwrap();
+    assert_eq!(client.with_core(|core| core.txn_statuses.get(5)), Some(TxnStatus::Committed(70)));
 }
 
 #[test]
 fn a_live_async_commit_is_not_resolved() {
     let live = LockInfo { use_async_commit: true, ..lock("k", "p", 5, ALIVE_MS) };
-    let mut driver = TestDriver::new(&[]);
-    let outcome = read(&mut driver, store(live.clone(), |_| alive(live.clone()), no_secondaries));
-    assert!(matches!(outcome.result, Err(Error::Locked { .. })));
+    let mut script = Script::new(&[]);
+    let outcome = read(&mut script, store(live.clone(), |_| alive(live.clone()), no_secondaries));
+    assert!(matches!(outcome, Err(Error::Locked { .. })));
 }
 
 #[test]
@@ -411,22 +401,24 @@ fn a_pessimistic_lock_does_not_tell_the_status_of_its_transaction() {
         action: Action::TtlExpirePessimisticRollback as i32,
         ..Default::default()
     };
-    let mut driver = TestDriver::new(&[]);
-    read(&mut driver, store(pessimistic, gone, no_secondaries)).result.unwrap();
-    assert_eq!(names(&driver), ["get", "status", "release", "get"]);
-    assert_eq!(driver.core.txn_statuses.get(5), None, "it may still lock, and commit, elsewhere");
+    let mut script = Script::new(&[]);
+    read(&mut script, store(pessimistic, gone, no_secondaries)).unwrap();
+    assert_eq!(names(&script), ["get", "status", "release", "get"]);
+    assert_eq!(
+        script.client.with_core(|core| core.txn_statuses.get(5)),
+        None,
+        "it may still lock, and commit, elsewhere"
+    );
 }
 
 /// Reads `a` and `k`, of which `k` is locked at first. The store reports the lock in the pair of
 /// `k`, or instead of all pairs. Returns the keys that were read, and the keys of the last read
 /// command.
 fn read_two(replaces_all_pairs: bool) -> (Vec<Bytes>, Vec<Bytes>) {
-    let mut driver = TestDriver::new(&[]);
+    let mut script = Script::new(&[]);
     let command = Command::batch_get(vec!["a".into(), "k".into()], 900 << 18);
-    let settings = Settings::default();
-    let execution = Execution::new([command], 900 << 18, &settings, driver.deadline());
     let mut resolved = false;
-    let outcome = driver.drive(execution, |command, _| {
+    let outcome = execute(&mut script, READER, command, |command, _| {
         answered(match command {
             Command::BatchGet(r) => {
                 let error = locked(lock("k", "p", 5, 10)).filter(|_| !resolved);
@@ -452,11 +444,11 @@ fn read_two(replaces_all_pairs: bool) -> (Vec<Bytes>, Vec<Bytes>) {
         })
     });
     let mut keys: Vec<Bytes> = Vec::new();
-    for (_, answer) in outcome.result.unwrap() {
+    for (_, answer) in outcome.unwrap() {
         let Answer::BatchGet(answer) = answer else { panic!("values") };
         keys.extend(answer.pairs.into_iter().map(|pair| pair.key));
     }
-    let Some(Command::BatchGet(last)) = driver.commands.last() else { panic!("a read") };
+    let Some(Command::BatchGet(last)) = script.commands.last() else { panic!("a read") };
     (keys, last.keys.clone())
 }
 
@@ -473,8 +465,8 @@ fn a_lock_that_replaces_all_pairs_makes_all_keys_read_again() {
 
 #[test]
 fn a_lock_that_cannot_be_resolved_causes_a_backoff() {
-    let mut driver = TestDriver::new(&[]);
-    let outcome = read(&mut driver, |command, _| {
+    let mut script = Script::new(&[]);
+    let outcome = read(&mut script, |command, _| {
         answered(match command {
             Command::Get(_) => Answer::Get(GetResponse {
                 error: locked(lock("k", "p", 5, 10)),
@@ -485,17 +477,15 @@ fn a_lock_that_cannot_be_resolved_causes_a_backoff() {
             other => panic!("unexpected {other:?}"),
         })
     });
-    assert!(matches!(outcome.result, Err(Error::Locked { .. } | Error::Timeout { .. })));
-    assert!(driver.commands.len() < 1_000, "no backoff: {}", driver.commands.len());
+    assert!(matches!(outcome, Err(Error::Locked { .. } | Error::Timeout { .. })));
+    assert!(script.commands.len() < 1_000, "no backoff: {}", script.commands.len());
 }
 
 #[test]
 fn values_too_large_for_one_response_are_read_one_by_one() {
-    let mut driver = TestDriver::new(&[]);
+    let mut script = Script::new(&[]);
     let command = Command::batch_get(vec!["a".into(), "b".into(), "k".into()], 900 << 18);
-    let settings = Settings::default();
-    let execution = Execution::new([command], 900 << 18, &settings, driver.deadline());
-    let outcome = driver.drive(execution, |command, _| {
+    let outcome = execute(&mut script, READER, command, |command, _| {
         answered(match command {
             Command::BatchGet(_) => {
                 let abort = "KvBatchGet: the result exceeds 4 bytes (REPLY_BYTES_MAX)".to_owned();
@@ -514,63 +504,61 @@ fn values_too_large_for_one_response_are_read_one_by_one() {
             other => panic!("unexpected {other:?}"),
         })
     });
-    let answers = outcome.result.unwrap();
+    let answers = outcome.unwrap();
     let keys: BTreeSet<Bytes> = answers.iter().flat_map(|(c, _)| c.keys()).cloned().collect();
     assert_eq!((answers.len(), keys.len()), (3, 3));
 }
 
 #[test]
 fn a_timeout_after_a_live_lock_is_reported_as_locked() {
-    let mut driver = TestDriver::new(&[]);
+    let mut script = Script::new(&[]);
     let live = lock("k", "p", 5, ALIVE_MS);
     let mut attempts = 0;
-    let outcome = read(&mut driver, |command, _| match command {
-        Command::Get(_) if attempts == 1 => Err(Error::Unreachable("no answer".to_owned())),
+    let outcome = read(&mut script, |command, _| match command {
+        Command::Get(_) if attempts == 1 => unsent(),
         Command::Get(_) => {
             attempts += 1;
             answered(Answer::Get(GetResponse { error: locked(live.clone()), ..Default::default() }))
         }
         _ => answered(Answer::CheckTxnStatus(alive(live.clone()))),
     });
-    assert!(matches!(outcome.result, Err(Error::Locked { holder_ts: 5, .. })));
+    assert!(matches!(outcome, Err(Error::Locked { holder_ts: 5, .. })));
 }
 
 #[test]
 fn a_lost_async_prewrite_is_undetermined_even_if_a_lock_blocks_the_next_attempt() {
-    for lost in [false, true] {
-        let mut driver = TestDriver::new(&[]);
+    for is_lost in [false, true] {
         let prewrite = Command::Prewrite(PrewriteRequest {
             mutations: vec![Mutation { key: "k".into(), ..Mutation::default() }],
             use_async_commit: true,
             ..PrewriteRequest::default()
         });
-        let execution = Execution::new([prewrite], 0, &Settings::default(), driver.deadline());
-        let outcome = driver.drive(execution, |command, _| match command {
-            Command::Prewrite(_) => {
-                let errors = locked(lock("k", "p", 5, ALIVE_MS)).into_iter().collect();
-                let answer = PrewriteResponse { errors, ..PrewriteResponse::default() };
-                Ok(TaskOutput::Answer { answer: Box::new(Answer::Prewrite(answer)), lost })
-            }
-            _ => Err(Error::Unreachable("no response".to_owned())),
-        });
-        let error = outcome.result.unwrap_err();
-        assert_eq!(matches!(error, Error::Undetermined(_)), lost, "{error}");
+        let mut losses = is_lost.then(lost).into_iter();
+        let outcome =
+            execute(&mut Script::new(&[]), Role::Writer, prewrite, |command, _| match command {
+                Command::Prewrite(_) => losses.next().unwrap_or_else(|| {
+                    let errors = locked(lock("k", "p", 5, ALIVE_MS)).into_iter().collect();
+                    answered(Answer::Prewrite(PrewriteResponse { errors, ..Default::default() }))
+                }),
+                _ => unsent(),
+            });
+        let error = outcome.unwrap_err();
+        assert_eq!(matches!(error, Error::Undetermined(_)), is_lost, "{error}");
     }
 }
 
 /// Once all keys of an async commit are prewritten, other clients take it for committed.
 #[test]
 fn prewrites_are_not_completed_while_a_lock_is_still_being_resolved() {
-    let mut driver = TestDriver::new(&["m"]);
+    let mut script = Script::new(&["m"]);
     let mutations = ["a", "x"].map(|key| Mutation { key: key.into(), ..Mutation::default() });
     let prewrite = Command::Prewrite(PrewriteRequest {
         mutations: mutations.to_vec(),
         use_async_commit: true,
         ..PrewriteRequest::default()
     });
-    let execution = Execution::new([prewrite], 0, &Settings::default(), driver.deadline());
     let mut prewrites = 0;
-    let outcome = driver.drive(execution, |command, _| match command {
+    let outcome = execute(&mut script, Role::Writer, prewrite, |command, _| match command {
         Command::Prewrite(request) => {
             prewrites += 1;
             let key = str::from_utf8(&request.mutations[0].key).expect("a letter");
@@ -583,8 +571,8 @@ fn prewrites_are_not_completed_while_a_lock_is_still_being_resolved() {
             answered(Answer::CheckTxnStatus(committed(7)))
         }
         Command::ResolveLock { .. } => answered(Answer::ResolveLock(Default::default())),
-        _ => Err(Error::Unreachable("no response".to_owned())),
+        _ => unsent(),
     });
-    assert_eq!(outcome.result.unwrap_err(), Error::Unreachable("no response".to_owned()));
+    assert!(outcome.unwrap_err().is_retryable());
     assert_eq!(prewrites, 2, "the failed transaction holds no lock");
 }

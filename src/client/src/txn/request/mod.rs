@@ -1,7 +1,7 @@
 //! Commits a list of mutations with conditions, for which no transaction was open.
 //!
-//! A [`Request`] names its reads by a snapshot. It is checked once ([`Prepared`]), and then tried
-//! in [`Attempt`]s. Each is a [`Commit`] of guarded mutations, which the stores check against the
+//! A [`Request`] names its reads by a snapshot. It is checked once, and then tried
+//! in attempts. Each is a commit of guarded mutations, which the stores check against the
 //! newest version of their keys.
 //!
 //! # Exactly once
@@ -20,125 +20,128 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::commit::{Commit, CommitOutcome};
-use super::execution::Execution;
-use super::machine::{Machine, Next, TaskId, TaskOutput};
-pub use super::request::prepared::{KEYS_MAX, Prepared, Request, Write};
-use crate::core::state::{Core, Settings};
+use self::prepared::Prepared;
+pub use self::prepared::{KEYS_MAX, Request, Write};
+use super::attempts::Attempts;
+use super::commit::{CommitOutcome, Plan, commit};
+use super::execution::{Execution, Role};
+use super::history::HistoryCheck;
+use crate::client::Client;
 use crate::core::time::Instant;
-use crate::core::txn_command::{Answer, Command};
+use crate::core::txn_command::Answer;
 use crate::error::{Class, Error, Result};
+use crate::readers::ReaderKind;
+use crate::region::scan::Scanner;
+use crate::scanner::ScanOptions;
+use crate::timestamp::check_not_after;
 
-/// State machine of one attempt. After an error for which [`Prepared::may_retry`] holds, another
-/// one may succeed.
-#[derive(Debug)]
-pub struct Attempt {
-    prepared: Arc<Prepared>,
-    start_ts: u64,
-    settings: Settings,
-    deadline: Instant,
-    stage: Stage,
-}
-
-#[derive(Debug)]
-enum Stage {
-    Commit(Box<Commit>),
-    /// Removing the locks after this error, so that no later attempt or copy waits for them.
-    RollBack(Box<Execution>, Error),
-    /// Asking the primary whether another copy has caused this error.
-    Search(Box<Execution>, Error),
-    Done(Box<CommitOutcome>),
-}
-
-impl Attempt {
-    /// `start_ts` must have been fetched for this attempt. `listed` has the keys that the ranges of
-    /// [`Prepared::cleared`] have at that timestamp.
-    pub fn new(
-        prepared: Arc<Prepared>,
-        (start_ts, lock_ttl_ms): (u64, u64),
-        listed: Vec<Bytes>,
-        settings: &Settings,
-        deadline: Instant,
-    ) -> Result<Attempt> {
-        let (plan, reads) = prepared.plan(start_ts, lock_ttl_ms, listed)?;
-        let commit = Commit::guarded(plan, reads, prepared.identity(), settings, deadline);
-        let stage = Stage::Commit(Box::new(commit));
-        Ok(Attempt { prepared, start_ts, settings: *settings, deadline, stage })
-    }
-
-    fn execution(&self, commands: Vec<Command>) -> Box<Execution> {
-        Box::new(Execution::new(commands, 0, &self.settings, self.deadline))
-    }
-
-    /// The stage after one that has ended.
-    fn after(&self, ended: Stage) -> Stage {
-        let done = |result| Stage::Done(Box::new(CommitOutcome { result, background: Vec::new() }));
-        match ended {
-            Stage::Commit(commit) => match commit.finish() {
-                // Without locks there was only one request, which has asked the primary itself.
-                CommitOutcome { result: Err(error), background }
-                    if error.class() == Class::Conflict && !background.is_empty() =>
-                {
-                    Stage::RollBack(self.execution(background), error)
-                }
-                outcome => Stage::Done(Box::new(outcome)),
-            },
-            // If the rollback has failed, the locks expire.
-            Stage::RollBack(_, error) => match self.prepared.search(self.start_ts) {
-                Some(search) if !self.prepared.may_retry(&error) => {
-                    Stage::Search(self.execution(vec![search]), error)
-                }
-                _ => done(Err(error)),
-            },
-            Stage::Search(search, error) => done(match search.finish().result.as_deref() {
-                Ok([(_, Answer::Prewrite(found))]) if found.committed_before > 0 => {
-                    Ok(found.committed_before)
-                }
-                // The store has looked for a copy before it refused the search's own mutation.
-                Err(Error::ConditionFailed { .. }) => Err(error),
-                Err(failure) => Err(failure.clone()),
-                Ok(_) => Err(Error::Malformed("a guard that cannot hold has held".to_owned())),
-            }),
-            Stage::Done(outcome) => Stage::Done(outcome),
-        }
-    }
-}
-
-impl Machine for Attempt {
-    type Output = CommitOutcome;
-
-    fn next(&mut self, core: &mut Core, now: Instant) -> Next {
+impl Client {
+    /// Commits a request, and returns the commit timestamp. If the future is dropped, an attempt
+    /// that has begun to write goes on in the background.
+    #[doc(hidden)]
+    pub async fn commit(&self, request: Request) -> Result<u64> {
+        let prepared = Arc::new(Prepared::new(request)?);
+        let mut attempts = Attempts::new(self);
         loop {
-            let next = match &mut self.stage {
-                Stage::Commit(commit) => commit.next(core, now),
-                Stage::RollBack(execution, _) | Stage::Search(execution, _) => {
-                    execution.next(core, now)
-                }
-                Stage::Done(_) => return Next::Done,
+            let error = match self.attempt_commit(&prepared, attempts.deadline()).await {
+                Err(error) if prepared.may_retry(&error) => error,
+                result => return result,
             };
-            if !matches!(next, Next::Done) {
-                return next;
+            if !attempts.pause().await {
+                let budget = self.settings.budget;
+                return Err(Error::Timeout { budget, last: error.to_string() });
             }
-            let placeholder = CommitOutcome { result: Ok(0), background: Vec::new() };
-            let ended = std::mem::replace(&mut self.stage, Stage::Done(Box::new(placeholder)));
-            self.stage = self.after(ended);
         }
     }
 
-    fn on_task(&mut self, core: &mut Core, now: Instant, id: TaskId, result: Result<TaskOutput>) {
-        match &mut self.stage {
-            Stage::Commit(commit) => commit.on_task(core, now, id, result),
-            Stage::RollBack(execution, _) | Stage::Search(execution, _) => {
-                execution.on_task(core, now, id, result);
-            }
-            Stage::Done(_) => {}
+    async fn attempt_commit(&self, prepared: &Arc<Prepared>, deadline: Instant) -> Result<u64> {
+        let began = self.now();
+        let start_ts = self.timestamp_before(deadline).await?;
+        self.require_bootstrapped()?;
+        prepared.at().map_or(Ok(()), |at| check_not_after("at", at, start_ts))?;
+        let history = self.history_check(prepared);
+        if let Some(history) = &history {
+            history.after_timestamp().await?;
         }
+        let listed = match prepared.cleared().next() {
+            Some(_) => Box::pin(self.list_cleared(prepared, start_ts, deadline)).await?,
+            None => Vec::new(),
+        };
+        let plan = Plan { history, ..prepared.plan(start_ts, began, listed)? };
+        let writing = write(self.clone(), Arc::clone(prepared), plan, deadline);
+        self.shared.background.run_to_end(writing).await
     }
 
-    fn finish(self) -> CommitOutcome {
-        match self.stage {
-            Stage::Done(outcome) => *outcome,
-            other => panic!("finish was called before Done: {other:?}"),
+    fn history_check(&self, prepared: &Prepared) -> Option<HistoryCheck> {
+        let start_ts = prepared.at()?;
+        let reads = Some(prepared.relied_on()).filter(|reads| !reads.is_empty())?;
+        Some(HistoryCheck { client: self.clone(), start_ts, reads, locks: None })
+    }
+
+    /// The keys of the deleted ranges, or at least more of them than a commit may have.
+    async fn list_cleared(
+        &self,
+        prepared: &Prepared,
+        start_ts: u64,
+        deadline: Instant,
+    ) -> Result<Vec<Bytes>> {
+        let mut snapshot = self.snapshot_for(ReaderKind::Transaction, start_ts);
+        snapshot.last_deadline = Some(deadline);
+        let mut listed = Vec::new();
+        for range in Vec::from_iter(prepared.cleared()) {
+            let limit = Some((KEYS_MAX + 1 - listed.len()) as u64);
+            let options = ScanOptions { limit, keys_only: true, ..range.into() };
+            let mut scanner = Scanner::new(snapshot.pages(&options), options);
+            while let Some(page) = scanner.next_page().await? {
+                listed.extend(page.pairs.into_iter().map(|(key, _)| key));
+            }
         }
+        Ok(listed)
+    }
+}
+
+/// The part of an attempt that runs to its end, even if the caller has left.
+async fn write(
+    client: Client,
+    prepared: Arc<Prepared>,
+    plan: Plan,
+    deadline: Instant,
+) -> Result<u64> {
+    let start_ts = plan.start_ts;
+    match commit(&client, plan, deadline).await {
+        // Without locks there was only one request, which has asked the primary itself.
+        CommitOutcome { result: Err(error), cleanup: Some(rollback) }
+            if error.class() == Class::Conflict =>
+        {
+            // No later attempt or copy should wait for these locks. After a failure they expire.
+            _ = Execution::new(&client, Role::Writer, deadline).run(vec![rollback]).await;
+            if prepared.may_retry(&error) {
+                return Err(error);
+            }
+            find_copy(&client, &prepared, start_ts, deadline).await?.ok_or(error)
+        }
+        CommitOutcome { result, cleanup } => {
+            client.execute_in_background(cleanup);
+            result
+        }
+    }
+}
+
+/// Asks the primary for the commit timestamp of another copy of the request.
+async fn find_copy(
+    client: &Client,
+    prepared: &Prepared,
+    start_ts: u64,
+    deadline: Instant,
+) -> Result<Option<u64>> {
+    let Some(search) = prepared.search(start_ts) else { return Ok(None) };
+    match Execution::new(client, Role::Writer, deadline).run(vec![search]).await.as_deref() {
+        Ok([(_, Answer::Prewrite(found))]) if found.committed_before > 0 => {
+            Ok(Some(found.committed_before))
+        }
+        // The store has looked for a copy before it refused the search's own mutation.
+        Err(Error::ConditionFailed { .. }) => Ok(None),
+        Err(failure) => Err(failure.clone()),
+        Ok(_) => Err(Error::Malformed("a guard that cannot hold has held".to_owned())),
     }
 }

@@ -8,6 +8,7 @@ use proto::key_set::KeySet;
 use proto::kvrpcpb::{Guard, Identity, Mutation, Op, PrewriteRequest, ReadRange};
 use proto::limits::WRITE_BYTES_MAX;
 
+use crate::core::Instant;
 use crate::core::arguments::{check_bound, check_key, check_value};
 use crate::core::txn_command::Command;
 use crate::error::{Error, Result};
@@ -59,8 +60,8 @@ enum Change {
 
 /// A valid request.
 #[derive(Debug)]
-pub struct Prepared {
-    at: u64,
+pub(super) struct Prepared {
+    at: Option<u64>,
     identity: Option<[u8; 16]>,
     /// It depends only on the request, so all copies have the same one.
     primary: Bytes,
@@ -73,7 +74,7 @@ pub struct Prepared {
 
 impl Prepared {
     /// Fails if the request is invalid or exceeds a limit.
-    pub fn new(request: Request) -> Result<Prepared> {
+    pub(super) fn new(request: Request) -> Result<Prepared> {
         let Request { at, reads, conditions, writes, identity } = request;
         for (unit, size) in [("mutations", writes.len()), ("reads", reads.len())] {
             check_size(unit, size, KEYS_MAX)?;
@@ -88,7 +89,7 @@ impl Prepared {
             Some(Write::DeleteRange(range)) => range.start.clone().max(Bytes::from_static(&[0])),
         };
         let mut prepared = Prepared {
-            at: at.unwrap_or_default(),
+            at,
             identity,
             primary,
             changes: BTreeMap::new(),
@@ -168,28 +169,18 @@ impl Prepared {
         }
     }
 
-    /// The snapshot that the request has named, or 0.
-    pub fn at(&self) -> u64 {
+    /// The snapshot that the request has named.
+    pub(super) fn at(&self) -> Option<u64> {
         self.at
     }
 
-    /// The key whose records decide each attempt.
-    pub fn primary(&self) -> &Bytes {
-        &self.primary
-    }
-
-    /// The size of its keys and values.
-    pub fn size_bytes(&self) -> usize {
-        self.bytes
-    }
-
     /// The ranges that are deleted. Each attempt lists their keys.
-    pub fn cleared(&self) -> impl Iterator<Item = KeyRange> {
+    pub(super) fn cleared(&self) -> impl Iterator<Item = KeyRange> {
         self.cleared.ranges().map(|range| KeyRange { start: range.start_key, end: range.end_key })
     }
 
     /// The keys whose history since [`Prepared::at`] the commit relies on.
-    pub(crate) fn relied_on(&self) -> ReadSet {
+    pub(super) fn relied_on(&self) -> ReadSet {
         let mut keys = self.reads.clone();
         if self.identity.is_some() {
             keys.add_key(&self.primary);
@@ -197,13 +188,13 @@ impl Prepared {
         keys
     }
 
-    pub(super) fn identity(&self) -> Option<Identity> {
+    fn identity(&self) -> Option<Identity> {
         let hash = Bytes::copy_from_slice(&self.identity?);
-        Some(Identity { hash, after: self.at })
+        Some(Identity { hash, after: self.at? })
     }
 
     /// Whether an attempt has failed for a reason of its own, and not one of the request.
-    pub fn may_retry(&self, error: &Error) -> bool {
+    pub(super) fn may_retry(&self, error: &Error) -> bool {
         match error {
             Error::Conflict(conflict) => !self.is_unchanged_since_at(&conflict.key),
             other => other.is_conflict(),
@@ -216,13 +207,9 @@ impl Prepared {
         self.reads.contains(key) || (self.identity.is_some() && self.versions.get(key) == Some(&0))
     }
 
-    /// The plan of an attempt, and the reads that its guards do not cover.
-    pub(super) fn plan(
-        &self,
-        start_ts: u64,
-        lock_ttl_ms: u64,
-        listed: Vec<Bytes>,
-    ) -> Result<(Plan, Vec<ReadRange>)> {
+    /// The plan of an attempt, for which `start_ts` was fetched. `listed` has the keys that the
+    /// ranges of [`Prepared::cleared`] have at that timestamp.
+    pub(super) fn plan(&self, start_ts: u64, began: Instant, listed: Vec<Bytes>) -> Result<Plan> {
         let mut changes = self.changes.clone();
         let listed_bytes: usize = listed.iter().map(Bytes::len).sum();
         for key in listed {
@@ -236,28 +223,21 @@ impl Prepared {
         changes.entry(self.primary.clone()).or_insert(Change::Nothing);
         let mut unguarded = self.reads.clone();
         changes.keys().for_each(|key| unguarded.remove_lone_key(key));
-        let mut reads = unguarded.since(self.at);
+        let mut reads = self.at.map(|at| unguarded.since(at)).unwrap_or_default();
         let listed_range =
             |KeyRange { start, end }| ReadRange { start_key: start, end_key: end, after: start_ts };
         reads.extend(self.cleared().map(listed_range));
         let mutation = |(key, change)| self.mutation(key, change, start_ts);
-        let plan = Plan {
-            start_ts,
-            primary: self.primary.clone(),
-            mutations: changes.into_iter().map(mutation).collect(),
-            locked: Default::default(),
-            for_update_ts: 0,
-            lock_ttl_ms,
-            async_commit: true,
-            one_pc: true,
-        };
-        Ok((plan, reads))
+        let mutations = changes.into_iter().map(mutation).collect();
+        let plan = Plan::new(start_ts, began, self.primary.clone(), mutations);
+        // The start timestamp is new, so it is above all commits that were acknowledged before.
+        Ok(Plan { reads, identity: self.identity(), lower_bound: Some(start_ts), ..plan })
     }
 
     fn mutation(&self, key: Bytes, change: Change, start_ts: u64) -> Mutation {
         let version = self.versions.get(&key).copied();
         let unchanged_since = match self.is_unchanged_since_at(&key) {
-            true => Some(self.at),
+            true => self.at,
             // A store could otherwise take a delayed prewrite of this attempt after refusing it.
             false => (version == Some(0)).then_some(start_ts),
         };

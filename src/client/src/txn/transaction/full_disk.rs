@@ -75,7 +75,7 @@ impl Client {
             ..PrewriteRequest::default()
         };
         let limit = WaitLimit::set(self, start_ts, wait);
-        let outcome = self.execute(vec![Command::Prewrite(prewrite)]).await;
+        let outcome = self.execute(Command::Prewrite(prewrite)).await;
         if limit.refused_key().is_some() {
             return Ok(false);
         }
@@ -89,23 +89,23 @@ impl Client {
 
 /// Limits the wait of a transaction for space, until it is dropped.
 struct WaitLimit {
-    driver: Client,
+    client: Client,
     start_ts: u64,
 }
 
 impl WaitLimit {
     fn set(client: &Client, start_ts: u64, wait: Duration) -> WaitLimit {
         client.with_core(|core| core.space_waits.insert(start_ts, wait));
-        WaitLimit { driver: client.clone(), start_ts }
+        WaitLimit { client: client.clone(), start_ts }
     }
 
     fn refused_key(self) -> Option<Bytes> {
-        self.driver.with_core(|core| core.space_waits.remove(self.start_ts))
+        self.client.with_core(|core| core.space_waits.remove(self.start_ts))
     }
 }
 
 impl Drop for WaitLimit {
     fn drop(&mut self) {
-        self.driver.with_core(|core| core.space_waits.remove(self.start_ts));
+        self.client.with_core(|core| core.space_waits.remove(self.start_ts));
     }
 }

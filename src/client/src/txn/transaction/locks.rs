@@ -1,155 +1,118 @@
-//! The locks of a running transaction: [`LockAttempt`] requests pessimistic ones, and
-//! [`LockHeartbeat`] extends locks before they expire.
-//!
-//! A store may grant a lock long after it was requested. So when a request fails, or its caller
-//! stops waiting, the locks are released at once, and again when no request is in flight any more.
+//! The locks of a pessimistic transaction, which it takes as it goes.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use futures::StreamExt;
 
-use crate::client::Client;
-use crate::core::Instant;
+use super::{Mode, Transaction};
 use crate::error::Result;
-use crate::region::machine_run::{MachineRun, RunningTasks};
 use crate::transport::TaskHandle;
-use crate::txn::acquire::{Acquire, AcquireOutcome, Acquired, LockRequest};
-use crate::txn::heart_beat::HeartBeat;
-use crate::txn::{Command, Machine};
+use crate::txn::Command;
+use crate::txn::acquire::{Acquired, LockRequest, acquire};
+use crate::txn::commit::PessimisticLocks;
+use crate::txn::heart_beat::{PrimaryLock, ttl_ms};
 
-/// A running request for pessimistic locks. It leaves no lock behind unless it succeeds, even if it
-/// is dropped before its end.
-pub(super) struct LockAttempt {
-    client: Client,
-    /// Keys that the transaction had locked before. They stay locked.
-    held: BTreeSet<Bytes>,
-    /// The run is `None` once it has ended.
-    run: Option<MachineRun<Acquire>>,
-}
-
-impl LockAttempt {
-    pub(super) fn new(
-        client: &Client,
-        request: LockRequest,
-        held: &BTreeSet<Bytes>,
-        deadline: Instant,
-    ) -> LockAttempt {
-        let driver: &Client = client;
-        let settings = &driver.settings;
-        let held = request.keys.iter().filter(|key| held.contains(*key)).cloned().collect();
-        let acquire = Acquire::new(request, settings, deadline);
-        let run = MachineRun::new(driver, acquire, settings, deadline);
-        LockAttempt { client: client.clone(), held, run: Some(run) }
-    }
-
-    /// Acquires all locks, or fails and releases them.
-    pub(super) async fn acquire(mut self) -> Result<Acquired> {
-        self.run.as_mut().expect("it has not ended").until_done().await;
-        let (acquire, running) = self.run.take().expect("it has just ended").into_parts();
-        let AcquireOutcome { result, release } = acquire.finish();
-        self.release(release, running);
-        result
-    }
-
-    /// Runs `release` in the background, and once more after the last request in flight.
-    fn release(&self, release: Option<Command>, mut running: RunningTasks) {
-        let Some(Command::PessimisticRollback(mut request)) = release else { return };
-        request.keys.retain(|key| !self.held.contains(key));
-        if request.keys.is_empty() {
-            return;
-        }
-        let client = self.client.clone();
-        let release = Command::PessimisticRollback(request);
-        self.client.shared.background.start(async move {
-            // On an error other clients release the locks when they have expired.
-            let _ = client.execute(vec![release.clone()]).await;
-            if running.is_empty() {
-                return;
-            }
-            while running.next().await.is_some() {}
-            let _ = client.execute(vec![release]).await;
-        });
-    }
-}
-
-impl Drop for LockAttempt {
-    fn drop(&mut self) {
-        if let Some(run) = self.run.take() {
-            let (acquire, running) = run.into_parts();
-            self.release(acquire.release(), running);
-        }
-    }
-}
-
-/// Maximum time that the locks of a transaction are kept alive: then it has presumably been
-/// forgotten.
-const TXN_LIFETIME_MAX: Duration = Duration::from_secs(60 * 60);
-
-/// Sends heartbeats in the background until it is dropped.
+/// The locks of a transaction that has at least one.
 #[derive(Debug)]
-pub(super) struct LockHeartbeat {
-    _task: TaskHandle<()>,
+pub(super) struct HeldLocks {
+    pub(super) primary: Bytes,
+    pub(super) locks: PessimisticLocks,
+    /// The keys that were read before, and were found unchanged when they were locked.
+    pub(super) validated: BTreeSet<Bytes>,
+    /// The timestamp at which the first key was locked.
+    pub(super) first_locked_at: u64,
+    /// It keeps the locks alive until it is dropped.
+    pub(super) heartbeats: TaskHandle<()>,
 }
 
-impl LockHeartbeat {
-    /// Starts heartbeats for locks that live for `ttl` from now on. The first one is sent after
-    /// half that time.
-    pub(super) fn start(
-        client: &Client,
-        primary: &Bytes,
-        start_ts: u64,
-        ttl: Duration,
-    ) -> LockHeartbeat {
-        LockHeartbeat::start_after(ttl / 2, client, primary, start_ts, ttl)
+impl HeldLocks {
+    /// Releases all locks. They may be newer than `for_update_ts`, because a failed request may
+    /// have renewed them.
+    pub(super) fn release(self, start_ts: u64) -> Command {
+        Command::pessimistic_rollback(self.locks.keys.into_iter().collect(), start_ts, u64::MAX)
+    }
+}
+
+impl Transaction {
+    /// The primary key of the pessimistic locks, and the latest timestamp at which one was taken.
+    #[doc(hidden)]
+    pub fn pessimistic_primary(&self) -> Option<(&Bytes, u64)> {
+        self.held.as_ref().map(|held| (&held.primary, held.locks.for_update_ts))
     }
 
-    /// Runs `work` and keeps the locks alive meanwhile. A task is started only if `work` takes
-    /// longer than half of `ttl`, which is rare.
-    pub(super) async fn during<T>(
-        work: impl Future<Output = T>,
-        client: &Client,
-        primary: &Bytes,
-        start_ts: u64,
-        ttl: Duration,
-    ) -> T {
-        let mut work = std::pin::pin!(work);
-        if let Some(done) = client.transport().within(ttl / 2, &mut work).await {
-            return done;
+    pub(super) fn holds_lock(&self, key: &Bytes) -> bool {
+        self.held.as_ref().is_some_and(|held| held.locks.keys.contains(key))
+    }
+
+    pub(super) async fn lock_if_pessimistic(&mut self, keys: &[Bytes]) -> Result<()> {
+        if self.options.mode != Mode::Pessimistic {
+            return Ok(());
         }
-        let _heartbeat = LockHeartbeat::start_after(Duration::ZERO, client, primary, start_ts, ttl);
-        work.await
+        let unlocked = Vec::from_iter(keys.iter().filter(|key| !self.holds_lock(key)).cloned());
+        self.acquire(&unlocked, false).await.map(drop)
     }
 
-    fn start_after(
-        first: Duration,
-        client: &Client,
-        primary: &Bytes,
-        start_ts: u64,
-        ttl: Duration,
-    ) -> LockHeartbeat {
-        let transport = client.transport();
-        let client = client.clone();
-        let primary = primary.clone();
-        let heartbeats = async move {
-            let began = client.now();
-            let mut pause = first;
-            while client.now().since(began) < TXN_LIFETIME_MAX {
-                client.transport().sleep(pause).await;
-                let driver: &Client = &client;
-                let settings = &driver.settings;
-                let deadline = driver.deadline();
-                let primary = primary.clone();
-                let ttl_ms = settings.lock_ttl.as_millis() as u64;
-                let beat = HeartBeat::new(primary, start_ts, ttl_ms, settings, deadline);
-                match driver.drive(beat, settings, deadline).await {
-                    Ok(()) => pause = settings.lock_ttl / 2,
-                    // The primary may not be locked yet.
-                    Err(_) => pause = ttl / 4,
-                }
-            }
+    /// Takes pessimistic locks, and returns the values of their keys if they are wanted.
+    pub(super) async fn acquire(
+        &mut self,
+        keys: &[Bytes],
+        returns_values: bool,
+    ) -> Result<BTreeMap<Bytes, Bytes>> {
+        let Some(request) = self.lock_request(keys, returns_values) else {
+            return Ok(BTreeMap::new());
         };
-        LockHeartbeat { _task: transport.spawn_owned(heartbeats) }
+        // The primary may be locked long before the other keys are.
+        let first_heartbeats = request.is_first.then(|| self.start_heartbeats(&request.primary));
+        let deadline = self.snapshot.deadline();
+        let outcome = Box::pin(acquire(self.snapshot.client(), &request, deadline)).await;
+        self.has_lock_conflicted = outcome.as_ref().is_err_and(|error| error.is_conflict());
+        let Acquired { for_update_ts, values } = outcome?;
+
+        if let Some(heartbeats) = first_heartbeats {
+            self.held = Some(HeldLocks {
+                primary: request.primary,
+                locks: PessimisticLocks { keys: BTreeSet::new(), for_update_ts },
+                validated: BTreeSet::new(),
+                first_locked_at: for_update_ts,
+                heartbeats,
+            });
+            // Its locks hold the safe point back now. Unlike a barrier, they let an administrator
+            // end the transaction.
+            self.snapshot.reader.leave();
+        }
+        let held = self.held.as_mut().expect("the first lock has set it");
+        held.locks.keys.extend(request.new_keys);
+        held.locks.for_update_ts = for_update_ts;
+        held.validated.extend(request.read);
+        Ok(values)
+    }
+
+    /// Returns `None` if there are no keys.
+    fn lock_request(&self, keys: &[Bytes], returns_values: bool) -> Option<LockRequest> {
+        let keys = Vec::from_iter(BTreeSet::from_iter(keys.iter().cloned()));
+        let first_key = keys.first()?;
+        let held = self.held.as_ref();
+        let reads = self.reads.lock();
+        let is_validated = |key: &Bytes| held.is_some_and(|held| held.validated.contains(key));
+        let read = keys.iter().filter(|key| reads.contains(key) && !is_validated(key));
+        let client = self.snapshot.client();
+        Some(LockRequest {
+            start_ts: self.start_ts(),
+            primary: held.map_or(first_key, |held| &held.primary).clone(),
+            new_keys: keys.iter().filter(|key| !self.holds_lock(key)).cloned().collect(),
+            read: read.cloned().collect(),
+            returns_values,
+            lock_ttl_ms: ttl_ms(client.now().since(self.began), client.settings.lock_ttl),
+            is_first: held.is_none(),
+            keys,
+        })
+    }
+
+    fn start_heartbeats(&self, primary: &Bytes) -> TaskHandle<()> {
+        let client = self.snapshot.client().clone();
+        let ttl = client.settings.lock_ttl;
+        let lock = PrimaryLock { key: primary.clone(), start_ts: self.start_ts(), ttl };
+        let heartbeats = async move { lock.keep_alive(&client).await };
+        self.snapshot.client().transport().spawn_owned(heartbeats)
     }
 }

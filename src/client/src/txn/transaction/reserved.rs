@@ -34,6 +34,6 @@ impl Client {
 impl Transaction {
     /// Lets the commit have any timestamp from that of an earlier commit on.
     pub fn commit_not_before(&mut self, commit_ts: u64) {
-        self.commit_bound = Some(commit_ts.saturating_sub(1));
+        self.lower_bound = Some(commit_ts.saturating_sub(1));
     }
 }

@@ -1,22 +1,21 @@
 //! Reads keys and ranges with their versions, one bounded page at a time.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
 use proto::kvrpcpb::{BatchGetRequest, GetRequest};
 
 use super::Snapshot;
-use super::guarded::check_not_after;
 use crate::client::Client;
 use crate::core::arguments::{check_bound, check_key};
 use crate::error::{Error, Result};
 use crate::key_range::KeyRange;
 use crate::key_value::{Row, owned};
 use crate::readers::ReaderKind;
+use crate::region::scan::Scanner;
 use crate::scanner::ScanOptions;
 use crate::timestamp::physical_ms;
-use crate::txn::{Answer, Command};
 
 /// A page ends with the row that exceeds this size.
 const PAGE_BYTES: usize = 1 << 20;
@@ -79,29 +78,6 @@ impl RowPage {
 }
 
 impl Client {
-    /// Fails unless the cluster has its first regions. That mostly needs no call.
-    #[doc(hidden)]
-    pub async fn require_regions(&self) -> Result<()> {
-        if self.require_bootstrapped().is_err() {
-            self.timestamp().await?;
-        }
-        self.require_bootstrapped()
-    }
-
-    /// Checks a timestamp that a caller has named in `field`, or gets a new one.
-    #[doc(hidden)]
-    pub async fn timestamp_or_now(&self, field: &'static str, at: Option<u64>) -> Result<u64> {
-        let latest = self.latest_timestamp().filter(|latest| latest.is_bootstrapped);
-        if let Some(at) = at.filter(|at| latest.is_some_and(|latest| *at <= latest.value)) {
-            return Ok(at);
-        }
-        // A commit's timestamp may be the one that the scheduler gives out next.
-        let now = self.timestamp().await?;
-        self.require_bootstrapped()?;
-        let at = at.unwrap_or(now);
-        check_not_after(field, at, now).map(|()| at)
-    }
-
     /// Reads one page at a timestamp from [`Client::timestamp_or_now`]. Garbage collection waits
     /// for a minute for the next page.
     #[doc(hidden)]
@@ -175,29 +151,12 @@ impl Snapshot {
 
     /// Reads the first keys of the page's rest. Returns false if their values are too large.
     async fn add_batch(&self, page: &mut RowPage, keys: &[Bytes]) -> Result<bool> {
-        let version = self.timestamp();
         let batch =
-            BatchGetRequest { context: None, keys: keys.to_vec(), version, need_commit_ts: true };
-        let answers = match self.read_at_most(Command::BatchGet(batch), BATCH_BYTES_MAX).await {
+            BatchGetRequest { keys: keys.to_vec(), need_commit_ts: true, ..Default::default() };
+        let found = match self.read_keys(batch, Some(BATCH_BYTES_MAX)).await {
             Err(Error::TooLarge { .. }) => return Ok(false),
-            answers => answers?,
+            found => found?,
         };
-        let mut found = BTreeMap::new();
-        for answer in answers {
-            match answer {
-                (_, Answer::BatchGet(answer)) => found.extend(
-                    answer.pairs.into_iter().map(|pair| (pair.key, (pair.value, pair.commit_ts))),
-                ),
-                // A value that was too large for a batched response was read on its own.
-                (Command::Get(asked), Answer::Get(answer)) if !answer.not_found => {
-                    found.insert(asked.key, (answer.value, answer.commit_ts));
-                }
-                (Command::Get(_), Answer::Get(_)) => {}
-                (_, other) => {
-                    return Err(Error::Malformed(format!("{other:?} is no answer to a read")));
-                }
-            }
-        }
         for key in keys {
             if page.is_full() {
                 break;
@@ -214,11 +173,16 @@ impl Snapshot {
     async fn add_range(&self, page: &mut RowPage, mut range: KeyRange) -> Result<()> {
         let PageOptions { limit, reverse, keys_only } = page.options;
         // One more row tells whether the range has a rest, which mostly saves the caller a call.
-        let limit = Some((limit - page.rows.len() + 1) as u64);
+        let wanted = u32::try_from(limit - page.rows.len() + 1).unwrap_or(u32::MAX);
+        let limit = Some(wanted.into());
         let options = ScanOptions { limit, reverse, keys_only, ..range.clone().into() };
-        let mut scanner = self.scanner(&options).with_versions();
-        while let Some(rows) = scanner.next_rows().await? {
-            for row in rows {
+        let mut pages = self.pages(&options);
+        pages.needs_versions = true;
+        let mut scanner = Scanner::new(pages, options);
+        scanner.expect_pairs(wanted);
+        while let Some(scanned) = scanner.next_page().await? {
+            for ((key, value), version) in scanned.pairs.into_iter().zip(scanned.stamps) {
+                let row = Row { key, value, version };
                 if page.is_full() {
                     match (reverse, page.rows.last()) {
                         (true, Some(last)) => range.end = last.key.clone(),

@@ -6,20 +6,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::flotillapb::HistoryBreaks;
+use proto::gateway_rows::shared_prefix_bytes;
 use proto::keys::successor;
-use proto::kvrpcpb::{GetRequest, GetResponse, ScanRequest};
+use proto::kvrpcpb::{BatchGetRequest, Context, GetRequest, GetResponse, ScanRequest};
 
-use super::Transaction;
 use crate::client::Client;
 use crate::core::arguments::check_key;
 use crate::core::breaks::check_snapshot;
-use crate::core::{Instant, Pair, Reply, Request};
-use crate::error::{Error, Result};
-use crate::key_value::{KeyValue, Row, all_owned, named, owned};
+use crate::core::{Instant, Page, Pair};
+use crate::error::Result;
+use crate::key_range::KeyRange;
+use crate::key_value::{KeyValue, all_owned, named, owned};
 use crate::readers::{Barrier, Reader, ReaderKind};
+use crate::region::scan::{PageSource, ScannedPage};
 use crate::scanner::ScanOptions;
-use crate::txn::cursor::Cursor;
-use crate::txn::{Answer, Command, Execution};
+use crate::txn::execution::{Execution, Role};
+use crate::txn::{Answer, Command};
 
 /// Reads transactional data at one timestamp. Reads see all transactions that committed up to it,
 /// and wait for those that may still do so. Until the last clone is dropped, garbage collection
@@ -32,19 +34,19 @@ pub struct Snapshot {
     ignores_locks: bool,
     includes_gateway_rows: bool,
     /// No call lasts beyond this time, whatever its budget is.
-    pub(super) last_deadline: Option<Instant>,
+    pub(crate) last_deadline: Option<Instant>,
     pub(super) reader: Arc<Reader>,
 }
 
 impl Client {
-    /// A snapshot at a timestamp. Reads fail with [`Error::TooOld`] if it is below the cluster's
-    /// safe point, and with [`Error::HistoryBreak`] after a recovery or destruction of their keys.
+    /// A snapshot at a timestamp. Reads fail with [`crate::Error::TooOld`] if it is below the cluster's
+    /// safe point, and with [`crate::Error::HistoryBreak`] after a recovery or destruction of their keys.
     #[doc(hidden)]
     pub fn snapshot(&self, timestamp: u64) -> Snapshot {
         self.snapshot_for(ReaderKind::Snapshot, timestamp)
     }
 
-    pub(super) fn snapshot_for(&self, kind: ReaderKind, timestamp: u64) -> Snapshot {
+    pub(crate) fn snapshot_for(&self, kind: ReaderKind, timestamp: u64) -> Snapshot {
         let reader = Arc::new(self.shared.readers.add(kind, timestamp));
         // The reads of a transaction must not depend on the scheduler.
         let checks_breaks = kind == ReaderKind::Snapshot;
@@ -79,12 +81,10 @@ impl Snapshot {
     /// a long reader. It holds without a time limit, and replaces another one of its name.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the safe point has passed the snapshot, or the client is restricted.
+    /// [`crate::Error::Refused`] if the safe point has passed the snapshot, or the client is restricted.
     pub async fn hold(&self, name: impl Into<String>) -> Result<Barrier> {
-        let driver: &Client = &self.client;
-        let settings = &driver.settings;
-        let barrier =
-            Barrier::set(&driver.shared.transport, name.into(), self.timestamp, settings.budget);
+        let Client { shared, settings } = &self.client;
+        let barrier = Barrier::set(&shared.transport, name.into(), self.timestamp, settings.budget);
         barrier.await.inspect(|_| self.reader.leave())
     }
 
@@ -115,8 +115,7 @@ impl Snapshot {
 
     /// The deadline of a call that begins now.
     pub(super) fn deadline(&self) -> Instant {
-        let driver: &Client = &self.client;
-        let deadline = driver.deadline();
+        let deadline = self.client.deadline();
         self.last_deadline.map_or(deadline, |last| last.min(deadline))
     }
 
@@ -140,13 +139,10 @@ impl Snapshot {
     }
 
     pub(super) async fn read_key(&self, get: GetRequest) -> Result<GetResponse> {
-        let driver: &Client = &self.client;
-        let settings = &driver.settings;
         let deadline = self.deadline();
         // Most reads meet no lock and need no `Execution`.
-        let request = Request::Txn(Box::new(self.isolated(Command::Get(get.clone()))));
-        if let Some(Reply::Txn(answer)) = driver.run_page(request, settings, deadline).await?
-            && let Answer::Get(answer) = *answer
+        let command = self.isolated(Command::Get(get.clone()));
+        if let Answer::Get(answer) = self.client.command_for_key(command, deadline).await?
             && answer.error.is_none()
         {
             if let Some(breaks) = self.later_breaks().await? {
@@ -154,10 +150,9 @@ impl Snapshot {
             }
             return Ok(answer);
         }
-        let answers = Box::pin(self.read_until(Command::Get(get), usize::MAX, deadline)).await?;
-        match answers.into_iter().next() {
-            Some((_, Answer::Get(answer))) => Ok(answer),
-            other => Err(Error::Malformed(format!("{other:?} is no answer to a read"))),
+        match Box::pin(self.read_part(Command::Get(get), deadline)).await? {
+            (_, Answer::Get(answer)) => Ok(answer),
+            (_, other) => Err(other.unexpected()),
         }
     }
 
@@ -177,27 +172,41 @@ impl Snapshot {
         if keys.is_empty() {
             return Ok(Vec::new());
         }
-        let mut found = BTreeMap::new();
-        for (asked, answer) in self.read(Command::batch_get(keys.clone(), self.timestamp)).await? {
-            match (asked, answer) {
-                (_, Answer::BatchGet(answer)) => {
-                    found.extend(answer.pairs.into_iter().map(|pair| (pair.key, pair.value)));
-                }
-                // A value that was too large for a batched response was read on its own.
-                (Command::Get(asked), Answer::Get(answer)) if !answer.not_found => {
-                    found.insert(asked.key, answer.value);
-                }
-                (Command::Get(_), Answer::Get(_)) => {}
-                (_, other) => {
-                    return Err(Error::Malformed(format!("{other:?} is no answer to a read")));
-                }
-            }
-        }
-        Ok(keys.into_iter().filter_map(|key| found.get(&key).cloned().map(|v| (key, v))).collect())
+        let batch = BatchGetRequest { keys: keys.clone(), ..BatchGetRequest::default() };
+        let found = self.read_keys(batch, None).await?;
+        let pair = |key: Bytes| found.get(&key).map(|(value, _)| (key.clone(), value.clone()));
+        Ok(keys.into_iter().filter_map(pair).collect())
     }
 
-    pub(crate) fn scanner(&self, options: &ScanOptions) -> TransactionScanner<'_> {
-        TransactionScanner::new(self, None, options)
+    /// The values that exist, each with its version if the request asks for that. `bytes_max` is
+    /// that of [`Execution::read_bytes_max`].
+    pub(super) async fn read_keys(
+        &self,
+        batch: BatchGetRequest,
+        bytes_max: Option<usize>,
+    ) -> Result<BTreeMap<Bytes, (Bytes, u64)>> {
+        let command = Command::BatchGet(BatchGetRequest { version: self.timestamp, ..batch });
+        let mut found = BTreeMap::new();
+        for part in self.read(command, bytes_max, self.deadline()).await? {
+            match part {
+                (_, Answer::BatchGet(answer)) => found.extend(
+                    answer.pairs.into_iter().map(|pair| (pair.key, (pair.value, pair.commit_ts))),
+                ),
+                (_, Answer::Get(answer)) if answer.not_found => {}
+                // A value that was too large for a batched response was read on its own.
+                (Command::Get(asked), Answer::Get(answer)) => {
+                    found.insert(asked.key, (answer.value, answer.commit_ts));
+                }
+                (_, other) => return Err(other.unexpected()),
+            }
+        }
+        Ok(found)
+    }
+
+    pub(crate) fn pages(&self, ScanOptions { start, end, .. }: &ScanOptions) -> SnapshotPages<'_> {
+        let shared_prefix_bytes =
+            (!self.includes_gateway_rows).then(|| shared_prefix_bytes(start, end));
+        SnapshotPages { snapshot: self, shared_prefix_bytes, needs_versions: false }
     }
 
     fn isolated(&self, mut read: Command) -> Command {
@@ -207,30 +216,21 @@ impl Snapshot {
         read
     }
 
-    async fn read(&self, command: Command) -> Result<Vec<(Command, Answer)>> {
-        self.read_at_most(command, usize::MAX).await
+    /// Runs a read that has one part: that of a key, or the first page of a range.
+    async fn read_part(&self, command: Command, deadline: Instant) -> Result<(Command, Answer)> {
+        Ok(self.read(command, None, deadline).await?.pop().expect("a command has a part"))
     }
 
-    pub(super) async fn read_at_most(
+    async fn read(
         &self,
         command: Command,
-        bytes_max: usize,
-    ) -> Result<Vec<(Command, Answer)>> {
-        self.read_until(command, bytes_max, self.deadline()).await
-    }
-
-    async fn read_until(
-        &self,
-        command: Command,
-        bytes_max: usize,
+        bytes_max: Option<usize>,
         deadline: Instant,
     ) -> Result<Vec<(Command, Answer)>> {
-        let driver: &Client = &self.client;
-        let settings = &driver.settings;
-        let execution =
-            Execution::new([self.isolated(command)], self.timestamp, settings, deadline)
-                .reading_at_most(bytes_max);
-        let answers = driver.drive(execution, settings, deadline).await.result?;
+        let role = Role::Reader { at: self.timestamp };
+        let mut execution = Execution::new(&self.client, role, deadline);
+        execution.read_bytes_max = bytes_max;
+        let answers = execution.run(vec![self.isolated(command)]).await?;
         if let Some(breaks) = self.later_breaks().await? {
             answers.iter().try_for_each(|(read, _)| self.check_history(&breaks, read))?;
         }
@@ -251,11 +251,9 @@ impl Snapshot {
             Command::BatchGet(get) => {
                 get.keys.iter().try_for_each(|key| self.check_key_history(breaks, key))
             }
-            Command::Scan(page) if page.reverse => {
-                check_snapshot(breaks, self.timestamp, &page.end_key, &page.start_key)
-            }
             Command::Scan(page) => {
-                check_snapshot(breaks, self.timestamp, &page.start_key, &page.end_key)
+                let KeyRange { start, end } = range_of(page);
+                check_snapshot(breaks, self.timestamp, &start, &end)
             }
             other => unreachable!("{other:?} is no read of a snapshot"),
         }
@@ -266,127 +264,46 @@ impl Snapshot {
     }
 }
 
-/// A running scan of a transaction or snapshot. The time budget of the client applies to each page,
-/// not to the whole scan.
+/// The pages of a scan. All are read at one timestamp, so the scan is a snapshot.
 #[derive(Debug)]
-pub(crate) struct TransactionScanner<'a> {
+pub(crate) struct SnapshotPages<'a> {
     snapshot: &'a Snapshot,
-    /// The transaction whose writes are merged in, and which notes the range as read.
-    transaction: Option<&'a Transaction>,
-    options: ScanOptions,
-    pub(crate) cursor: Cursor,
-    remaining: u64,
-    /// The commit timestamps of the last page from a store.
-    versions: Vec<u64>,
+    /// See [`ScanRequest::shared_prefix_bytes`].
+    shared_prefix_bytes: Option<u32>,
+    /// Whether the pages have the version of each pair as its stamp.
+    pub(super) needs_versions: bool,
 }
 
-impl<'a> TransactionScanner<'a> {
-    pub(super) fn new(
-        snapshot: &'a Snapshot,
-        transaction: Option<&'a Transaction>,
-        options: &ScanOptions,
-    ) -> TransactionScanner<'a> {
-        let ScanOptions { start, end, limit, reverse, keys_only } = options.clone();
-        let cursor = Cursor::new(start, end, snapshot.timestamp());
-        let mut cursor = cursor.reverse(reverse).keys_only(keys_only);
-        if snapshot.includes_gateway_rows {
-            cursor.shared_prefix_bytes = None;
-        }
-        let remaining = limit.unwrap_or(u64::MAX);
-        let options = options.clone();
-        TransactionScanner { snapshot, transaction, options, cursor, remaining, versions: vec![] }
-    }
-
-    /// Prepares the scan of a snapshot for [`TransactionScanner::next_rows`]. It asks for all rows
-    /// at once, so it must have a limit.
-    pub(super) fn with_versions(mut self) -> TransactionScanner<'a> {
-        self.cursor.needs_versions = true;
-        self.cursor.set_page_pairs(u32::try_from(self.remaining).unwrap_or(u32::MAX));
-        self
-    }
-
-    pub(super) async fn next_rows(&mut self) -> Result<Option<Vec<Row>>> {
-        let Some(pairs) = self.next_page().await? else { return Ok(None) };
-        let row = |((key, value), version): (Pair, &u64)| Row { key, value, version: *version };
-        Ok(Some(pairs.into_iter().zip(&self.versions).map(row).collect()))
-    }
-
-    pub(crate) fn restart(&mut self, options: &ScanOptions) {
-        *self = TransactionScanner::new(self.snapshot, self.transaction, options);
-    }
-
-    /// Reads the next pairs in scan order; `None` at the end. The list is never empty.
-    pub(crate) async fn next_page(&mut self) -> Result<Option<Vec<Pair>>> {
-        while self.remaining > 0
-            && let Some(command) = self.cursor.page(self.remaining)
-        {
-            let Command::Scan(asked) = &command else { panic!("a page is a scan") };
-            let asked = asked.clone();
-            let Page { request, pairs, versions, is_complete } =
-                match self.snapshot.read(command).await {
-                    Ok(answers) => page_of(answers)?,
-                    // The response would be too large.
-                    Err(Error::Refused(_)) if self.cursor.shrink(&asked) => continue,
-                    Err(Error::Refused(reason)) if !asked.key_only => {
-                        self.large_pair(asked, reason).await?
-                    }
-                    Err(error) => return Err(error),
-                };
-            self.versions = versions;
-            let (lower, upper) = self.cursor.advance(&request, &pairs, is_complete);
-            let mut pairs = match self.transaction {
-                Some(txn) => {
-                    txn.note_range(&lower, &upper);
-                    txn.buffer.merge(pairs, (&lower, &upper), self.options.reverse)
-                }
-                None => pairs,
-            };
-            if self.options.keys_only {
-                pairs.iter_mut().for_each(|(_, value)| *value = Bytes::new());
-            }
-            pairs.truncate(usize::try_from(self.remaining).unwrap_or(usize::MAX));
-            self.remaining -= pairs.len() as u64;
-            if !pairs.is_empty() {
-                return Ok(Some(pairs));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Reads a single pair that is too large for the response of a scan: the key with a scan, then
-    /// the value with a get.
-    async fn large_pair(&self, page: ScanRequest, reason: String) -> Result<Page> {
-        let keys = Command::Scan(ScanRequest { key_only: true, limit: 1, ..page });
-        let page = page_of(self.snapshot.read(keys).await?)?;
-        let Some((key, _)) = page.pairs.first().cloned() else {
-            return Err(Error::Refused(reason));
+impl PageSource for SnapshotPages<'_> {
+    async fn read(&self, page: Page, is_bulk: bool) -> Result<ScannedPage> {
+        let Page { start, end, limit, reverse, keys_only } = page;
+        let (start_key, end_key) = if reverse { (end, start) } else { (start, end) };
+        let scan = Command::Scan(ScanRequest {
+            context: is_bulk.then(|| Context { not_fill_cache: true, ..Context::default() }),
+            start_key,
+            end_key,
+            limit,
+            version: self.snapshot.timestamp,
+            key_only: keys_only,
+            reverse,
+            need_commit_ts: self.needs_versions,
+            shared_prefix_bytes: self.shared_prefix_bytes,
+            ..ScanRequest::default()
+        });
+        let (sent, answer) = match self.snapshot.read_part(scan, self.snapshot.deadline()).await? {
+            (Command::Scan(sent), Answer::Scan(answer)) => (sent, answer),
+            (_, other) => return Err(other.unexpected()),
         };
-        // All reads are at the same timestamp, so the key must exist.
-        match self.snapshot.get_owned(key.clone()).await? {
-            Some(value) => Ok(Page { pairs: vec![(key, value)], ..page }),
-            None => Err(Error::Malformed("a key that a scan returned does not exist".to_owned())),
-        }
+        let versioned = answer.pairs.iter().filter(|_| self.needs_versions);
+        let stamps = versioned.map(|pair| pair.commit_ts).collect();
+        let pairs = answer.pairs.into_iter().map(|pair| (pair.key, pair.value)).collect();
+        let page = ScannedPage::new(range_of(&sent), reverse, pairs, answer.is_complete);
+        Ok(ScannedPage { stamps, ..page })
     }
 }
 
-struct Page {
-    /// The request as it was clipped to its region.
-    request: ScanRequest,
-    pairs: Vec<Pair>,
-    /// The commit timestamp of each pair, if the request needs them.
-    versions: Vec<u64>,
-    /// Whether the range of the request is known to have no further pair.
-    is_complete: bool,
-}
-
-fn page_of(answers: Vec<(Command, Answer)>) -> Result<Page> {
-    match answers.into_iter().next() {
-        Some((Command::Scan(request), Answer::Scan(answer))) => {
-            let versioned = answer.pairs.iter().filter(|_| request.need_commit_ts);
-            let versions = versioned.map(|pair| pair.commit_ts).collect();
-            let pairs = answer.pairs.into_iter().map(|pair| (pair.key, pair.value)).collect();
-            Ok(Page { request, pairs, versions, is_complete: answer.is_complete })
-        }
-        other => Err(Error::Malformed(format!("{other:?} is no answer to a scan"))),
-    }
+/// In a reverse scan, the protocol has the upper bound as the start.
+fn range_of(ScanRequest { start_key, end_key, reverse, .. }: &ScanRequest) -> KeyRange {
+    let (start, end) = if *reverse { (end_key, start_key) } else { (start_key, end_key) };
+    KeyRange { start: start.clone(), end: end.clone() }
 }

@@ -2,7 +2,7 @@
 //!
 //! Terms:
 //! - The *cursor* is a timestamp: all changes up to it were delivered, and no later one.
-//! - A [`Round`] reads the changes after the cursor from the regions of the range that may have
+//! - A *round* reads the changes after the cursor from the regions of the range that may have
 //!   any, and moves the cursor. A [`Feed`] is what remains between rounds.
 //! - A watch is *held* if a lock has kept its round from reaching the present, and *behind* if the
 //!   number of changes has.
@@ -22,8 +22,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::gateway_rows::shared_prefix_bytes;
 
-pub use self::round::Round;
 use crate::core::time::Instant;
+use crate::key_range::KeyRange;
 use crate::timestamp::physical_ms;
 
 /// How long locks may hold the cursor before their transactions are checked.
@@ -64,15 +64,13 @@ impl Change {
 
 /// The state of a watch between its rounds.
 #[derive(Clone, Debug)]
-pub struct Feed {
-    start: Bytes,
-    end: Bytes,
+pub(crate) struct Feed {
     cursor: u64,
     /// A round keeps about this much memory, or the changes of one commit timestamp.
-    pub bytes_max: usize,
+    pub(crate) bytes_max: usize,
     /// Whether a round whose changes exceed the memory gives up at once, and leaves the cursor
     /// where it is. Otherwise it reads on, and returns the oldest changes.
-    pub stops_when_full: bool,
+    pub(crate) stops_when_full: bool,
     /// With more regions than this, a round first asks the stores which of them have changed. With
     /// as many as it can read at once, it would only lose time by that.
     pub(crate) regions_read_at_once: usize,
@@ -113,12 +111,10 @@ struct Found {
 }
 
 impl Feed {
-    /// Watches `[start, end)` for commits above `after`; an empty `end` is +inf.
-    pub fn new((start, end): (Bytes, Bytes), after: u64, now: Instant) -> Feed {
+    /// Watches a range for commits above `after`.
+    pub(crate) fn new(range: &KeyRange, after: u64, now: Instant) -> Feed {
         Feed {
-            shared_prefix_bytes: Some(shared_prefix_bytes(&start, &end)),
-            start,
-            end,
+            shared_prefix_bytes: Some(shared_prefix_bytes(&range.start, &range.end)),
             cursor: after,
             bytes_max: 64 << 20,
             stops_when_full: false,
@@ -134,37 +130,37 @@ impl Feed {
     }
 
     /// The timestamp up to which the rounds have returned all changes.
-    pub fn cursor(&self) -> u64 {
+    pub(crate) fn cursor(&self) -> u64 {
         self.cursor
     }
 
     /// Whether the last round has left changes that were committed before it.
-    pub fn is_behind(&self) -> bool {
+    pub(crate) fn is_behind(&self) -> bool {
         self.window.is_some()
     }
 
     /// The timestamp up to which the next round reads, if the scheduler's is `present`.
-    pub fn reach(&self, present: u64) -> u64 {
+    pub(crate) fn reach(&self, present: u64) -> u64 {
         // A cursor may be a commit timestamp that a store has computed, ahead of the scheduler's.
         let window_end = self.window.map_or(u64::MAX, |span| self.cursor.saturating_add(span));
         present.max(self.cursor).min(window_end)
     }
 
     /// How old a timestamp is; `None` before the first round.
-    pub fn age_of(&self, timestamp: u64, now: Instant) -> Option<Duration> {
+    pub(crate) fn age_of(&self, timestamp: u64, now: Instant) -> Option<Duration> {
         let (present, at) = self.present?;
         let before_ms = physical_ms(present).saturating_sub(physical_ms(timestamp));
         Some(Duration::from_millis(before_ms) + now.since(at))
     }
 
     /// For how long a lock has held the cursor, and which.
-    pub fn held(&self, now: Instant) -> Option<(Duration, &str)> {
+    pub(crate) fn held(&self, now: Instant) -> Option<(Duration, &str)> {
         self.hold.as_ref().map(|hold| (now.since(hold.since), hold.reason.as_str()))
     }
 
     /// The next round begins at the first of these times if the range was written, and otherwise at
     /// the second.
-    pub fn next_round(&self) -> (Instant, Instant) {
+    pub(crate) fn next_round(&self) -> (Instant, Instant) {
         (self.earliest, self.latest)
     }
 

@@ -1,11 +1,11 @@
 //! A simulated cluster. Regions split, merge, move and change leaders between any two messages, and
 //! the scheduler learns of it late. Responses get lost, requests arrive late or twice, and stores
-//! send outdated region descriptions. The test controls the clock.
+//! send outdated region descriptions.
 //!
 //! This file has the regions and the faults. [`raw`] serves raw keys by the rules of the real
-//! stores, [`txn`] runs their transaction commands, and [`driver`] drives the client core.
+//! stores, [`txn`] runs their transaction commands, and [`network`] lets clients reach them.
 
-pub(crate) mod driver;
+pub(crate) mod network;
 pub(crate) mod raw;
 mod txn;
 
@@ -23,6 +23,8 @@ use self::txn::Locking;
 
 /// Number of stores.
 const STORES: u64 = 5;
+/// What the clock shows at first.
+const START_MS: u64 = 1_000_000;
 
 /// Fault injection. Rates are per thousand messages.
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +87,7 @@ impl Cluster {
             data: BTreeMap::new(),
             rng: Jitter::new(seed),
             engine: MemEngine::new(),
-            clock_ms: 1_000_000,
+            clock_ms: START_MS,
             changes: [0; 4],
             locking: Locking::default(),
             last_ts: 0,

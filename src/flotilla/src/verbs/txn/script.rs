@@ -10,11 +10,9 @@
 //! the same transaction; without `else` the script fails.
 
 use std::io::Read;
-use std::time::Duration;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use client::core::backoff::{Backoff, Jitter};
-use tokio::time::Instant;
+use client::Attempts;
 
 use super::{Insert, Lock, commit, insert, lock, rollback};
 use crate::context::Context;
@@ -28,10 +26,6 @@ use crate::timestamp_arg::TimestampArg;
 use crate::tokenizer;
 use crate::transaction::{OpenTxn, TxnArgs};
 use crate::verbs::{get, scan, write};
-
-/// Delay before the first retry after a conflict; it doubles with each retry up to the maximum.
-const RETRY_DELAY: Duration = Duration::from_millis(5);
-const RETRY_DELAY_MAX: Duration = Duration::from_millis(320);
 
 const NOTES: &str = "Operations: get, put, insert, del, incr, mget, mput, scan, rscan, lock; `help \
                      OPERATION` in the shell describes them. # begins a comment. The keys and \
@@ -199,20 +193,14 @@ pub(crate) async fn run(context: &mut Context, args: Args) -> Result<(), Failure
         Some(path) => Failure::Usage(format!("{path}: {failure}")),
         None => failure,
     })?;
-    let deadline = Instant::now() + context.options.timeout;
-    let mut backoff = Backoff::new(RETRY_DELAY, RETRY_DELAY_MAX);
-    let mut jitter = Jitter::new(std::process::id().into());
+    let db = context.database().await?;
+    let mut attempts = Attempts::new(db.client());
     loop {
-        match attempt(context, &args.txn, &script).await {
-            Err(Failure::Client(error))
-                if args.retry && error.is_conflict() && Instant::now() < deadline =>
-            {
-                tokio::time::sleep(backoff.delay(&mut jitter)).await;
-            }
-            outcome => {
-                script.note_other_spaces(context).await;
-                return outcome;
-            }
+        let outcome = attempt(context, &args.txn, &script).await;
+        let has_conflicted = matches!(&outcome, Err(Failure::Client(error)) if error.is_conflict());
+        if !(args.retry && has_conflicted && attempts.pause().await) {
+            script.note_other_spaces(context).await;
+            return outcome;
         }
     }
 }

@@ -183,7 +183,7 @@ impl ClusterOperations for Arc<ClusterClient> {
         &self,
         key: Bytes,
         start_ts: u64,
-        reader_ts: u64,
+        reader_ts: Option<u64>,
     ) -> BoxFuture<'static, client::Result<client::LockStatus>> {
         let cluster = self.clone();
         Box::pin(

@@ -1,17 +1,7 @@
-//! Splits commands by region and runs the parts in parallel. A part whose region has split in the
-//! meantime is split again. A command over a range is clipped to the region in which the range
-//! starts; the caller continues after it.
-//!
-//! The fanout does not interpret answers: it passes them to its owner, which may add commands at
-//! any time.
-//!
-//! A large prewrite locks its primary before it sends the other parts. Otherwise, transactions of
-//! the same keys would each lock some parts and abort each other. Their rollbacks take so long that
-//! the next attempts meet them, and none ever commits.
+//! Splits the commands of transactions. They have user keys, and regions have encoded boundaries.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::mem::take;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::boundary::{first_key_from, least_for};
@@ -22,232 +12,23 @@ use proto::kvrpcpb::{
     BatchGetRequest, DeleteRangeRequest, GetRequest, Mutation, PessimisticLockRequest,
     PrewriteRequest, ScanLockRequest, ScanRequest,
 };
-use proto::limits::{BATCH_GET_KEYS_MAX, BATCH_OPS_MAX, WRITE_BYTES_MAX};
+use proto::limits::WRITE_BYTES_MAX;
 
-use super::machine::{Task, TaskId, TaskOutput};
-use crate::core::batch::Parts;
+use super::{KEYS_MAX, Parts};
 use crate::core::cache::RegionCache;
-use crate::core::request::Request;
-use crate::core::route_key::LookupRange;
-use crate::core::state::Core;
-use crate::core::txn_command::{Answer, Command, mutation_bytes};
-use crate::error::Error;
-
-/// The result of a task, as far as the owner has to act on it.
-#[derive(Debug)]
-pub enum FanoutEvent {
-    /// A region answered a command.
-    Answered {
-        /// The command that was answered.
-        command: Command,
-        /// The answer of the region.
-        answer: Box<Answer>,
-        /// Whether an earlier attempt got no response and may still be applied.
-        lost: bool,
-    },
-    /// A command has failed for good.
-    Failed {
-        /// The failed command; `None` if a region lookup failed.
-        command: Option<Command>,
-        /// Why it failed.
-        error: Error,
-    },
-    /// The owner has nothing to do.
-    Nothing,
-}
-
-/// Commands that are being carried out.
-#[derive(Debug, Default)]
-pub struct RegionFanout {
-    /// Commands that are not yet split by region.
-    unsplit: Vec<Command>,
-    parts: Vec<Command>,
-    /// The parts of a large prewrite that wait for the lock of its primary.
-    after_primary: Vec<Command>,
-    running: BTreeMap<TaskId, Arc<Request>>,
-    /// The region lookup in flight.
-    lookup: Option<TaskId>,
-    started: usize,
-    lost: bool,
-}
-
-impl RegionFanout {
-    /// Adds a command.
-    pub fn push(&mut self, command: Command) {
-        self.unsplit.push(command);
-    }
-
-    /// The next task to start, if one can be started now.
-    pub fn next(&mut self, core: &mut Core) -> Option<(TaskId, Task)> {
-        loop {
-            if let Some(part) = self.parts.pop() {
-                let id = core.task_id();
-                let request = Arc::new(Request::Txn(Box::new(part)));
-                self.running.insert(id, Arc::clone(&request));
-                self.started += 1;
-                return Some((id, Task::Run(request)));
-            }
-            if self.lookup.is_some() {
-                return None;
-            }
-            match split(self.unsplit.last()?, &mut core.regions) {
-                Ok(mut parts) => {
-                    self.unsplit.pop();
-                    // The last part is sent first. Without the lock of the primary, other clients
-                    // take the transaction's other locks for abandoned ones.
-                    if let Some(at) = parts.iter().position(Command::locks_primary) {
-                        let last = parts.len() - 1;
-                        parts.swap(at, last);
-                        if parts.len() > PARTS_BESIDE_PRIMARY_MAX {
-                            self.after_primary.extend(parts.drain(..last));
-                        }
-                    }
-                    self.parts = parts;
-                }
-                Err(MissingRegions(task)) => {
-                    let id = core.task_id();
-                    self.lookup = Some(id);
-                    return Some((id, task));
-                }
-            }
-        }
-    }
-
-    /// Releases the parts that have waited for the lock of the primary.
-    pub fn on_primary_locked(&mut self) {
-        self.parts.append(&mut self.after_primary);
-    }
-
-    /// The keys that still wait for the lock of the primary. After an attempt without a response
-    /// there are none, because that attempt may have had them all.
-    pub fn withheld_keys(&self) -> BTreeSet<Bytes> {
-        let parts = self.after_primary.iter().filter(|_| !self.lost);
-        parts.flat_map(Command::keys).cloned().collect()
-    }
-
-    /// How many requests have been started.
-    pub fn started(&self) -> usize {
-        self.started
-    }
-
-    /// Whether the task belongs to this fanout.
-    pub fn owns(&self, id: TaskId) -> bool {
-        self.lookup == Some(id) || self.running.contains_key(&id)
-    }
-
-    /// Whether no task is running or left to start.
-    pub fn is_idle(&self) -> bool {
-        self.unsplit.is_empty()
-            && self.parts.is_empty()
-            && self.after_primary.is_empty()
-            && self.running.is_empty()
-            && self.lookup.is_none()
-    }
-
-    /// Whether no task is running; some may be left to start.
-    pub fn is_quiescent(&self) -> bool {
-        self.running.is_empty() && self.lookup.is_none()
-    }
-
-    /// Whether an attempt of a command that can decide the transaction ever got no response.
-    pub fn is_lost(&self) -> bool {
-        self.lost
-    }
-
-    /// Takes the result of a task that belongs to this fanout.
-    pub fn on_task(&mut self, id: TaskId, result: Result<TaskOutput, Error>) -> FanoutEvent {
-        if self.lookup == Some(id) {
-            self.lookup = None;
-            return match result {
-                Err(error) => FanoutEvent::Failed { command: None, error },
-                Ok(_) => FanoutEvent::Nothing,
-            };
-        }
-        let request = self.running.remove(&id).expect("the task belongs to this fanout");
-        let Request::Txn(command) = Arc::unwrap_or_clone(request) else {
-            panic!("a fanout only runs commands")
-        };
-        let command = *command;
-        match result {
-            Ok(TaskOutput::Answer { answer, lost }) => {
-                self.lost |= lost;
-                FanoutEvent::Answered { command, answer, lost }
-            }
-            Ok(TaskOutput::Regroup { lost }) => {
-                self.lost |= lost;
-                self.unsplit.push(command);
-                FanoutEvent::Nothing
-            }
-            Ok(TaskOutput::Learned | TaskOutput::Timestamp(_)) => {
-                panic!("the result of another task")
-            }
-            Err(Error::Refused(_)) if !split_in_half(&command).is_empty() => {
-                self.parts.extend(split_in_half(&command));
-                FanoutEvent::Nothing
-            }
-            Err(error) => {
-                self.lost |= command.may_decide() && matches!(error, Error::Undetermined(_));
-                FanoutEvent::Failed { command: Some(command), error }
-            }
-        }
-    }
-}
-
-/// Splits a batched read whose response would be too large in two; with a single key it becomes a
-/// plain read, which has no size limit. Empty for all other commands.
-pub(super) fn split_in_half(command: &Command) -> Vec<Command> {
-    let Command::BatchGet(whole) = command else { return Vec::new() };
-    if let [key] = &whole.keys[..] {
-        let context = whole.context.clone();
-        let key = key.clone();
-        return vec![Command::Get(GetRequest {
-            context,
-            key,
-            version: whole.version,
-            need_commit_ts: whole.need_commit_ts,
-        })];
-    }
-    let (left, right) = whole.keys.split_at(whole.keys.len() / 2);
-    let half = |keys: &[Bytes]| BatchGetRequest { keys: keys.to_vec(), ..whole.clone() };
-    [left, right].map(|keys| Command::BatchGet(half(keys))).into()
-}
-
-/// Turns `Undetermined` into `Timeout`, for commands that do not decide a transaction of this
-/// client.
-pub fn undetermined_as_timeout(error: Error, budget: std::time::Duration) -> Error {
-    match error {
-        Error::Undetermined(last) => Error::Timeout { budget, last },
-        other => other,
-    }
-}
+use crate::core::route_key::{LookupRange, Missing};
+use crate::core::txn_command::{Command, mutation_bytes};
 
 /// Size of one prewrite part, beyond which the next part begins. Other commands wait for the
 /// latches of a part, so it must not be too large.
 const PART_BYTES_AIM: usize = 32 << 10;
-/// A prewrite of more parts locks its primary first, which costs it one more round trip.
-const PARTS_BESIDE_PRIMARY_MAX: usize = 16;
 /// A transaction in one region stays whole up to this size, so that it commits in one phase. That
 /// is less work than two, and a client that dies leaves no lock.
 const ONE_PC_BYTES_MAX: usize = 6 << 20;
 const _: () = assert!(ONE_PC_BYTES_MAX < WRITE_BYTES_MAX, "servers accept parts of this size");
 
-/// Most keys of one part. The limit is low because all values of a batched read come back in one
-/// message.
-const KEYS_MAX: usize = 1_024;
-const _: () = assert!(KEYS_MAX <= BATCH_GET_KEYS_MAX && KEYS_MAX <= BATCH_OPS_MAX);
-
-/// The task that has to look up regions before a command can be split.
-#[derive(Debug, PartialEq)]
-pub(crate) struct MissingRegions(pub(crate) Task);
-
-impl From<LookupRange> for MissingRegions {
-    fn from(wanted: LookupRange) -> MissingRegions {
-        MissingRegions(Task::Learn(wanted))
-    }
-}
-
 /// Splits a command by region, and further by the size limits.
-fn split(command: &Command, regions: &mut RegionCache) -> Result<Vec<Command>, MissingRegions> {
+pub(super) fn split(command: &Command, regions: &mut RegionCache) -> Result<Vec<Command>, Missing> {
     let parts = match command {
         Command::Scan(r) => vec![clip(r, regions)?],
         Command::Get(_)
@@ -312,7 +93,7 @@ fn split_keys<R: Clone>(
 }
 
 /// Clips a scan page to the region in which it starts.
-fn clip(page: &ScanRequest, regions: &mut RegionCache) -> Result<Command, MissingRegions> {
+fn clip(page: &ScanRequest, regions: &mut RegionCache) -> Result<Command, Missing> {
     let mut page = page.clone();
     if !page.reverse {
         page.end_key = end_within(&page.start_key, &page.end_key, regions)?;
@@ -320,7 +101,7 @@ fn clip(page: &ScanRequest, regions: &mut RegionCache) -> Result<Command, Missin
     }
     let upper = least_for(&page.start_key);
     let Some(route) = regions.locate_before(&upper) else {
-        return Err(MissingRegions(Task::LearnBelow(upper)));
+        return Err(Missing::Below(upper));
     };
     page.end_key = page.end_key.max(first_key_from(&route.region.start_key));
     Ok(Command::Scan(page))
@@ -331,7 +112,7 @@ pub(crate) fn end_within(
     lower: &Bytes,
     upper: &Bytes,
     regions: &mut RegionCache,
-) -> Result<Bytes, MissingRegions> {
+) -> Result<Bytes, Missing> {
     let from = encode(lower);
     let Some(route) = regions.locate(&from) else {
         let to = if upper.is_empty() { Bytes::new() } else { encode(upper) };
@@ -394,6 +175,25 @@ fn split_prewrite(
     Ok(parts.into_iter().map(part).collect())
 }
 
+/// Splits a batched read whose response would be too large in two; with a single key it becomes a
+/// plain read, which has no size limit. Empty for all other commands.
+pub(crate) fn halves(command: &Command) -> Vec<Command> {
+    let Command::BatchGet(whole) = command else { return Vec::new() };
+    if let [key] = &whole.keys[..] {
+        let context = whole.context.clone();
+        let key = key.clone();
+        return vec![Command::Get(GetRequest {
+            context,
+            key,
+            version: whole.version,
+            need_commit_ts: whole.need_commit_ts,
+        })];
+    }
+    let (left, right) = whole.keys.split_at(whole.keys.len() / 2);
+    let half = |keys: &[Bytes]| BatchGetRequest { keys: keys.to_vec(), ..whole.clone() };
+    [left, right].map(|keys| Command::BatchGet(half(keys))).into()
+}
+
 /// Groups items by region. `measure` returns the user key and the size of an item.
 fn group<T>(
     items: Vec<T>,
@@ -414,7 +214,7 @@ mod tests {
     use proto::kvrpcpb::CommitRequest;
 
     use super::*;
-    use crate::test_driver::regions;
+    use crate::test_script::regions;
 
     fn keys(count: usize) -> Vec<Bytes> {
         (0..count).map(|number| format!("{number:05}").into()).collect()

@@ -7,18 +7,17 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use proto::flotillapb::HistoryBreaks;
 use proto::keys::successor;
 
+use super::read_set::ReadSet;
 use crate::client::Client;
 use crate::core::breaks::check_snapshot;
 use crate::error::Result;
-use crate::region::machine_run::TimestampCheck;
-use crate::txn::ReadSet;
 
 /// What a transaction has relied on.
-pub(super) struct HistoryCheck {
+#[derive(Debug)]
+pub(crate) struct HistoryCheck {
     pub(super) client: Client,
     pub(super) start_ts: u64,
     pub(super) reads: ReadSet,
@@ -32,21 +31,17 @@ impl HistoryCheck {
         breaks.map_or(Ok(()), |breaks| self.check(&breaks))
     }
 
+    pub(super) async fn after_timestamp(&self) -> Result<()> {
+        if self.client.known_revision() <= self.start_ts {
+            return Ok(());
+        }
+        self.check(&*Box::pin(self.client.breaks()).await?)
+    }
+
     fn check(&self, breaks: &HistoryBreaks) -> Result<()> {
         self.reads.check_history(breaks, self.start_ts)?;
         // A lock reads the newest value, so only a later break concerns it. That removes the lock.
         let Some((keys, locked_at)) = &self.locks else { return Ok(()) };
         keys.iter().try_for_each(|key| check_snapshot(breaks, *locked_at, key, &successor(key)))
-    }
-}
-
-impl TimestampCheck for HistoryCheck {
-    fn after_timestamp(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async {
-            if self.client.known_revision() <= self.start_ts {
-                return Ok(());
-            }
-            self.check(&*self.client.breaks().await?)
-        })
     }
 }
