@@ -72,6 +72,8 @@ pub enum Error {
         key: Bytes,
         /// The version that it has; 0 if it is absent.
         version: u64,
+        /// The start timestamp of the transaction that has written that version.
+        written_by: Option<u64>,
     },
     /// This transaction was part of a deadlock and has been aborted. Nothing was applied; retry
     /// with a new transaction.

@@ -15,6 +15,9 @@ use super::cache::Route;
 use super::route_key::RouteKey;
 use crate::error::Error;
 
+/// The version that a guard names for a key without a value.
+pub(crate) const ABSENT: u64 = 0;
+
 /// Longest time that one attempt waits for a lock in a store.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
@@ -252,12 +255,7 @@ impl Command {
         let Some((lower, upper)) = self.range() else {
             return self.keys().into_iter().all(|key| route.contains(&encode(key)));
         };
-        let region = &route.region;
-        // An empty start key and the encoding of the empty key are the same boundary.
-        let starts = region.start_key.is_empty() || encode(lower) >= region.start_key;
-        let ends =
-            region.end_key.is_empty() || (!upper.is_empty() && least_for(upper) <= region.end_key);
-        starts && ends
+        range_fits(route, lower, upper)
     }
 
     /// Whether the command can decide a transaction of this client. Then a lost response leaves the
@@ -287,6 +285,16 @@ impl Command {
             }
         }
     }
+}
+
+/// Whether a range [lower, upper) of user keys lies in a region.
+pub(crate) fn range_fits(route: &Route, lower: &Bytes, upper: &Bytes) -> bool {
+    let region = &route.region;
+    // An empty start key and the encoding of the empty key are the same boundary.
+    let starts = region.start_key.is_empty() || encode(lower) >= region.start_key;
+    let ends =
+        region.end_key.is_empty() || (!upper.is_empty() && least_for(upper) <= region.end_key);
+    starts && ends
 }
 
 /// Approximate size of a mutation on the wire.

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use proto::kvrpcpb::{Assertion, Mutation, Op};
+use proto::kvrpcpb::{Assertion, Guard, Mutation, Op};
 
 use crate::core::request::Pair;
+use crate::core::txn_command::ABSENT;
 use crate::error::{Error, Result};
 
 /// Most bytes of keys and values in one transaction.
@@ -56,6 +57,18 @@ impl KeyWrite {
             value: self.value.clone().flatten().unwrap_or_default(),
             assertion: assertion as i32,
         }
+    }
+
+    fn guarded_mutation(&self, key: &Bytes, start_ts: u64) -> Mutation {
+        // The guard states what these operations would check.
+        let op = match self.op() {
+            Op::Insert => Op::Put,
+            Op::CheckNotExists => Op::Lock,
+            other => other,
+        };
+        let version = self.must_not_exist.then_some(ABSENT);
+        let guard = Some(Guard { unchanged_since: Some(start_ts), version });
+        Mutation { op: op as i32, guard, assertion: Assertion::None as i32, ..self.mutation(key) }
     }
 }
 
@@ -152,6 +165,11 @@ impl Buffer {
     /// The mutations for the prewrite, in key order.
     pub(super) fn mutations(&self) -> Vec<Mutation> {
         self.writes.iter().map(|(key, (write, _))| write.mutation(key)).collect()
+    }
+
+    /// Like [`Buffer::mutations`], with guards: each key must be unchanged since `start_ts`.
+    pub(super) fn guarded_mutations(&self, start_ts: u64) -> Vec<Mutation> {
+        self.writes.iter().map(|(key, (write, _))| write.guarded_mutation(key, start_ts)).collect()
     }
 
     /// Merges the buffered writes into the pairs that the stores returned for [lower, upper); an

@@ -76,7 +76,12 @@ pub(crate) fn classify_key_error(error: KeyError) -> KeyErrorKind {
         }
         if failed.assertion() == Assertion::None {
             let version = failed.existing_commit_ts;
-            return KeyErrorKind::Fatal(Error::ConditionFailed { key: failed.key, version });
+            let written_by = (version > 0).then_some(failed.existing_start_ts);
+            return KeyErrorKind::Fatal(Error::ConditionFailed {
+                key: failed.key,
+                version,
+                written_by,
+            });
         }
         let key = failed.key.escape_ascii();
         Error::Refused(format!("an assertion about the key \"{key}\" does not hold"))

@@ -9,6 +9,7 @@ mod grpc_cluster;
 mod history;
 mod lock_lifetimes;
 mod moving_regions;
+mod one_commit;
 mod operation_orders;
 mod reserved_timestamps;
 mod round_trips;

@@ -10,7 +10,7 @@
 //! 1. A read at a timestamp returned the newest value at or below it. Locked reads are checked only
 //!    if the transaction committed.
 //! 2. Of two committed transactions at one key, the later one started (or locked the key) after the
-//!    earlier one was committed.
+//!    earlier one was committed. An optimistic serializable one may overlap with a mere lock.
 //! 3. A transaction that starts, or requests its commit, after a commit was acknowledged gets a
 //!    higher timestamp (real time order).
 //! 4. The writes of a transaction were all applied, at one timestamp, or none was.
@@ -19,7 +19,8 @@
 //! 6. No key that a serializable transaction has read was changed between that read and its commit.
 //!    So it could have run alone at its commit timestamp, which excludes write skew, and the lost
 //!    update of a key that is locked after it was read. A scan counts as a read of every key that
-//!    its range could have, so this excludes phantoms too.
+//!    its range could have, so this excludes phantoms too. A change at the commit timestamp itself
+//!    comes after the transaction, so such changes must not form a circle.
 
 #[cfg(test)]
 mod tests;
@@ -135,11 +136,15 @@ fn check_conflicts(transactions: &[Transaction], versions: &Versions) -> Result<
     let indices: BTreeMap<u64, usize> =
         transactions.iter().enumerate().map(|(index, one)| (one.start_ts, index)).collect();
     for (key, history) in versions {
-        for ((earlier, _), (later, version)) in history.iter().zip(history.iter().skip(1)) {
+        for (later, version) in history {
             let index = indices.get(&version.start_ts).copied();
             let locked = index.and_then(|index| transactions[index].locked.get(key).copied());
             let seen = locked.unwrap_or(version.start_ts).max(version.start_ts);
-            if *earlier > seen {
+            let is_guarded =
+                locked.is_none() && index.is_some_and(|at| transactions[at].is_serializable);
+            let mut before = history.range(..later).rev();
+            let rival = before.find(|(_, earlier)| !is_guarded || earlier.change != Change::Lock);
+            if let Some((earlier, _)) = rival.filter(|(earlier, _)| **earlier > seen) {
                 let what = format!(
                     "transaction {} changes {key:?} at {later} and overlaps with the one that \
                      committed at {earlier}",
@@ -249,6 +254,8 @@ fn wrong_outcome(transaction: &Transaction, applied: &AppliedChanges<'_>) -> Opt
 }
 
 fn check_write_skew(transactions: &[Transaction], versions: &Versions) -> Result<(), Violation> {
+    // Each of these readers comes before the writer that shares its commit timestamp.
+    let mut ties = Vec::new();
     let serializable = transactions.iter().enumerate().filter(|(_, one)| one.is_serializable);
     for (index, transaction) in serializable {
         let Some(commit_ts) = applied_at(transaction, versions) else { continue };
@@ -258,7 +265,12 @@ fn check_write_skew(transactions: &[Transaction], versions: &Versions) -> Result
             for (changed_at, version) in
                 history.range(at + 1..).take_while(|(ts, _)| **ts <= commit_ts)
             {
-                if version.start_ts != start_ts && version.change != Change::Lock {
+                if version.start_ts == start_ts || version.change == Change::Lock {
+                    continue;
+                }
+                if *changed_at == commit_ts {
+                    ties.push(Tie { index, reader: start_ts, writer: version.start_ts });
+                } else {
                     let is_written = transaction.writes.contains_key(key);
                     let anomaly = if is_written { "lost update" } else { "write skew" };
                     let what = format!(
@@ -270,7 +282,34 @@ fn check_write_skew(transactions: &[Transaction], versions: &Versions) -> Result
             }
         }
     }
-    Ok(())
+    check_ties(ties)
+}
+
+/// Two transactions with one commit timestamp, of which one has changed what the other has read.
+struct Tie {
+    /// The index of the reader.
+    index: usize,
+    reader: u64,
+    writer: u64,
+}
+
+/// Takes away the readers that can come first, until none is left or they form a circle.
+fn check_ties(mut ties: Vec<Tie>) -> Result<(), Violation> {
+    loop {
+        let writers = Vec::from_iter(ties.iter().map(|tie| tie.writer));
+        ties.retain(|tie| writers.contains(&tie.reader));
+        match ties.first() {
+            None => return Ok(()),
+            Some(Tie { reader, .. }) if ties.len() == writers.len() => {
+                let what = format!(
+                    "write skew: the serializable transaction {reader} and others with its commit \
+                     timestamp have changed each other's reads"
+                );
+                return Err(Violation::new(what, ties.iter().map(|tie| tie.index).collect()));
+            }
+            Some(_) => {}
+        }
+    }
 }
 
 /// The timestamp at which a transaction's writes were applied, whether its client knows it or not.

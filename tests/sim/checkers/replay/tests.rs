@@ -78,6 +78,13 @@ fn write_skew_is_a_violation_only_of_a_serializable_transaction() {
 }
 
 #[test]
+fn transactions_of_one_timestamp_must_have_an_order() {
+    let tie = |(reader, writer)| Tie { index: 0, reader, writer };
+    assert_eq!(check_ties([(1, 2), (2, 3), (1, 3)].map(tie).into()), Ok(()));
+    assert!(check_ties([(1, 2), (2, 3), (3, 2)].map(tie).into()).is_err());
+}
+
+#[test]
 fn a_change_before_a_lock_is_a_lost_update_only_if_the_key_was_read_before_it() {
     let (mut transactions, mut versions) = valid_history();
     transactions[1].is_serializable = true;

@@ -12,7 +12,7 @@ use proto::kvrpcpb::{
     BatchGetRequest, DeleteRangeRequest, GetRequest, Mutation, PessimisticLockRequest,
     PrewriteRequest, ScanLockRequest, ScanRequest,
 };
-use proto::limits::WRITE_BYTES_MAX;
+use proto::limits::{BATCH_OPS_MAX, WRITE_BYTES_MAX};
 
 use super::{KEYS_MAX, Parts};
 use crate::core::cache::RegionCache;
@@ -125,6 +125,25 @@ pub(crate) fn end_within(
     Ok(if upper.is_empty() || end < *upper { end } else { upper.clone() })
 }
 
+/// The cached region that has all keys of a prewrite, if that is small enough for one phase.
+pub(crate) fn region_of_one_phase(
+    mutations: &[Mutation],
+    primary: &Bytes,
+    regions: &mut RegionCache,
+) -> Option<RegionId> {
+    let bytes: usize = mutations.iter().map(mutation_bytes).sum();
+    let (bytes, keys_max) = match mutations.first()?.guard {
+        // If the store only locks the keys, each lock has a copy of the primary key.
+        Some(_) => (bytes + mutations.len() * primary.len(), BATCH_OPS_MAX),
+        None => (bytes, KEYS_MAX),
+    };
+    if bytes > ONE_PC_BYTES_MAX || mutations.len() > keys_max {
+        return None;
+    }
+    let route = regions.locate(&encode(&mutations[0].key))?;
+    mutations[1..].iter().all(|other| route.contains(&encode(&other.key))).then(|| route.id())
+}
+
 /// Splits a prewrite. Only the part with the primary lists the secondaries, for async commit.
 /// One-phase commit is possible only if there is a single part.
 fn split_prewrite(
@@ -136,16 +155,8 @@ fn split_prewrite(
     let actions = actions.chain(std::iter::repeat(None));
     let items: Vec<(Mutation, Option<i32>)> =
         take(&mut rest.mutations).into_iter().zip(actions).collect();
-    let bytes: usize = whole.mutations.iter().map(mutation_bytes).sum();
-    let mut owners =
-        whole.mutations.iter().map(|m| regions.locate(&encode(&m.key)).map(|route| route.id()));
-    let is_large = match whole.mutations.first().is_some_and(|first| first.guard.is_some()) {
-        // If the store only locks the keys, each lock has a copy of the primary key.
-        true => bytes + items.len() * whole.primary_lock.len() <= ONE_PC_BYTES_MAX,
-        false => (PART_BYTES_AIM..=ONE_PC_BYTES_MAX).contains(&bytes) && items.len() <= KEYS_MAX,
-    };
-    let first = if whole.try_one_pc && is_large { owners.next().flatten() } else { None };
-    let parts = match first.filter(|_| owners.all(|owner| owner == first)) {
+    let find_region = || region_of_one_phase(&whole.mutations, &whole.primary_lock, regions);
+    let parts = match whole.try_one_pc.then(find_region).flatten() {
         Some(region) => vec![(region, items)],
         None => group(items, |(m, _)| (&m.key, mutation_bytes(m)), regions)?,
     };
@@ -154,8 +165,10 @@ fn split_prewrite(
         *keys_in.entry(*region).or_default() += items.len() as u64;
     }
     let is_single = parts.len() == 1;
-    if !is_single {
+    if !is_single && !rest.reads.is_empty() {
+        // The client validates them. Readers could push locks that have a lower bound.
         rest.reads.clear();
+        rest.min_commit_ts = 0;
     }
     let part = |(region, items): (RegionId, Vec<(Mutation, Option<i32>)>)| {
         let has_primary = items.iter().any(|(m, _)| m.key == whole.primary_lock);

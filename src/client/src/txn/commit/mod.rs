@@ -33,9 +33,10 @@
 //! Both end after step 1, and go on with step 2 if a store declines. Both get a timestamp *before*
 //! the prewrite, as a lower bound of the commit timestamp. So commits are ordered as they were
 //! acknowledged, and a transaction that begins after this one was acknowledged sees it. If
-//! nothing has happened since the start timestamp was received, that is the bound. Neither is
-//! possible with reads to validate, because the store would choose the commit timestamp. Only a
-//! guarded commit in one phase can leave the validation to its store.
+//! nothing has happened since the start timestamp was received, that is the bound. An async commit
+//! is not possible with reads to validate, because the stores would choose the commit timestamp. A
+//! commit in one phase leaves the validation to its store if its mutations are guarded, as those of
+//! a request and of an optimistic serializable transaction are.
 //!
 //! # The layers below
 //! The prewrite is one command for an [`Execution`], which resolves the locks of other
@@ -56,7 +57,8 @@ use std::sync::Arc;
 
 use proto::kvrpcpb::{PrewriteRequest, PrewriteResponse};
 
-pub(crate) use self::plan::{PessimisticLocks, Plan, writes_lock};
+use self::plan::writes_lock;
+pub(crate) use self::plan::{PessimisticLocks, Plan};
 use super::execution::{Execution, Role};
 use super::heart_beat::{PrimaryLock, ttl_ms};
 use super::key_error::{KeyErrorKind, classify_key_error};
@@ -77,7 +79,7 @@ pub(super) struct CommitOutcome {
 
 /// Commits a plan, and keeps its locks alive meanwhile.
 pub(super) async fn commit(client: &Client, mut plan: Plan, deadline: Instant) -> CommitOutcome {
-    plan.limit_shortcuts();
+    plan.limit_shortcuts(client);
     let ttl = plan.lock_ttl(&client.settings);
     let lock = PrimaryLock { key: plan.primary.clone(), start_ts: plan.start_ts, ttl };
     let lock_ttl_ms = ttl_ms(client.now().since(plan.began), ttl);

@@ -10,8 +10,11 @@ use proto::kvrpcpb::{
     ReadRange,
 };
 
-use crate::core::txn_command::Command;
-use crate::core::{Instant, Settings};
+use crate::client::Client;
+use crate::core::cache::RegionCache;
+use crate::core::split::region_of_one_phase;
+use crate::core::txn_command::{Command, range_fits};
+use crate::core::{Core, Instant, Settings};
 use crate::txn::history::HistoryCheck;
 
 /// Limits for async commit: the primary lock contains all other keys.
@@ -81,13 +84,18 @@ impl Plan {
     }
 
     /// Turns off the shortcuts that this commit cannot take.
-    pub(super) fn limit_shortcuts(&mut self) {
+    pub(super) fn limit_shortcuts(&mut self, client: &Client) {
         // An async commit counts as committed when all its locks exist. An existence check writes
         // no lock, so other clients could not see that it has failed.
         self.async_commit &=
             self.reads.is_empty() && self.has_few_keys() && self.mutations.iter().all(writes_lock);
-        self.one_pc &= self.mutations.iter().any(writes_lock)
-            && (self.reads.is_empty() || self.can_store_validate());
+        self.one_pc &= self.mutations.iter().any(writes_lock);
+        if self.one_pc && !self.reads.is_empty() {
+            // The lower bound costs a round trip, which is wasted if the store cannot commit.
+            let is_in_one_region = |core: &mut Core| self.is_in_one_region(&mut core.regions);
+            self.one_pc = self.can_store_validate()
+                && (self.lower_bound.is_some() || client.with_core(is_in_one_region));
+        }
     }
 
     pub(super) fn has_shortcut(&self) -> bool {
@@ -106,6 +114,15 @@ impl Plan {
         self.mutations.iter().all(|mutation| mutation.guard.is_some())
             && self.reads.len() <= ONE_PC_READS_MAX
             && self.reads.iter().map(bytes).sum::<usize>() <= ONE_PC_READ_BYTES_MAX
+    }
+
+    /// Whether one request to a cached region can have all mutations and reads.
+    fn is_in_one_region(&self, regions: &mut RegionCache) -> bool {
+        let Some(region) = region_of_one_phase(&self.mutations, &self.primary, regions) else {
+            return false;
+        };
+        let route = regions.get_mut(region).expect("it has just been found");
+        self.reads.iter().all(|read| range_fits(route, &read.start_key, &read.end_key))
     }
 
     /// How long the locks live without a heartbeat.
@@ -143,8 +160,9 @@ impl Plan {
             request.reads.clone_from(&self.reads);
         }
         // Readers cannot push a lock without `min_commit_ts`, and wait for it. Each push would
-        // repeat the validation, so that a few readers could keep the commit from ever ending.
-        if self.reads.is_empty() {
+        // repeat the validation, so that a few readers could keep the commit from ever ending. A
+        // store that gets reads and cannot commit leaves the bound out of its locks.
+        if self.reads.is_empty() || self.one_pc {
             let newest_read = self.start_ts.max(request.for_update_ts);
             request.min_commit_ts = newest_read.max(lower_bound).saturating_add(1);
         }
@@ -186,6 +204,6 @@ impl Plan {
 }
 
 /// Whether the prewrite of the mutation writes a lock; an existence check does not.
-pub(crate) fn writes_lock(mutation: &Mutation) -> bool {
+pub(super) fn writes_lock(mutation: &Mutation) -> bool {
     mutation.op != Op::CheckNotExists as i32
 }

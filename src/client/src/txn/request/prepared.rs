@@ -10,7 +10,7 @@ use proto::limits::WRITE_BYTES_MAX;
 
 use crate::core::Instant;
 use crate::core::arguments::{check_bound, check_key, check_value};
-use crate::core::txn_command::Command;
+use crate::core::txn_command::{ABSENT, Command};
 use crate::error::{Error, Result};
 use crate::key_range::KeyRange;
 use crate::txn::commit::Plan;
@@ -204,7 +204,8 @@ impl Prepared {
     /// Whether a key must be unchanged since `at`. With an identity that holds for a key that must
     /// be absent, or a delayed copy could succeed after another one was told that the key exists.
     fn is_unchanged_since_at(&self, key: &Bytes) -> bool {
-        self.reads.contains(key) || (self.identity.is_some() && self.versions.get(key) == Some(&0))
+        self.reads.contains(key)
+            || (self.identity.is_some() && self.versions.get(key) == Some(&ABSENT))
     }
 
     /// The plan of an attempt, for which `start_ts` was fetched. `listed` has the keys that the
@@ -239,7 +240,7 @@ impl Prepared {
         let unchanged_since = match self.is_unchanged_since_at(&key) {
             true => self.at,
             // A store could otherwise take a delayed prewrite of this attempt after refusing it.
-            false => (version == Some(0)).then_some(start_ts),
+            false => (version == Some(ABSENT)).then_some(start_ts),
         };
         let (op, value) = match change {
             Change::Put(value) => (Op::Put, value),

@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 
 use proto::kvrpcpb::{Mutation, Op};
 
-use super::Transaction;
 use super::locks::HeldLocks;
-use crate::error::Result;
-use crate::txn::commit::{CommitOutcome, Plan, commit, writes_lock};
+use super::{Mode, Transaction};
+use crate::error::{Conflict, Error, Result};
+use crate::txn::commit::{CommitOutcome, Plan, commit};
 use crate::txn::history::HistoryCheck;
 use crate::txn::read_set::ReadSet;
 
 impl Transaction {
     /// Commits all writes atomically. Returns the commit timestamp, or the start timestamp if there
     /// are no writes. It fails if the transaction has read or locked keys whose history has been
-    /// [broken](crate::Error::is_history_break) since, even if it writes nothing.
+    /// [broken](Error::is_history_break) since, even if it writes nothing.
     ///
     /// If the future is dropped, the outcome is unknown: the commit may go on in the background.
     pub async fn commit(mut self) -> Result<u64> {
@@ -48,7 +48,8 @@ impl Transaction {
             client.execute_in_background(cleanup);
             result
         };
-        self.snapshot.client().shared.background.run_to_end(committing).await
+        let result = self.snapshot.client().shared.background.run_to_end(committing).await;
+        result.map_err(|error| name_failed_insert(error, self.start_ts()))
     }
 
     /// Returns `None` if no break can concern the transaction.
@@ -74,16 +75,18 @@ impl Transaction {
     }
 
     fn plan(&self, mut unvalidated: ReadSet) -> Plan {
-        let mut mutations = self.buffer.mutations();
+        let mut mutations = match self.options.mode {
+            Mode::Serializable => self.buffer.guarded_mutations(self.start_ts()),
+            Mode::Pessimistic | Mode::SnapshotIsolation => self.buffer.mutations(),
+        };
         let primary = match &self.held {
             Some(held) => {
                 add_unbuffered_locks(&mut mutations, held);
                 held.primary.clone()
             }
             None => {
-                // An optimistic prewrite checks the keys that it locks, from the start on.
-                let locked = mutations.iter().filter(|mutation| writes_lock(mutation));
-                locked.for_each(|mutation| unvalidated.remove_lone_key(&mutation.key));
+                // An optimistic prewrite checks its own keys, from the start on.
+                mutations.iter().for_each(|mutation| unvalidated.remove_lone_key(&mutation.key));
                 self.buffer.primary().expect("there are writes")
             }
         };
@@ -115,6 +118,21 @@ impl Transaction {
     fn release_in_background(&mut self) {
         let release = self.held.take().map(|held| held.release(self.start_ts()));
         self.snapshot.client().execute_in_background(release);
+    }
+}
+
+/// The only condition of a transaction is that an inserted key is absent. If another transaction has
+/// written the key since the start, a new attempt may decide differently.
+fn name_failed_insert(error: Error, start_ts: u64) -> Error {
+    match error {
+        Error::ConditionFailed { key, version, written_by: Some(other_start_ts) }
+            if version > start_ts =>
+        {
+            let other_commit_ts = version;
+            Error::Conflict(Box::new(Conflict { key, start_ts, other_start_ts, other_commit_ts }))
+        }
+        Error::ConditionFailed { key, .. } => Error::AlreadyExists { key },
+        other => other,
     }
 }
 

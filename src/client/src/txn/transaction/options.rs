@@ -7,8 +7,9 @@ pub enum Mode {
     /// The commit fails if another transaction has changed a key that this one writes, or anything
     /// that it has read: a key, its absence, or a scanned range. That excludes write skew.
     ///
-    /// Reads take no locks, so transactions that only read the same key never conflict. The commit
-    /// takes four round trips if something was read that is not written too.
+    /// Reads take no locks, so transactions that only read the same key never conflict. Within one
+    /// region the commit is one write. Across regions it takes four round trips if something was
+    /// read that is not written too.
     #[default]
     Serializable,
     /// Also serializable, but each write locks its key at once, and waits for other transactions.

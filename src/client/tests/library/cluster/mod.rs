@@ -58,6 +58,10 @@ pub(crate) struct Cluster {
     pub(crate) engine: MemEngine,
     pub(crate) clock_ms: u64,
     pub(crate) faults: Faults,
+    /// Number of commands that have written transactional data. Each is one entry of a log.
+    pub(crate) log_entries: u32,
+    /// Number of requests to stores, and for timestamps.
+    pub(crate) requests: u32,
     /// Number of splits, merges, moves and leader transfers.
     pub(crate) changes: [u32; 4],
     rng: Jitter,
@@ -88,6 +92,8 @@ impl Cluster {
             rng: Jitter::new(seed),
             engine: MemEngine::new(),
             clock_ms: START_MS,
+            log_entries: 0,
+            requests: 0,
             changes: [0; 4],
             locking: Locking::default(),
             last_ts: 0,
@@ -118,6 +124,7 @@ impl Cluster {
     }
 
     pub(crate) fn timestamp(&mut self) -> u64 {
+        self.requests += 1;
         self.last_ts = (self.clock_ms << 18).max(self.last_ts + 1);
         self.last_ts
     }
@@ -280,6 +287,7 @@ impl Cluster {
 
     /// Delivers a message, or injects a fault.
     pub(crate) fn deliver(&mut self, send: &StoreRequest) -> Attempt {
+        self.requests += 1;
         self.step();
         let lost = |sent| Attempt::Lost { sent, reason: "connection reset".to_owned() };
         if self.chance(self.faults.loss) {

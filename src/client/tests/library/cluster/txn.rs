@@ -57,6 +57,7 @@ impl Cluster {
             RequestCmd::Get(r) => ResponseCmd::Get(self.respond(r.context.clone(), r)),
             RequestCmd::BatchGet(r) => ResponseCmd::BatchGet(self.respond(r.context.clone(), r)),
             RequestCmd::Scan(r) => ResponseCmd::Scan(self.respond(r.context.clone(), r)),
+            RequestCmd::ScanLock(r) => ResponseCmd::ScanLock(self.respond(r.context.clone(), r)),
             RequestCmd::Changes(r) => ResponseCmd::Changes(self.respond(r.context.clone(), r)),
             RequestCmd::Prewrite(r) => ResponseCmd::Prewrite(self.respond(r.context.clone(), r)),
             RequestCmd::Commit(r) => ResponseCmd::Commit(self.respond(r.context.clone(), r)),
@@ -136,6 +137,7 @@ impl Cluster {
                 }
                 Outcome::Done(done) => done,
             };
+            self.log_entries += u32::from(!done.modifies.is_empty());
             self.engine.write(&done.modifies.to_batch()).expect("memory does not fail");
             self.engine.sync().expect("memory does not fail");
             for key in &done.memory_locks {

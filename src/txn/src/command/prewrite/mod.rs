@@ -343,7 +343,7 @@ impl Prewrite {
         let ttl_ms = lock_ttl(self.start_ts, self.ttl_ms, now, LIFE_MIN_MS);
         let mut lock = Lock {
             for_update_ts: self.for_update_ts,
-            min_commit_ts: self.min_commit_ts,
+            min_commit_ts: self.min_commit_ts_of_locks(),
             txn_size: self.txn_size,
             ..Lock::new(kind, self.primary.clone(), self.start_ts, ttl_ms)
         };

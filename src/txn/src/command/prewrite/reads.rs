@@ -63,6 +63,12 @@ impl Prewrite {
         Ok(outcome)
     }
 
+    /// Readers push a lock that has a lower bound, and each push makes its client validate again. So
+    /// the bound of a prewrite with reads holds only for a commit in one phase.
+    pub(super) fn min_commit_ts_of_locks(&self) -> TimeStamp {
+        if self.checks.reads.is_empty() { self.min_commit_ts } else { TimeStamp::ZERO }
+    }
+
     /// The first run.
     fn choose_commit_ts(
         &self,
@@ -83,7 +89,7 @@ impl Prewrite {
             }
             for new in &mut locks {
                 new.lock.use_async_commit = false;
-                new.lock.min_commit_ts = self.min_commit_ts;
+                new.lock.min_commit_ts = self.min_commit_ts_of_locks();
                 concurrency.remove_memory_lock(new.key);
             }
         }
