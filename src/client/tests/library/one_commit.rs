@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::txn::Command;
-use client::{Client, Error, Result, Settings, Transaction, TxnOptions};
+use client::{Client, Error, ResolveLocksOptions, Result, Settings, Transaction, TxnOptions};
 use futures::future::join;
 use proto::codec::encode;
 use proto::kvrpcpb::{Mutation, PrewriteRequest};
@@ -140,6 +140,24 @@ fn readers_cannot_push_a_commit_that_its_store_has_left_to_two_phases() {
         })
         .await;
         assert_eq!(Vec::from_iter(page?.0.iter().map(|lock| lock.min_commit_ts)), [0]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_pessimistic_reader_that_has_lost_a_lock_does_not_commit_what_it_has_seen() {
+    run(async |client, _| {
+        let mut txn = client.begin(TxnOptions::pessimistic()).await?;
+        assert_eq!(txn.get_for_update("a").await?, Some("old".into()));
+        // The lock goes as if its client had paused for too long.
+        let up_to = txn.start_ts();
+        client
+            .resolve_lock_page(ResolveLocksOptions { from: Bytes::new(), up_to, end_alive: up_to })
+            .await?;
+        put(client, &["a", "x"], "new").await?;
+        assert_eq!(txn.get_for_update("x").await?, Some("new".into()));
+        let outcome = txn.commit().await;
+        assert!(outcome.as_ref().is_err_and(Error::is_conflict), "{outcome:?}");
         Ok(())
     });
 }

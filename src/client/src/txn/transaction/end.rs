@@ -68,8 +68,12 @@ impl Transaction {
     /// Whether the transaction changes nothing, and all that it has seen is of one moment.
     fn has_nothing_to_commit(&self, unvalidated: &ReadSet) -> bool {
         match &self.held {
-            // A lock shows the newest value, which must fit what was read at the start.
-            Some(_) => self.buffer.only_locks() && unvalidated.is_empty(),
+            // A lock shows the newest value, which must fit what was read at the start. It fits the
+            // values of earlier locks only if those have not expired, which a commit finds out.
+            Some(held) => {
+                let has_locked_once = held.first_locked_at == held.locks.for_update_ts;
+                self.buffer.only_locks() && unvalidated.is_empty() && has_locked_once
+            }
             None => self.buffer.is_empty(),
         }
     }
