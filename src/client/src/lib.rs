@@ -50,7 +50,7 @@ mod key_value;
 mod raw;
 mod readers;
 mod region;
-mod scanner;
+mod scan_options;
 #[cfg(test)]
 mod test_network;
 #[cfg(test)]
@@ -80,14 +80,16 @@ pub use proto::kvrpcpb::DiskFullOpt;
 pub use raw::changes::RawChanges;
 pub use raw::entries::{Entry, EntryScanner};
 pub use readers::Barrier;
-pub use scanner::ScanOptions;
+pub use scan_options::ScanOptions;
 pub use security::{Security, SecurityConfig, SecurityError};
 #[doc(inline)]
 pub use txn::resolve_locks::{ResolveLocksOptions, ResolveLocksReport, StuckLock};
-#[doc(hidden)]
-pub use txn::transaction::{Keys, PageOptions, RowPage};
 #[doc(inline)]
-pub use txn::transaction::{Mode, Snapshot, SpaceOutcome, Transaction, TxnOptions};
+pub use txn::snapshot::Snapshot;
+#[doc(hidden)]
+pub use txn::snapshot::{Keys, PageOptions, RowPage};
+#[doc(inline)]
+pub use txn::transaction::{Mode, SpaceOutcome, Transaction, TxnOptions};
 #[doc(hidden)]
 pub use txn::{attempts::Attempts, lock_status::LockStatus};
 #[doc(inline)]

@@ -30,7 +30,8 @@ pub use crate::error::{Error, ErrorKind, Result};
 pub use crate::key_range::KeyRange;
 pub use crate::key_value::{KeyValue, Row};
 use crate::txn::attempts::Attempts;
-pub use crate::txn::transaction::{Mode, Snapshot, Transaction};
+pub use crate::txn::snapshot::Snapshot;
+pub use crate::txn::transaction::{Mode, Transaction};
 use crate::txn::transaction::{TxnOptions, note_waiting};
 
 /// A connection to a cluster. Clones are cheap, share the connections, and may be used by many

@@ -14,7 +14,7 @@ use crate::error::{Error, Result};
 use crate::key_range::KeyRange;
 use crate::key_value::{KeyValue, all_owned, named, owned};
 use crate::raw::entries::Entry;
-use crate::scanner::ScanOptions;
+use crate::scan_options::ScanOptions;
 
 /// The raw keys of a cluster, which transactions do not see. Each key is linearizable, and a write
 /// that has to be retried takes effect once. A call with several keys is not atomic.

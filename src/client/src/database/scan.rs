@@ -11,8 +11,9 @@ use crate::error::Result;
 use crate::key_value::{KeyValue, named};
 use crate::raw::scan::RawPages;
 use crate::region::scan::{PageSource, ScannedPage, Scanner};
-use crate::scanner::ScanOptions;
-use crate::txn::transaction::{Snapshot, SnapshotPages, Transaction, TransactionPages};
+use crate::scan_options::ScanOptions;
+use crate::txn::snapshot::{Snapshot, SnapshotPages};
+use crate::txn::transaction::{Transaction, TransactionPages};
 
 /// A scan of a range. Await it to get all pairs at once, or turn it into a stream, which
 /// keeps one page in memory. The timeout applies to each page.

@@ -12,7 +12,7 @@ use crate::core::raw_extension::{RawExtension, SwapTimes};
 use crate::core::{Pair, RawWrite, Reply, Request, WriteMode};
 use crate::error::{Error, Result};
 use crate::region::scan::Scanner;
-use crate::scanner::ScanOptions;
+use crate::scan_options::ScanOptions;
 
 /// A key with its value and expiry.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use proto::keys::successor;
 use crate::core::{Page, Pair};
 use crate::error::Result;
 use crate::key_range::KeyRange;
-use crate::scanner::ScanOptions;
+use crate::scan_options::ScanOptions;
 
 /// Limit of the first page; later ones adapt to the size of the pairs.
 const PAGE_PAIRS_FIRST: u32 = 256;

@@ -38,6 +38,7 @@ mod read_set;
 pub mod request;
 pub(crate) mod resolve_locks;
 pub(crate) mod resolver;
+pub(crate) mod snapshot;
 pub(crate) mod transaction;
 mod validation;
 

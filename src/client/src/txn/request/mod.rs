@@ -32,7 +32,7 @@ use crate::core::txn_command::Answer;
 use crate::error::{Class, Error, Result};
 use crate::readers::ReaderKind;
 use crate::region::scan::Scanner;
-use crate::scanner::ScanOptions;
+use crate::scan_options::ScanOptions;
 use crate::timestamp::check_not_after;
 
 impl Client {

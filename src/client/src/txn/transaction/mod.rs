@@ -16,9 +16,7 @@ mod full_disk;
 mod locks;
 mod options;
 mod reserved;
-mod rows;
 mod scan;
-mod snapshot;
 mod transact;
 
 use std::collections::BTreeMap;
@@ -32,6 +30,7 @@ use proto::kvrpcpb::DiskFullOpt;
 use self::locks::HeldLocks;
 use super::buffer::Buffer;
 use super::read_set::ReadSet;
+use super::snapshot::Snapshot;
 use crate::client::Client;
 use crate::core::arguments::{check_key, check_value};
 use crate::core::{Instant, Pair};
@@ -41,10 +40,7 @@ use crate::readers::ReaderKind;
 
 pub use full_disk::SpaceOutcome;
 pub use options::{Mode, TxnOptions};
-pub use rows::{Keys, PageOptions, RowPage};
 pub(crate) use scan::TransactionPages;
-pub use snapshot::Snapshot;
-pub(crate) use snapshot::SnapshotPages;
 pub(crate) use transact::note_waiting;
 
 /// A running transaction. It reads the state at its start together with its own writes, which

@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 
-use super::{SnapshotPages, Transaction};
+use super::Transaction;
 use crate::core::Page;
 use crate::error::Result;
 use crate::key_range::KeyRange;
 use crate::region::scan::{PageSource, ScannedPage};
-use crate::scanner::ScanOptions;
+use crate::scan_options::ScanOptions;
+use crate::txn::snapshot::SnapshotPages;
 
 #[derive(Debug)]
 pub(crate) struct TransactionPages<'a> {

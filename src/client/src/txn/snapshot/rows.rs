@@ -14,7 +14,7 @@ use crate::key_range::KeyRange;
 use crate::key_value::{Row, owned};
 use crate::readers::ReaderKind;
 use crate::region::scan::Scanner;
-use crate::scanner::ScanOptions;
+use crate::scan_options::ScanOptions;
 use crate::timestamp::physical_ms;
 
 /// A page ends with the row that exceeds this size.

@@ -1,5 +1,7 @@
 //! Transactional reads and scans at one timestamp.
 
+mod rows;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +12,7 @@ use proto::gateway_rows::shared_prefix_bytes;
 use proto::keys::successor;
 use proto::kvrpcpb::{BatchGetRequest, Context, GetRequest, GetResponse, ScanRequest};
 
+pub use self::rows::{Keys, PageOptions, RowPage};
 use crate::client::Client;
 use crate::core::arguments::check_key;
 use crate::core::breaks::check_snapshot;
@@ -19,7 +22,7 @@ use crate::key_range::KeyRange;
 use crate::key_value::{KeyValue, all_owned, named, owned};
 use crate::readers::{Barrier, Reader, ReaderKind};
 use crate::region::scan::{PageSource, ScannedPage};
-use crate::scanner::ScanOptions;
+use crate::scan_options::ScanOptions;
 use crate::txn::execution::{Execution, Role};
 use crate::txn::{Answer, Command};
 
@@ -30,11 +33,11 @@ use crate::txn::{Answer, Command};
 pub struct Snapshot {
     client: Client,
     timestamp: u64,
-    pub(super) checks_breaks: bool,
+    checks_breaks: bool,
     ignores_locks: bool,
     includes_gateway_rows: bool,
     /// No call lasts beyond this time, whatever its budget is.
-    pub(crate) last_deadline: Option<Instant>,
+    pub(super) last_deadline: Option<Instant>,
     pub(super) reader: Arc<Reader>,
 }
 
@@ -46,7 +49,7 @@ impl Client {
         self.snapshot_for(ReaderKind::Snapshot, timestamp)
     }
 
-    pub(crate) fn snapshot_for(&self, kind: ReaderKind, timestamp: u64) -> Snapshot {
+    pub(super) fn snapshot_for(&self, kind: ReaderKind, timestamp: u64) -> Snapshot {
         let reader = Arc::new(self.shared.readers.add(kind, timestamp));
         // The reads of a transaction must not depend on the scheduler.
         let checks_breaks = kind == ReaderKind::Snapshot;
@@ -138,7 +141,7 @@ impl Snapshot {
         Ok((!answer.not_found).then_some(answer.value))
     }
 
-    pub(super) async fn read_key(&self, get: GetRequest) -> Result<GetResponse> {
+    async fn read_key(&self, get: GetRequest) -> Result<GetResponse> {
         let deadline = self.deadline();
         // Most reads meet no lock and need no `Execution`.
         let command = self.isolated(Command::Get(get.clone()));
@@ -180,7 +183,7 @@ impl Snapshot {
 
     /// The values that exist, each with its version if the request asks for that. `bytes_max` is
     /// that of [`Execution::read_bytes_max`].
-    pub(super) async fn read_keys(
+    async fn read_keys(
         &self,
         batch: BatchGetRequest,
         bytes_max: Option<usize>,
@@ -271,7 +274,7 @@ pub(crate) struct SnapshotPages<'a> {
     /// See [`ScanRequest::shared_prefix_bytes`].
     shared_prefix_bytes: Option<u32>,
     /// Whether the pages have the version of each pair as its stamp.
-    pub(super) needs_versions: bool,
+    needs_versions: bool,
 }
 
 impl PageSource for SnapshotPages<'_> {
