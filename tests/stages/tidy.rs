@@ -177,6 +177,27 @@ fn sources_are_small_named_and_headed() {
     assert!(all.is_empty(), "\n{}", all.join("\n"));
 }
 
+/// The simulator runs the rest of the client, in virtual time.
+#[test]
+fn only_the_grpc_of_the_client_uses_the_timers_and_tasks_of_tokio() {
+    let client = workspace().join("src/client/src");
+    let is_simulated = |path: &PathBuf| {
+        path.starts_with(&client)
+            && !path.starts_with(client.join("grpc"))
+            && !path.ends_with("test_server.rs")
+    };
+    let simulated = Vec::from_iter(sources().into_iter().filter(is_simulated));
+    assert!(!simulated.is_empty());
+    for path in simulated {
+        let text = fs::read_to_string(&path).unwrap();
+        for code in text.lines().filter(|line| !line.trim_start().starts_with("//")) {
+            let uses = |name| code.contains(&format!("tokio::{name}"));
+            let found = ["time", "spawn", "task", "runtime"].into_iter().any(uses);
+            assert!(!found, "{}: use the `Transport` in place of {code}", path.display());
+        }
+    }
+}
+
 #[test]
 fn the_check_itself_finds_planted_faults() {
     let long = "//! header\n".to_owned() + &"x\n".repeat(FILE_LINES_MAX);

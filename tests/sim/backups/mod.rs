@@ -10,7 +10,7 @@
 //!
 //! The commands themselves are killed and suspended, their wall clocks step, and their disks fail,
 //! are away and lose power (`machine`, `disk`). They are futures, which `world` runs between the
-//! events of the cluster. `connection` makes their calls with the driver of the client library.
+//! events of the cluster. `connection` makes their calls with the client library.
 //!
 //! Recoveries, restores, deletions of ranges and the record of breaks are the real code. These are
 //! models: directories that are copied back, an import, and a store's reports of a destroyed range.
