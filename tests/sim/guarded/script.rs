@@ -56,6 +56,8 @@ fn begin_faults(world: &World) {
     world.has_faults.set(true);
     let mut cluster = world.cluster.borrow_mut();
     cluster.network.set_config(world.config.network);
+    cluster
+        .set_command_faults(world.config.txn.loss_per_mille, world.config.txn.duplicate_per_mille);
     cluster.disk = world.config.disk;
     cluster.grant_safe_point(0);
     // The cluster has no clients of its own, so this starts only garbage collection.
@@ -99,9 +101,9 @@ async fn commit_until_success(world: &Rc<World>) {
 /// times, while a reader waits for them. The cluster has no faults yet.
 async fn commit_slowly(world: &Rc<World>) {
     let write = Write::Put(world.keys[1].clone(), "slow".into());
-    // A store validates so many reads only in a commit with two phases.
-    let reads =
-        (0..2000).map(|number| KeyRange::key(format!("{}r{number}", world.keys[1].escape_ascii())));
+    // Such long reads are validated only in a commit with two phases.
+    let long_key = |number| format!("{}r{number:04000}", world.keys[1].escape_ascii());
+    let reads = (0..40).map(|number| KeyRange::key(long_key(number)));
     let at = Some(world.history.borrow().acknowledged);
     let request = Request { at, reads: reads.collect(), writes: vec![write], ..Request::default() };
     let number = world.history.borrow_mut().add_request(request, false);

@@ -69,6 +69,7 @@ impl World {
         });
         // The network and the disks are healthy until the faults begin.
         cluster.network.heal();
+        cluster.set_command_faults(0, 0);
         cluster.disk = DiskConfig::HEALTHY;
         let budget = Duration::from_millis(*rng.pick(&[700, 3000, 10_000]));
         let world = World {

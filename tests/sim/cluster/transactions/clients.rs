@@ -327,6 +327,12 @@ impl Cluster {
         }
     }
 
+    /// Sets how many of a thousand commands get lost, and how many arrive twice.
+    pub fn set_command_faults(&mut self, loss_per_mille: u64, duplicate_per_mille: u64) {
+        self.txns.config.loss_per_mille = loss_per_mille;
+        self.txns.config.duplicate_per_mille = duplicate_per_mille;
+    }
+
     pub(in crate::cluster) fn loses_message(&mut self) -> bool {
         let loss_per_mille = self.txns.config.loss_per_mille;
         self.nemesis.is_active() && self.txns.rng.chance(loss_per_mille)
