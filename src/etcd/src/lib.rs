@@ -6,8 +6,8 @@
 //! - `cluster` implements those of the cluster with the client library.
 //! - [`server`] is the gRPC and HTTP server, and [`admin`] has the import and the raise of the
 //!   revision. Both use etcd's file format, which is in [`snapshot`].
-//! - `registration` asks the scheduler where gateways run, and the [`RowProtection`] keeps commands from
-//!   writing there.
+//! - `registration` asks the scheduler where gateways run, and the [`RowProtection`] keeps commands
+//!   from writing there.
 //!
 //! `docs/internals/etcd-gateway.md` explains the design.
 //!

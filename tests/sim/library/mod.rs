@@ -1,5 +1,5 @@
-//! The client library in the simulator. Every client is a real [`client::Client`], with its retries,
-//! time limits, heartbeats and background tasks. Only its transport is the simulator's.
+//! The client library in the simulator. Every client is a real [`client::Client`], with its
+//! retries, time limits, heartbeats and background tasks. Only its transport is the simulator's.
 //!
 //! A seed draws its election timeout, and the clock of the raw clients is scaled so that this
 //! timeout appears as the default one. Transactional clients use virtual time as it is, because

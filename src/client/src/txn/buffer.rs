@@ -115,8 +115,8 @@ impl Buffer {
         self.set(key, write)
     }
 
-    /// Locks a key without changing it, so that the transaction conflicts with any other that
-    /// writes it.
+    /// Locks a key without changing it, so that the commit fails if another transaction has
+    /// written it.
     pub(super) fn lock(&mut self, key: Bytes) -> Result<()> {
         let write = KeyWrite { locked: true, ..self.known(&key) };
         self.set(key, write)

@@ -2,8 +2,11 @@
 //! place that distinguishes the variants of `KeyError`.
 
 use proto::errorpb::Cause;
-use proto::kvrpcpb::{self, Assertion, KeyError, LockInfo, WriteConflict, write_conflict};
+use proto::kvrpcpb::{
+    self, Assertion, AssertionFailed, KeyError, LockInfo, WriteConflict, write_conflict,
+};
 
+use crate::core::txn_command::ABSENT;
 use crate::error::{Conflict, Error};
 
 /// The kinds of key errors that a transaction handles differently.
@@ -71,20 +74,7 @@ pub(crate) fn classify_key_error(error: KeyError) -> KeyErrorKind {
     } else if let Some(large) = commit_ts_too_large {
         Error::Refused(format!("the commit timestamp {} is too large", large.commit_ts))
     } else if let Some(failed) = assertion_failed {
-        if failed.assertion() == Assertion::NotExist {
-            return KeyErrorKind::Fatal(Error::AlreadyExists { key: failed.key });
-        }
-        if failed.assertion() == Assertion::None {
-            let version = failed.existing_commit_ts;
-            let written_by = (version > 0).then_some(failed.existing_start_ts);
-            return KeyErrorKind::Fatal(Error::ConditionFailed {
-                key: failed.key,
-                version,
-                written_by,
-            });
-        }
-        let key = failed.key.escape_ascii();
-        Error::Refused(format!("an assertion about the key \"{key}\" does not hold"))
+        failed_assertion(failed)
     } else if cause == Cause::PermissionDenied {
         Error::Refused(abort)
     } else if cause == Cause::BelowSafePoint {
@@ -98,6 +88,22 @@ pub(crate) fn classify_key_error(error: KeyError) -> KeyErrorKind {
     } else {
         Error::Malformed("a key error without a variant".to_owned())
     })
+}
+
+fn failed_assertion(failed: AssertionFailed) -> Error {
+    match failed.assertion() {
+        Assertion::NotExist => Error::AlreadyExists { key: failed.key },
+        // A guard has named another version.
+        Assertion::None => {
+            let version = failed.existing_commit_ts;
+            let written_by = (version != ABSENT).then_some(failed.existing_start_ts);
+            Error::ConditionFailed { key: failed.key, version, written_by }
+        }
+        Assertion::Exist => {
+            let key = failed.key.escape_ascii();
+            Error::Refused(format!("an assertion about the key \"{key}\" does not hold"))
+        }
+    }
 }
 
 fn write_conflict(conflict: WriteConflict) -> Error {
@@ -201,7 +207,7 @@ mod tests {
     #[test]
     fn a_key_that_must_not_exist_is_reported() {
         let assertion = Assertion::NotExist as i32;
-        let failed = kvrpcpb::AssertionFailed { key: "k".into(), assertion, ..Default::default() };
+        let failed = AssertionFailed { key: "k".into(), assertion, ..Default::default() };
         let error = KeyError { assertion_failed: Some(failed), ..KeyError::default() };
         let exists = KeyErrorKind::Fatal(Error::AlreadyExists { key: "k".into() });
         assert_eq!(classify_key_error(error), exists);

@@ -22,7 +22,8 @@ use crate::core::time::Instant;
 use crate::core::txn_command::{Answer, Command};
 use crate::error::{Conflict, Error, Result};
 
-/// Fails with a conflict if a key of `reads` has changed since it was read, up to the timestamp `at`.
+/// Fails with a conflict if a key of `reads` has changed since it was read, up to the timestamp
+/// `at`.
 pub(super) async fn validate(
     client: &Client,
     reads: &[ReadRange],

@@ -23,7 +23,7 @@ fn run(test: impl AsyncFnOnce(&Client, &RefCell<Cluster>) -> Result<()>) {
         put(&client, &["a", "x"], "old").await?;
         test(&client, cluster).await
     });
-    outcome.unwrap();
+    outcome.expect("the cluster has no faults");
 }
 
 async fn begin(client: &Client) -> Result<Transaction> {

@@ -125,7 +125,8 @@ async fn run_operations(case: &Case, txn: &mut Transaction) -> Model {
 /// Returns the value that the key must have afterwards.
 async fn run(case: &Case, client: &client::Client) -> Option<Bytes> {
     let options = TxnOptions { mode: case.mode, ..TxnOptions::default() };
-    let mut other = client.begin(TxnOptions::optimistic()).await.expect("it begins");
+    // A serializable rival may come after a lock, because its commit validates all its reads.
+    let mut other = client.begin(TxnOptions::snapshot_isolation()).await.expect("it begins");
     let mut txn = client.begin(options).await.expect("it begins");
     let model = run_operations(case, &mut txn).await;
     let outcome = txn.commit().await;

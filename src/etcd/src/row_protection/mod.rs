@@ -1,9 +1,10 @@
 //! Keeps commands from writing the data of a running gateway.
 //!
-//! A command passes its transactional keys to a [`RowProtection`] before it writes them. If they are rows
-//! of a registered prefix without a running gateway, the write is an *edit*, and a break in history
-//! covers it. So gateways wait for its end, and repair what it has left, even if it is interrupted.
-//! Data that are restored after a deletion are older than that break, so their revision is raised.
+//! A command passes its transactional keys to a [`RowProtection`] before it writes them. If they
+//! are rows of a registered prefix without a running gateway, the write is an *edit*, and a break
+//! in history covers it. So gateways wait for its end, and repair what it has left, even if it is
+//! interrupted. Data that are restored after a deletion are older than that break, so their
+//! revision is raised.
 //!
 //! The stores let only admins write rows. Tests: `tests/processes/row_protection.rs`.
 

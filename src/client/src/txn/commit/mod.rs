@@ -9,9 +9,9 @@
 //!    since the start timestamp. Then it writes a lock with the new value, the name of the primary
 //!    and a time to live. If a region refuses, the transaction has failed, and its locks are rolled
 //!    back in the background.
-//! 2. **Get the commit timestamp** from the scheduler (`timestamp_above`). It is requested only when
-//!    all locks exist, so a reader with a later timestamp finds the lock or the committed value.
-//!    A serializable transaction then validates its reads at this timestamp (`validate`).
+//! 2. **Get the commit timestamp** from the scheduler (`timestamp_above`). It is requested only
+//!    when all locks exist, so a reader with a later timestamp finds the lock or the committed
+//!    value. A serializable transaction then validates its reads at this timestamp (`validate`).
 //! 3. **Commit the primary** (`commit_primary`). The store replaces its lock by a commit record.
 //!    This one write commits the transaction. It is refused if the lock has expired and another
 //!    client has rolled it back. If a reader has raised the lock's `min_commit_ts` above the commit

@@ -42,8 +42,9 @@ pub struct Snapshot {
 }
 
 impl Client {
-    /// A snapshot at a timestamp. Reads fail with [`crate::Error::TooOld`] if it is below the cluster's
-    /// safe point, and with [`crate::Error::HistoryBreak`] after a recovery or destruction of their keys.
+    /// A snapshot at a timestamp. Reads fail with [`crate::Error::TooOld`] if it is below the
+    /// cluster's safe point, and with [`crate::Error::HistoryBreak`] after a recovery or
+    /// destruction of their keys.
     #[doc(hidden)]
     pub fn snapshot(&self, timestamp: u64) -> Snapshot {
         self.snapshot_for(ReaderKind::Snapshot, timestamp)
@@ -84,7 +85,8 @@ impl Snapshot {
     /// a long reader. It holds without a time limit, and replaces another one of its name.
     ///
     /// # Errors
-    /// [`crate::Error::Refused`] if the safe point has passed the snapshot, or the client is restricted.
+    /// [`crate::Error::Refused`] if the safe point has passed the snapshot, or the client is
+    /// restricted.
     pub async fn hold(&self, name: impl Into<String>) -> Result<Barrier> {
         let Client { shared, settings } = &self.client;
         let barrier = Barrier::set(&shared.transport, name.into(), self.timestamp, settings.budget);

@@ -125,8 +125,8 @@ impl Transaction {
     }
 }
 
-/// The only condition of a transaction is that an inserted key is absent. If another transaction has
-/// written the key since the start, a new attempt may decide differently.
+/// The only condition of a transaction is that an inserted key is absent. If another transaction
+/// has written the key since the start, a new attempt may decide differently.
 fn name_failed_insert(error: Error, start_ts: u64) -> Error {
     match error {
         Error::ConditionFailed { key, version, written_by: Some(other_start_ts) }

@@ -63,8 +63,8 @@ impl Prewrite {
         Ok(outcome)
     }
 
-    /// Readers push a lock that has a lower bound, and each push makes its client validate again. So
-    /// the bound of a prewrite with reads holds only for a commit in one phase.
+    /// Readers push a lock that has a lower bound, and each push makes its client validate again.
+    /// So the bound of a prewrite with reads holds only for a commit in one phase.
     pub(super) fn min_commit_ts_of_locks(&self) -> TimeStamp {
         if self.checks.reads.is_empty() { self.min_commit_ts } else { TimeStamp::ZERO }
     }
