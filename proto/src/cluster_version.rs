@@ -28,13 +28,16 @@ pub enum Feature {
     /// Stores know the stand-ins that restricted clients get for the primaries of foreign locks. An
     /// older store would take one for a real key, and report its transaction as rolled back.
     HiddenPrimaries,
+    /// A store that gets a prewrite with reads, and only locks its keys, leaves `min_commit_ts` out
+    /// of the locks. At an older store, readers could push such a commit again and again.
+    BoundWithReads,
 }
 
 impl Feature {
     /// The first version that has the feature.
     pub const fn since(self) -> Version {
         match self {
-            Feature::HiddenPrimaries => Version::new([0, 3, 0]),
+            Feature::HiddenPrimaries | Feature::BoundWithReads => Version::new([0, 3, 0]),
         }
     }
 }

@@ -20,6 +20,10 @@ pub const BATCH_OPS_MAX: usize = 16 << 10;
 /// Maximum number of keys that the client library sends in one batched read.
 pub const BATCH_GET_KEYS_MAX: usize = 128 << 10;
 
+/// Maximum number of keys in ranges that a store validates for a commit in one phase. It holds the
+/// commit's latches meanwhile.
+pub const VALIDATED_KEYS_MAX: usize = 1_000;
+
 /// Maximum number of pairs that the client library requests per scanned range.
 pub const SCAN_LIMIT_MAX: u32 = 10_240;
 

@@ -34,6 +34,7 @@
 //!
 //! The crate's `tests/` and the simulator run it over real stores.
 
+use proto::cluster_version::Feature;
 use proto::flotillapb::HistoryBreaks;
 use proto::ids::RegionId;
 use proto::pdpb::ClusterTime;
@@ -340,6 +341,11 @@ impl Leadership {
     /// Whether the cluster has its first regions. It is false while this member does not serve.
     pub fn is_bootstrapped(&self) -> bool {
         matches!(&self.phase, Phase::Serving { core, .. } if core.is_bootstrapped())
+    }
+
+    /// Whether the cluster's version has a feature. It is false while this member does not serve.
+    pub fn supports(&self, feature: Feature) -> bool {
+        matches!(&self.phase, Phase::Serving { core, .. } if core.cluster_version().supports(feature))
     }
 
     /// Decides on a longer window of timestamps, even while regions are missing.

@@ -34,6 +34,8 @@ pub(crate) trait Servers {
     fn region(&mut self, key: &RouteKey) -> Option<RegionAndLeader>;
     fn regions(&mut self, wanted: &LookupRange) -> Vec<RegionAndLeader>;
     fn timestamp(&mut self) -> u64;
+    /// Whether no store is of the previous release.
+    fn is_upgraded(&self) -> bool;
 }
 
 type Delivery = Box<dyn FnOnce(&mut dyn Servers) + Send>;
@@ -216,7 +218,12 @@ impl Transport for Link {
 
     fn timestamps(&self, _: u16, _: Duration) -> BoxFuture<'_, Result<Timestamp, Error>> {
         self.ask(|servers| {
-            Ok(Timestamp { value: servers.timestamp(), breaks_revision: 0, is_bootstrapped: true })
+            Ok(Timestamp {
+                value: servers.timestamp(),
+                breaks_revision: 0,
+                is_bootstrapped: true,
+                allows_bound_with_reads: servers.is_upgraded(),
+            })
         })
     }
 

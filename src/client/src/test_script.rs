@@ -101,6 +101,10 @@ impl<F: FnMut(&Request, &mut u64) -> Attempt> Servers for Scripted<'_, F> {
         *self.timestamp += 1;
         *self.timestamp
     }
+
+    fn is_upgraded(&self) -> bool {
+        false
+    }
 }
 
 /// The regions 1, 2, … that cover all keys and are split at `boundaries`, which must ascend.

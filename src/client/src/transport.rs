@@ -33,6 +33,8 @@ pub struct Timestamp {
     pub breaks_revision: u64,
     /// Whether the cluster has its first regions.
     pub is_bootstrapped: bool,
+    /// Whether the stores have [`proto::cluster_version::Feature::BoundWithReads`].
+    pub allows_bound_with_reads: bool,
 }
 
 /// Why a store has not told which ranges have changed.

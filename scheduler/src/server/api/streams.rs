@@ -177,8 +177,9 @@ async fn timestamp_batch(
     let respond = |allocation: Allocation| {
         driver.metrics.timestamp_times.record_duration(elapsed);
         pdpb::TsoResponse {
-            breaks_revision: allocation.breaks_revision,
-            is_bootstrapped: allocation.is_bootstrapped,
+            breaks_revision: allocation.news.breaks_revision,
+            is_bootstrapped: allocation.news.is_bootstrapped,
+            allows_bound_with_reads: allocation.news.allows_bound_with_reads,
             header: Some(pdpb::ResponseHeader { cluster_id, error: None }),
             count: allocation.count,
             timestamp: Some(allocation.largest.into()),

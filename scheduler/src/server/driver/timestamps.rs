@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use proto::cluster_version::Feature;
 use raft::Term;
 
 use super::{Driver, Refusal};
@@ -20,8 +21,25 @@ pub(in crate::server) struct Allocation {
     is_confirmed: bool,
     pub(in crate::server) count: u32,
     pub(in crate::server) largest: Timestamp,
+    pub(in crate::server) news: News,
+}
+
+/// What clients learn with their timestamps; see [`proto::pdpb::TsoResponse`].
+#[derive(Clone, Copy, Debug)]
+pub(in crate::server) struct News {
     pub(in crate::server) breaks_revision: u64,
     pub(in crate::server) is_bootstrapped: bool,
+    pub(in crate::server) allows_bound_with_reads: bool,
+}
+
+impl News {
+    fn of(leadership: &Leadership) -> News {
+        News {
+            breaks_revision: leadership.breaks().map_or(0, |breaks| breaks.revision),
+            is_bootstrapped: leadership.is_bootstrapped(),
+            allows_bound_with_reads: leadership.supports(Feature::BoundWithReads),
+        }
+    }
 }
 
 impl Driver {
@@ -60,11 +78,9 @@ impl Driver {
         let mut tries = 0;
         let mut turn = None;
         while tries < TIMESTAMP_TRIES {
-            let (allocated, breaks_revision, is_bootstrapped) =
-                self.with_time(|leadership, now_ms| {
-                    let revision = leadership.breaks().map_or(0, |breaks| breaks.revision);
-                    (leadership.timestamp(count, now_ms), revision, leadership.is_bootstrapped())
-                });
+            let (allocated, news) = self.with_time(|leadership, now_ms| {
+                (leadership.timestamp(count, now_ms), News::of(leadership))
+            });
             let (term, allocated) =
                 allocated.ok().filter(|_| !self.is_stopped()).ok_or_else(|| self.refusal())?;
             if allocated.is_err() {
@@ -74,14 +90,7 @@ impl Driver {
             match allocated {
                 Ok(largest) => {
                     let is_confirmed = self.replica.is_confirmed_by(term, support_ids);
-                    return Ok(Allocation {
-                        term,
-                        is_confirmed,
-                        count,
-                        largest,
-                        breaks_revision,
-                        is_bootstrapped,
-                    });
+                    return Ok(Allocation { term, is_confirmed, count, largest, news });
                 }
                 Err(TimestampError::Invalid(error)) => return Err(error.into()),
                 // Of several concurrent callers, the first extends the window and the others find

@@ -147,9 +147,12 @@ impl Task {
         let mut left = u64::from(self.wanted());
         for Waiting { count, reply } in std::mem::take(&mut self.waiting) {
             left -= u64::from(count);
-            let TsoResponse { breaks_revision, is_bootstrapped, .. } = *response;
-            let timestamp =
-                |largest| Timestamp { value: largest - left, breaks_revision, is_bootstrapped };
+            let timestamp = |largest| Timestamp {
+                value: largest - left,
+                breaks_revision: response.breaks_revision,
+                is_bootstrapped: response.is_bootstrapped,
+                allows_bound_with_reads: response.allows_bound_with_reads,
+            };
             // A call may have stopped waiting.
             let _ = reply.send(outcome.clone().map(timestamp));
         }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::client::Client;
-use crate::core::Instant;
 use crate::core::backoff::Backoff;
+use crate::core::{Instant, Settings};
 use crate::error::{Error, Result};
 
 /// A call of a transaction ends by itself at the deadline, with an error that names the cause. It
@@ -22,11 +22,10 @@ pub struct Attempts<'a> {
 }
 
 impl Attempts<'_> {
-    /// All attempts end at the deadline. None begins shortly before it, because a commit that is
-    /// cut off has an unknown outcome.
+    /// All attempts end at the deadline, and none begins shortly before it.
     pub fn new(client: &Client) -> Attempts<'_> {
         let deadline = client.deadline();
-        let last_start = client.now() + client.settings.budget / 10 * 9;
+        let last_start = last_start_before(deadline, &client.settings);
         let backoff = Backoff::new(client.settings.backoff_min, client.settings.backoff_max);
         Attempts { client, deadline, last_start, backoff }
     }
@@ -57,4 +56,10 @@ impl Attempts<'_> {
             Err(Error::Timeout { budget, last: format!("{what} has not ended") })
         })
     }
+}
+
+/// The last time at which a commit is tried again. One that the deadline cuts off has an unknown
+/// outcome, so a tenth of the budget is left for it.
+pub(super) fn last_start_before(deadline: Instant, settings: &Settings) -> Instant {
+    Instant(0) + deadline.since(Instant(0)).saturating_sub(settings.budget / 10)
 }

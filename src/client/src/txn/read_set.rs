@@ -16,6 +16,8 @@ const RANGES_MAX: usize = 16 << 10;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ReadSet {
     keys: KeySet,
+    /// The number of pairs that scans have found in the ranges.
+    pub(super) scanned_pairs: usize,
 }
 
 impl ReadSet {

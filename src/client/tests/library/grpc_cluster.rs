@@ -244,7 +244,14 @@ impl Shared {
         let logical = (last & ((1 << 18) - 1)) as i64;
         let timestamp = Some(Timestamp { physical, logical, ..Default::default() });
         let breaks_revision = self.breaks.lock().revision;
-        TsoResponse { header: header(), count, timestamp, breaks_revision, is_bootstrapped: true }
+        TsoResponse {
+            header: header(),
+            count,
+            timestamp,
+            breaks_revision,
+            is_bootstrapped: true,
+            allows_bound_with_reads: true,
+        }
     }
 
     /// The response of a store; `None` if it gets lost with its connection.

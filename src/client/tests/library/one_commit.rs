@@ -65,6 +65,19 @@ fn reads_cost_no_second_phase_within_one_region() {
 }
 
 #[test]
+fn a_scan_that_no_store_would_validate_costs_no_further_timestamp() {
+    run(async |client, cluster| {
+        let keys = Vec::from_iter((0..1001).map(|number| format!("c{number}")));
+        put(client, &Vec::from_iter(keys.iter().map(String::as_str)), "").await?;
+        let mut txn = begin(client).await?;
+        txn.scan("c".."d").await?;
+        txn.put("b", "").await?;
+        assert_eq!(cost_of(txn, cluster).await?, (2, 4));
+        Ok(())
+    });
+}
+
+#[test]
 fn a_commit_fails_if_a_key_that_it_reads_or_writes_has_changed() {
     run(async |client, _| {
         for changed in ["a", "b"] {

@@ -110,6 +110,7 @@ impl Cluster {
                     value: *last,
                     breaks_revision,
                     is_bootstrapped: true,
+                    allows_bound_with_reads: true,
                 }))
             }
             (ClientReply::Located(found), Awaited::Region) => {

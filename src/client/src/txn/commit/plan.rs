@@ -14,7 +14,7 @@ use crate::client::Client;
 use crate::core::cache::RegionCache;
 use crate::core::split::region_of_one_phase;
 use crate::core::txn_command::{Command, range_fits};
-use crate::core::{Core, Instant, Settings};
+use crate::core::{Instant, Settings};
 use crate::txn::history::HistoryCheck;
 
 /// Limits for async commit: the primary lock contains all other keys.
@@ -91,11 +91,16 @@ impl Plan {
             self.reads.is_empty() && self.has_few_keys() && self.mutations.iter().all(writes_lock);
         self.one_pc &= self.mutations.iter().any(writes_lock);
         if self.one_pc && !self.reads.is_empty() {
-            // The lower bound costs a round trip, which is wasted if the store cannot commit.
-            let is_in_one_region = |core: &mut Core| self.is_in_one_region(&mut core.regions);
-            self.one_pc = self.can_store_validate()
-                && (self.lower_bound.is_some() || client.with_core(is_in_one_region));
+            let needs_bound = self.lower_bound.is_none_or(|bound| bound > self.start_ts);
+            self.one_pc =
+                self.can_store_validate() && (!needs_bound || self.is_worth_bound(client));
         }
+    }
+
+    /// A lower bound costs a round trip, which is wasted if the store cannot commit with the reads.
+    fn is_worth_bound(&self, client: &Client) -> bool {
+        client.latest_timestamp().is_some_and(|latest| latest.allows_bound_with_reads)
+            && client.with_core(|core| self.is_in_one_region(&mut core.regions))
     }
 
     pub(super) fn has_shortcut(&self) -> bool {
@@ -162,7 +167,7 @@ impl Plan {
         // Readers cannot push a lock without `min_commit_ts`, and wait for it. Each push would
         // repeat the validation, so that a few readers could keep the commit from ever ending. A
         // store that gets reads and cannot commit leaves the bound out of its locks.
-        if self.reads.is_empty() || self.one_pc {
+        if self.reads.is_empty() || (self.one_pc && lower_bound > self.start_ts) {
             let newest_read = self.start_ts.max(request.for_update_ts);
             request.min_commit_ts = newest_read.max(lower_bound).saturating_add(1);
         }

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use proto::codec::encode;
 use proto::errorpb;
 use proto::kvrpcpb::{
-    CheckTxnStatusResponse, CommitResponse, CommitTsExpired, KeyError, Mutation, Op, TxnNotFound,
-    WriteConflict,
+    CheckTxnStatusResponse, CommitResponse, CommitTsExpired, KeyError, Mutation, Op, ReadRange,
+    TxnNotFound, WriteConflict,
 };
 
 use super::plan::ASYNC_KEYS_MAX;
@@ -460,4 +460,38 @@ fn a_slow_commit_keeps_its_primary_alive() {
     assert!(outcome.result.is_ok());
     let heartbeats = script.commands.iter().filter(|it| matches!(it, Command::TxnHeartBeat(_)));
     assert_eq!(heartbeats.flat_map(Command::keys).collect::<Vec<_>>(), ["k"]);
+}
+
+#[test]
+fn a_commit_that_waits_for_a_lock_is_not_cut_off_by_its_deadline() {
+    let mut script = Script::new(&[]);
+    let client = script.client.clone();
+    let last_second = client.now() + (client.settings.budget - std::time::Duration::from_secs(1));
+    let live = lock("k", "p", 5, 1 << 40);
+    let plan = Plan { one_pc: true, ..plan(&["k"]) };
+    let outcome = commit(&mut script, plan, |command, _| match command {
+        // The store needs a second for its answer.
+        Command::Prewrite(_) if client.now() > last_second => lost(),
+        Command::Prewrite(_) => answered(refused(locked(live.clone()).unwrap())),
+        _ => answered(Answer::CheckTxnStatus(CheckTxnStatusResponse {
+            lock_info: Some(live.clone()),
+            ..Default::default()
+        })),
+    });
+    assert!(matches!(outcome.result, Err(Error::Locked { .. })), "{:?}", outcome.result);
+}
+
+#[test]
+fn a_store_of_the_previous_release_gets_no_lower_bound_with_reads() {
+    for (lower_bound, tries_one_pc) in [(Some(START), true), (None, false)] {
+        let reads = vec![ReadRange { start_key: "a".into(), end_key: "b".into(), after: START }];
+        let mut plan = Plan { reads, lower_bound, one_pc: true, ..plan(&["k"]) };
+        plan.mutations[0].guard = Some(Default::default());
+        let mut script = Script::new(&[]);
+        let client = script.client.clone();
+        script.run(client.timestamp(), |_, _| unsent()).unwrap();
+        commit(&mut script, plan, |_, _| answered(refused(conflict())));
+        let [Command::Prewrite(sent)] = &script.commands[..] else { panic!("one prewrite") };
+        assert_eq!((sent.try_one_pc, sent.min_commit_ts), (tries_one_pc, 0));
+    }
 }

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use proto::kvrpcpb::LockInfo;
 
 use self::answer::{CommandResult, classify_answer};
+use super::attempts::last_start_before;
 use super::key_error::still_locked;
 use super::resolver::{Resolution, ResolveFor, resolve};
 use crate::client::Client;
@@ -196,6 +197,7 @@ impl Execution {
     async fn wait_for_locks(&mut self, rounds: u32, backoff: &mut Backoff) -> Result<()> {
         let locks = Vec::from_iter(take(&mut self.locks).into_values());
         let first_lock = locks[0].clone();
+        let mut last_start = self.deadline;
         if self.client.now() < self.deadline {
             let caller = match self.role {
                 Role::Writer => ResolveFor::Writer,
@@ -206,12 +208,17 @@ impl Execution {
             self.pushed.extend(pushed);
             let is_blocked = live.is_some();
             self.note_live_lock(live)?;
+            // A round that the deadline cuts off would turn a known failure into an unknown one.
+            if is_blocked && !self.fan_out.is_lost() && self.blocked.iter().any(Command::may_decide)
+            {
+                last_start = last_start_before(self.deadline, &self.client.settings);
+            }
             if is_blocked || rounds > IMMEDIATE_ROUNDS {
                 let end = self.client.now() + self.client.with_core(|core| core.delay(backoff));
-                self.client.transport().sleep_until(end.min(self.deadline)).await;
+                self.client.transport().sleep_until(end.min(last_start)).await;
             }
         }
-        match self.client.now() < self.deadline {
+        match self.client.now() < last_start {
             true => Ok(()),
             false => Err(still_locked(self.live_lock.as_ref().unwrap_or(&first_lock))),
         }

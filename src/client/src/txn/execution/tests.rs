@@ -209,7 +209,7 @@ fn a_prewrite_that_holds_locks_does_not_wait_long() {
     assert!(waited >= WAIT_FOR_YOUNGER_MAX && waited < WAIT_FOR_YOUNGER_MAX * 2, "{waited:?}");
     let (error, waited) = prewrite_against(899, &["k"], false);
     assert!(matches!(error, Error::Locked { .. }), "{error}");
-    assert_eq!(waited, Settings::default().budget);
+    assert_eq!(waited, Settings::default().budget / 10 * 9);
 }
 
 /// Validates a read of `k` for the start timestamp 900, and meets a live lock of `holder`. Returns

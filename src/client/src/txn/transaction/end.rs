@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use proto::kvrpcpb::{Mutation, Op};
+use proto::limits::VALIDATED_KEYS_MAX;
 
 use super::locks::HeldLocks;
 use super::{Mode, Transaction};
@@ -99,7 +100,7 @@ impl Transaction {
             pessimistic: self.held.as_ref().map(|held| held.locks.clone()),
             lower_bound: self.lower_bound,
             async_commit: self.options.async_commit,
-            one_pc: self.options.one_pc,
+            one_pc: self.options.one_pc && unvalidated.scanned_pairs <= VALIDATED_KEYS_MAX,
             disk_full_opt: self.disk_full_opt,
             ..Plan::new(self.start_ts(), self.began, primary, mutations)
         }

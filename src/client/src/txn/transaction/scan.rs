@@ -28,7 +28,9 @@ impl PageSource for TransactionPages<'_> {
         let mut page = self.stored.read(page, is_bulk).await?;
         let KeyRange { start, end } = &page.covered;
         if let Some(reads) = self.txn.checked_reads() {
-            reads.lock().add_range(start, end);
+            let mut reads = reads.lock();
+            reads.add_range(start, end);
+            reads.scanned_pairs += page.pairs.len();
         }
         page.pairs = self.txn.buffer.merge(page.pairs, (start, end), reverse);
         if keys_only {

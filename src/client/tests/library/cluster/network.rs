@@ -41,4 +41,8 @@ impl Servers for Reachable<'_> {
     fn timestamp(&mut self) -> u64 {
         self.cluster.borrow_mut().timestamp()
     }
+
+    fn is_upgraded(&self) -> bool {
+        true
+    }
 }

@@ -30,7 +30,7 @@ use crate::reply::Reply;
 use crate::time_stamp::TimeStamp;
 
 /// The keys in ranges that one commit may check while it holds its latches.
-const KEYS_MAX: usize = if cfg!(test) { 8 } else { 1_000 };
+const KEYS_MAX: usize = if cfg!(test) { 8 } else { proto::limits::VALIDATED_KEYS_MAX };
 
 /// Why reads do not allow a commit in one phase.
 enum Obstacle {
