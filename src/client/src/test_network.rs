@@ -21,7 +21,7 @@ use proto::internalpb::{ChangedRangesRequest, ChangedRangesResponse};
 use crate::library::core::backoff::Jitter;
 use crate::library::core::{Attempt, Instant, LookupRange, RouteKey, StoreRequest};
 use crate::library::transport::{
-    RawExtension, RegionAndLeader, SentRequest, StoreFailure, Timestamp, Transport,
+    RawExtension, RegionAndLeader, Response, StoreFailure, Timestamp, Transport,
 };
 use crate::library::{Client, Error, RawCf, Settings};
 
@@ -169,10 +169,9 @@ impl Transport for Link {
         &'a self,
         request: &'a StoreRequest,
         _: Option<&'a mut RawExtension>,
-    ) -> BoxFuture<'a, Result<Box<dyn SentRequest + 'a>, String>> {
+    ) -> BoxFuture<'a, Response<'a>> {
         let request = request.clone();
-        let response = self.ask(move |servers| servers.serve(&request));
-        ready(Ok(Box::new(Sent(response)) as _)).boxed()
+        self.ask(move |servers| servers.serve(&request)).map(Response::InTime).boxed()
     }
 
     fn wait_for_write(&self, _: StoreId, _: WaitForWriteRequest) -> BoxFuture<'_, Option<u64>> {
@@ -241,30 +240,5 @@ impl Transport for Link {
         _: Duration,
     ) -> BoxFuture<'_, Result<GcResponse, Error>> {
         ready(Ok(GcResponse::default())).boxed()
-    }
-}
-
-/// A request whose store never counts as silent.
-struct Sent(BoxFuture<'static, Attempt>);
-
-impl SentRequest for Sent {
-    fn poll_response(&mut self, context: &mut Context<'_>) -> Poll<Attempt> {
-        self.0.poll_unpin(context)
-    }
-
-    fn time_to_silence(&self) -> Duration {
-        Duration::MAX
-    }
-
-    fn until_silent(&self) -> BoxFuture<'static, ()> {
-        pending().boxed()
-    }
-
-    fn is_unsent(&self) -> bool {
-        false
-    }
-
-    fn give_up(self: Box<Self>) -> bool {
-        true
     }
 }

@@ -66,13 +66,13 @@ pub trait Transport: Any + Debug + Send + Sync {
     /// The cluster's id.
     fn cluster_id(&self) -> u64;
 
-    /// Sends a request to its store. The response leaves its part of the extension there. An error
-    /// says why the request was not sent.
+    /// Sends a request to its store, and waits until the store can count as silent, but no longer
+    /// than the request's timeout. The response leaves its part of the extension there.
     fn send<'a>(
         &'a self,
         request: &'a StoreRequest,
         extension: Option<&'a mut RawExtension>,
-    ) -> BoxFuture<'a, Result<Box<dyn SentRequest + 'a>, String>>;
+    ) -> BoxFuture<'a, Response<'a>>;
 
     /// Waits until a store may have had a write in a range, and returns its new mark. Returns
     /// `None` if the store fails.
@@ -130,13 +130,27 @@ pub trait Transport: Any + Debug + Send + Sync {
     ) -> BoxFuture<'_, Result<GcResponse, Error>>;
 }
 
+/// How the first wait for a response has ended.
+pub enum Response<'a> {
+    /// The response has come, or will never come.
+    InTime(Attempt),
+    /// The request was sent at this time, and still waits.
+    Late(Box<dyn LateRequest + 'a>, Instant),
+}
+
+impl Debug for Response<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Response::InTime(attempt) => attempt.fmt(f),
+            Response::Late(_, sent_at) => write!(f, "late since {sent_at:?}"),
+        }
+    }
+}
+
 /// A request that waits for its response.
-pub trait SentRequest: Send {
+pub trait LateRequest: Send {
     /// Is ready with the response, or when the connection breaks.
     fn poll_response(&mut self, context: &mut Context<'_>) -> Poll<Attempt>;
-
-    /// The earliest time after the start of the request at which the store can count as silent.
-    fn time_to_silence(&self) -> Duration;
 
     /// Ends when the store has answered no request for a short silence.
     fn until_silent(&self) -> BoxFuture<'static, ()>;

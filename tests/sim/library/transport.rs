@@ -1,6 +1,7 @@
 //! The network, the clock and the tasks of a simulated client.
 
 use std::fmt;
+use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -9,12 +10,12 @@ use client::core::silence::SHORT_SILENCE_MIN;
 use client::core::{Attempt, Instant, LookupRange, Reply, RouteKey, Settings, StoreRequest};
 use client::scheduler::TIMESTAMP_RETRY_PAUSE;
 use client::transport::{
-    RawExtension, RegionAndLeader, SentRequest, StoreFailure, Timestamp, Transport,
+    LateRequest, RawExtension, RegionAndLeader, Response, StoreFailure, Timestamp, Transport,
 };
 use client::{Client, Error, RawCf, RawChanges};
 use futures::FutureExt;
 use futures::channel::oneshot;
-use futures::future::{BoxFuture, ready};
+use futures::future::{BoxFuture, Either, ready, select};
 use proto::flotillapb::{
     GcResponse, HistoryRequest, HistoryResponse, WaitForWriteRequest, gc_request,
 };
@@ -115,7 +116,9 @@ impl Transport for VirtualTransport {
         &'a self,
         request: &'a StoreRequest,
         extension: Option<&'a mut RawExtension>,
-    ) -> BoxFuture<'a, Result<Box<dyn SentRequest + 'a>, String>> {
+    ) -> BoxFuture<'a, Response<'a>> {
+        let silence = self.clock.sleep(SHORT_SILENCE_MIN.min(request.timeout).max(SLEEP_MIN));
+        let sent_at = self.now();
         let request = Box::new(request.clone());
         let response = self.port.ask(match &extension {
             Some(RawExtension { cf, query: Some(query), .. }) => {
@@ -123,7 +126,13 @@ impl Transport for VirtualTransport {
             }
             _ => IoRequest::Send(request),
         });
-        ready(Ok(Box::new(Sent { response, extension }) as _)).boxed()
+        let mut sent = Sent { response, extension };
+        Box::pin(async move {
+            match select(poll_fn(|context| sent.poll_response(context)), silence).await {
+                Either::Left((attempt, _)) => Response::InTime(attempt),
+                Either::Right(_) => Response::Late(Box::new(sent), sent_at),
+            }
+        })
     }
 
     /// A store may wake a watch without a write, and these always do.
@@ -227,7 +236,7 @@ struct Sent<'a> {
 
 /// Each request has a connection of its own, and leaves at once. So a store counts as silent as
 /// soon as one answer is late.
-impl SentRequest for Sent<'_> {
+impl LateRequest for Sent<'_> {
     fn poll_response(&mut self, context: &mut Context<'_>) -> Poll<Attempt> {
         let response = ready!(self.response.poll_unpin(context)).expect(PORT_LIVES);
         Poll::Ready(match (response, &mut self.extension) {
@@ -241,10 +250,6 @@ impl SentRequest for Sent<'_> {
             }
             (other, _) => panic!("{other:?} is no response of a store"),
         })
-    }
-
-    fn time_to_silence(&self) -> Duration {
-        SHORT_SILENCE_MIN
     }
 
     fn until_silent(&self) -> BoxFuture<'static, ()> {

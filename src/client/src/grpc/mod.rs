@@ -32,7 +32,7 @@ use self::tso::Tso;
 use crate::core::{Instant, LookupRange, RouteKey, StoreRequest};
 use crate::error::Error;
 use crate::transport::{
-    RawExtension, RegionAndLeader, SentRequest, StoreFailure, Timestamp, Transport,
+    RawExtension, RegionAndLeader, Response, StoreFailure, Timestamp, Transport,
 };
 
 /// Most regions per lookup for a scan or a batch.
@@ -90,8 +90,8 @@ impl Transport for Connections {
         &'a self,
         request: &'a StoreRequest,
         extension: Option<&'a mut RawExtension>,
-    ) -> BoxFuture<'a, Result<Box<dyn SentRequest + 'a>, String>> {
-        self.stores.send(request, extension).boxed()
+    ) -> BoxFuture<'a, Response<'a>> {
+        self.stores.send(request, extension, self.clock).boxed()
     }
 
     fn wait_for_write(

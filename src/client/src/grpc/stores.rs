@@ -6,6 +6,7 @@
 //! calls share one request, since a store that fails breaks the connection of all calls at once.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -23,11 +24,12 @@ use proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
 use tokio::time::{Instant, timeout};
 use tonic::Code;
 
+use super::clock::Clock;
 use super::link::{Link, NoResponse, Pending, RESPONSE_BYTES_MAX, identify};
 use super::scheduler::{Scheduler, SchedulerError};
 use crate::core::wire::{decode, encode_for};
 use crate::core::{Attempt, StoreRequest};
-use crate::transport::{RawExtension, SentRequest, StoreFailure};
+use crate::transport::{LateRequest, RawExtension, Response, StoreFailure};
 
 /// How long to wait for the scheduler if an address of the store is already known.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(250);
@@ -152,7 +154,26 @@ impl Stores {
         &'a self,
         request: &StoreRequest,
         extension: Option<&'a mut RawExtension>,
-    ) -> Result<Box<dyn SentRequest + 'a>, String> {
+        clock: Clock,
+    ) -> Response<'a> {
+        let mut sent = match self.start(request, extension).await {
+            Ok(sent) => sent,
+            Err(reason) => return Response::InTime(Attempt::Lost { sent: false, reason }),
+        };
+        let sent_at = clock.now();
+        let wait = sent.pending.time_to_silence.min(request.timeout);
+        match timeout(wait, poll_fn(|context| sent.poll_response(context))).await {
+            Ok(attempt) => Response::InTime(attempt),
+            Err(_) => Response::Late(Box::new(sent), sent_at),
+        }
+    }
+
+    /// An error says why the request was not sent.
+    async fn start<'a>(
+        &'a self,
+        request: &StoreRequest,
+        extension: Option<&'a mut RawExtension>,
+    ) -> Result<Sent<'a>, String> {
         let store = StoreId::from(request.peer.store_id);
         let link = self.link(store, Purpose::Calls).await?;
         // The id is taken anew for each request, which has its timestamps by now.
@@ -164,7 +185,7 @@ impl Stores {
         }
         let pending = link.start(command, request.body.size_bytes());
         let pending = pending.map_err(|unsent| unsent.reason)?;
-        Ok(Box::new(Sent { stores: self, store, pending, extension }))
+        Ok(Sent { stores: self, store, pending, extension })
     }
 
     pub(super) async fn wait_for_write(
@@ -236,7 +257,7 @@ struct Sent<'a> {
     extension: Option<&'a mut RawExtension>,
 }
 
-impl SentRequest for Sent<'_> {
+impl LateRequest for Sent<'_> {
     /// Also drops a link that has reached another store.
     fn poll_response(&mut self, context: &mut Context<'_>) -> Poll<Attempt> {
         let mut response = match ready!(self.pending.poll_response(context)) {
@@ -256,10 +277,6 @@ impl SentRequest for Sent<'_> {
             entry.links[Purpose::Calls as usize] = None;
         }
         Poll::Ready(attempt)
-    }
-
-    fn time_to_silence(&self) -> Duration {
-        self.pending.time_to_silence
     }
 
     fn until_silent(&self) -> BoxFuture<'static, ()> {

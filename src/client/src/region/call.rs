@@ -10,7 +10,7 @@ use crate::client::Client;
 use crate::core::txn_command::{Answer, Command};
 use crate::core::{Attempt, Call, Instant, Reply, Request, SchedulerRequest, Step, StoreRequest};
 use crate::error::Result;
-use crate::transport::RawExtension;
+use crate::transport::{RawExtension, Response};
 
 /// Most client ids that are allocated at once.
 const CLIENT_IDS_MAX: u32 = 16;
@@ -105,15 +105,11 @@ impl Client {
         extension: Option<&mut RawExtension>,
         deadline: Instant,
     ) -> Attempt {
-        let mut sent = match self.transport().send(request, extension).await {
-            Ok(sent) => sent,
-            Err(reason) => return Attempt::Lost { sent: false, reason },
-        };
-        let sent_at = self.now();
-        let silent_at = sent_at + sent.time_to_silence().min(request.timeout);
-        match self.response_before(silent_at, &mut *sent).await {
-            Some(response) => response,
-            None => Box::pin(self.await_late(request, sent, sent_at, deadline)).await,
+        match self.transport().send(request, extension).await {
+            Response::InTime(attempt) => attempt,
+            Response::Late(sent, sent_at) => {
+                Box::pin(self.await_late(request, sent, sent_at, deadline)).await
+            }
         }
     }
 

@@ -9,29 +9,21 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use crate::client::Client;
 use crate::core::silence::{Finding, Inquiry, may_move};
 use crate::core::{Attempt, Instant, StoreRequest};
-use crate::transport::SentRequest;
+use crate::transport::{LateRequest, Response};
 
 /// The interval at which the scheduler is asked whether a silent store has another address.
 const ADDRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Client {
-    /// Returns `None` if no response has come by that time.
-    pub(super) async fn response_before(
-        &self,
-        end: Instant,
-        sent: &mut dyn SentRequest,
-    ) -> Option<Attempt> {
-        self.transport().before(end, poll_fn(|context| sent.poll_response(context))).await
-    }
-
     /// Waits for the response until the deadline, and then gives the request up.
     async fn await_or_give_up(
         &self,
-        mut sent: Box<dyn SentRequest + '_>,
+        mut sent: Box<dyn LateRequest + '_>,
         sent_at: Instant,
         deadline: Instant,
     ) -> Attempt {
-        self.response_before(deadline, &mut *sent).await.unwrap_or_else(|| {
+        let response = poll_fn(|context| sent.poll_response(context));
+        self.transport().before(deadline, response).await.unwrap_or_else(|| {
             let reason = format!("no answer within {:.1?}", self.now().since(sent_at));
             Attempt::Lost { sent: sent.give_up(), reason }
         })
@@ -41,7 +33,7 @@ impl Client {
     pub(super) async fn await_late(
         &self,
         request: &StoreRequest,
-        mut sent: Box<dyn SentRequest + '_>,
+        mut sent: Box<dyn LateRequest + '_>,
         sent_at: Instant,
         deadline: Instant,
     ) -> Attempt {
@@ -100,11 +92,10 @@ impl Client {
     async fn ask_after(&self, pause: Duration, question: StoreRequest) -> (StoreRequest, Attempt) {
         self.transport().sleep(pause).await;
         let answer = match self.transport().send(&question, None).await {
-            Ok(sent) => {
-                let sent_at = self.now();
+            Response::InTime(attempt) => attempt,
+            Response::Late(sent, sent_at) => {
                 self.await_or_give_up(sent, sent_at, sent_at + question.timeout).await
             }
-            Err(reason) => Attempt::Lost { sent: false, reason },
         };
         (question, answer)
     }
