@@ -8,6 +8,7 @@ import subprocess
 import threading
 import time
 import unittest
+from pathlib import Path
 
 from packages import driver_program
 from playground import Playground
@@ -18,6 +19,7 @@ SEED = int(os.environ.get("SEED", "1"))
 TIMEOUT_SECONDS = 60
 # A client sends a call again after this time, which a busy machine may exceed.
 FIRST_ATTEMPT_SECONDS = 2
+LOG_LINES = 15
 # The fields that a request has even if they are not used.
 DEFAULTS = {
     "scan": {"reverse": False, "limit": None, "keys_only": False, "at": None},
@@ -35,6 +37,14 @@ def control(verb, node):
     """Runs a verb of `flotilla playground` for the node with this index."""
     [name] = [one["name"] for one in cluster().report["processes"] if one["address"] == cluster().endpoints[node]]
     cluster().flotilla("playground", verb, name)
+
+
+def logs_behind(answer):
+    """Returns the ends of the nodes' logs if an error may mean that the cluster does not serve. They end with it."""
+    if answer["error"] not in ("Unavailable", "UnknownOutcome"):
+        return ""
+    logs = [(one["address"], Path(one["log"]).read_text().splitlines()) for one in cluster().report["processes"]]
+    return "".join(f"\n{address}: {line}" for address, lines in logs for line in lines[-LOG_LINES:])
 
 
 def split(key):
@@ -99,7 +109,7 @@ class Driver:
 
     def call(self, op, **fields):
         answer = self.attempt(op, **fields)
-        assert "error" not in answer, f"{op} {str(fields)[:1000]}: {answer}"
+        assert "error" not in answer, f"{op} {str(fields)[:1000]}: {answer}{logs_behind(answer)}"
         return answer
 
     def value(self, key):
