@@ -61,8 +61,7 @@ impl SchedulerClient {
             let parsed = Endpoint::from_shared(format!("http://{}", host_port(address)));
             parsed.map_err(|error| invalid(format!("has no address in {address:?}: {error}")))?;
         }
-        let configure =
-            |endpoint| ConnectionKind::Server.mark(endpoint).keep_alive_while_idle(true);
+        let configure = |endpoint| ConnectionKind::Server.mark(endpoint);
         let members = Scheduler::new(addresses, security, configure)
             .map_err(|_| invalid("must have at least one address".to_owned()))?;
         Ok(SchedulerClient {

@@ -42,8 +42,8 @@ const QUEUED_MESSAGES_MAX: usize = 8 * 1024;
 /// memory as long as any of its entries.
 pub(crate) const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// Timeout for making a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for finding the address of a store.
+const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval of HTTP/2 keepalive pings.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// A connection is closed if a keepalive ping is not answered within this time.
@@ -239,7 +239,7 @@ pub(crate) async fn connect(shared: &Shared, to: StoreId) -> Result<Channel, Sen
 }
 
 async fn find_address(shared: &Shared, to: StoreId) -> Result<String, SendError> {
-    tokio::time::timeout(CONNECT_TIMEOUT, shared.addresses.find(to))
+    tokio::time::timeout(LOOK_UP_TIMEOUT, shared.addresses.find(to))
         .await
         .map_err(|_| SendError::NoAddress("timed out".to_owned()))?
         .map_err(|error| SendError::NoAddress(error.to_string()))
@@ -252,20 +252,16 @@ async fn connect_at(
 ) -> Result<Channel, SendError> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| SendError::NoAddress(format!("{address}: {error}")))?
-        .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(keepalive_timeout)
         .initial_stream_window_size(LINK_WINDOW_BYTES)
         .initial_connection_window_size(LINK_WINDOW_BYTES);
     let endpoint = shared.role.mark_link(endpoint);
-    let reason =
-        match tokio::time::timeout(CONNECT_TIMEOUT, shared.security.connect(&endpoint)).await {
-            Ok(Ok(channel)) => return Ok(channel),
-            Ok(Err(error)) => error_chain(&error),
-            Err(_) => "timed out".to_owned(),
-        };
-    Err(SendError::Unreachable { address: address.to_owned(), reason })
+    shared.security.connect(&endpoint).await.map_err(|error| SendError::Unreachable {
+        address: address.to_owned(),
+        reason: error_chain(&error),
+    })
 }
 
 fn error_chain(error: &dyn std::error::Error) -> String {

@@ -1,17 +1,29 @@
 //! What the operator types: the start of a server, `token create`, `cert create` and `page`.
 
+use std::time::Duration;
+
 use client::Security;
 use security::CertificateInfo;
 
 use super::{Closed, new_token};
 use crate::harness::background::Background;
 use crate::harness::commands::list;
+use crate::harness::forwarded_port::forward_after;
 use crate::harness::machine::TwoHosts;
 use crate::harness::{Cluster, Commands, Layout, Outcome, command_in, free_ports, wait_for};
 
 /// Commands that reach no server.
 fn without_servers() -> Cluster {
     Cluster::prepare(&Layout { stores: 1, ..Layout::default() })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_command_waits_for_a_slow_handshake_as_long_as_its_timeout_allows() {
+    let closed = Closed::of_nodes(1);
+    let slow = forward_after(Duration::from_millis(1500), &closed.cluster.endpoints[0]).await;
+    for verb in ["get k", "store ls"] {
+        closed.run(&format!("{verb} -e {slow} --timeout 1m")).ends(0);
+    }
 }
 
 #[test]

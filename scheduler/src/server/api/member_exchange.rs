@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use proto::boundary::FORMAT_ANY_BYTES;
 use proto::flotillapb::MemberView;
 use proto::flotillapb::members_client::MembersClient;
+use security::Security;
 use slog::{Logger, info};
 use tokio::time::Instant;
 use tonic::Request;
@@ -28,13 +29,35 @@ use crate::server::members::registry;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// A connection is pinged after this time of silence, and has as long for the answer.
+const PING_TIME: Duration = Duration::from_secs(3);
 /// For this long after its last view a member of another group counts as running.
 const FOREIGN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A channel stays after a call that has failed, because its server may only be busy.
+#[derive(Default)]
+struct Channels(Mutex<BTreeMap<String, Channel>>);
+
+impl Channels {
+    fn to(&self, address: &str, security: &Security) -> Option<MembersClient<Channel>> {
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
+        let endpoint = endpoint.http2_keep_alive_interval(PING_TIME).keep_alive_timeout(PING_TIME);
+        let endpoint = ConnectionKind::Server.mark(endpoint.keep_alive_while_idle(true));
+        let connect = || security.connect_lazy(&endpoint);
+        let channel = self.0.lock().entry(address.to_owned()).or_insert_with(connect).clone();
+        Some(MembersClient::new(channel))
+    }
+
+    fn retain(&self, is_needed: impl Fn(&String) -> bool) {
+        self.0.lock().retain(|address, _| is_needed(address));
+    }
+}
+
 pub(super) struct MemberExchange {
     driver: Arc<Driver>,
-    /// Connections that have worked, by address.
-    channels: Mutex<BTreeMap<String, Channel>>,
+    /// The channels to the members, and those to silent nodes.
+    channels: Channels,
+    claim_channels: Channels,
     /// The sender of the last view from another cluster.
     foreign: Mutex<Option<ForeignMember>>,
     log: Logger,
@@ -49,7 +72,8 @@ struct ForeignMember {
 
 impl MemberExchange {
     pub(crate) fn new(driver: Arc<Driver>, log: Logger) -> MemberExchange {
-        MemberExchange { driver, channels: Mutex::default(), foreign: Mutex::default(), log }
+        let (channels, claim_channels, foreign) = Default::default();
+        MemberExchange { driver, channels, claim_channels, foreign, log }
     }
 
     /// Exchanges views at intervals, and never returns.
@@ -75,14 +99,12 @@ impl MemberExchange {
         let list = |core: &mut Scheduler, now_ms| core.silent_addresses(now_ms);
         // Usually there is none, and then the leadership need not be confirmed.
         if !self.driver.unconfirmed(list).is_ok_and(|(_, addresses)| !addresses.is_empty()) {
-            return;
+            return self.claim_channels.retain(|_| false);
         }
         let addresses = self.driver.with_core(list).await.unwrap_or_default();
+        self.claim_channels.retain(|address| addresses.contains(address));
         let claim = async |address: &String| {
-            let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
-            let endpoint = ConnectionKind::Server.mark(endpoint.connect_timeout(ANSWER_TIMEOUT));
-            let mut client =
-                MembersClient::new(self.driver.replica.security.connect_lazy(&endpoint));
+            let mut client = self.claim_channels.to(address, &self.driver.replica.security)?;
             // The port of a node notes the claim, and a scheduler ignores a view without a sender.
             let mut request = Request::new(MemberView::default());
             claim_for_cluster(request.metadata_mut(), self.driver.known_cluster_id());
@@ -105,27 +127,14 @@ impl MemberExchange {
         if *self.driver.role().borrow() == Role::NoLeader {
             addresses.extend(members.configured.other_addresses());
         }
-        self.channels.lock().retain(|address, _| addresses.contains(address));
+        self.channels.retain(|address| addresses.contains(address));
         let outcomes = join_all(addresses.iter().map(|address| self.ask(address))).await;
-        let mut running = vec![me];
-        for (address, outcome) in addresses.into_iter().zip(outcomes) {
-            match outcome {
-                Some(id) => running.push(id),
-                None => drop(self.channels.lock().remove(&address)),
-            }
-        }
-        running
+        [me].into_iter().chain(outcomes.into_iter().flatten()).collect()
     }
 
     /// Returns the id of the member at `address`.
     async fn ask(&self, address: &str) -> Option<u64> {
-        let endpoint = Endpoint::from_shared(format!("http://{address}"));
-        let endpoint = endpoint.ok()?.connect_timeout(ANSWER_TIMEOUT);
-        let endpoint = ConnectionKind::Server.mark(endpoint);
-        let connect = || self.driver.replica.security.connect_lazy(&endpoint);
-        let channel =
-            self.channels.lock().entry(address.to_owned()).or_insert_with(connect).clone();
-        let mut client = MembersClient::new(channel);
+        let mut client = self.channels.to(address, &self.driver.replica.security)?;
         let request = self.driver.own_version().attach_to(self.view());
         let answer = tokio::time::timeout(ANSWER_TIMEOUT, client.exchange(request)).await;
         self.receive(answer.ok()?.ok()?.into_inner()).await

@@ -28,7 +28,7 @@ impl Client {
         settings: Settings,
         security: &Security,
     ) -> Result<Client> {
-        let scheduler = Arc::new(Scheduler::connect(endpoints, security).await?);
+        let scheduler = Arc::new(Scheduler::connect(endpoints, security, settings.budget).await?);
         tokio::spawn(Scheduler::follow_members(Arc::downgrade(&scheduler)));
         Ok(Client::over(Arc::new(Connections::new(scheduler)), settings, RawCf::Default))
     }

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admission::{Caller, CallerId, TunnelTargets};
-use client::scheduler::REQUEST_TIMEOUT;
 use client::{Client, RawCf, Settings, Stores};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, FutureExt, Shared};
 use parking_lot::Mutex;
 use proto::flotillapb::{GatewayRegistration, HistoryRequest};
 use security::{Address, Principal, Security, connect_tcp, host_port};
@@ -20,6 +19,8 @@ use crate::upstream::{Failure, Upstream, is_flotilla};
 
 /// A client that has not been used for this long is dropped when the next one is made.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a call waits for its client, which goes on connecting for later calls.
+const CONNECT_WAIT: Duration = Duration::from_secs(3);
 /// The addresses of the stores and gateways are read again after this time.
 const ADDRESSES_AGE_MAX: Duration = Duration::from_secs(2);
 
@@ -29,15 +30,22 @@ pub(crate) type Schedulers = Box<dyn Fn() -> Vec<String> + Send + Sync>;
 /// Returns a future that ends when the relay's server stops.
 pub(crate) type Stopping = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
+/// Whose calls a client makes, and in which column family.
+type ClientKey = (Principal, RawCf);
+
+type Connecting = Shared<BoxFuture<'static, client::Result<Client>>>;
+
 /// What the calls that one server relays or executes have in common.
 pub struct Cluster {
     pub(crate) security: Security,
     pub(crate) schedulers: Schedulers,
     pub server_stopping: Stopping,
     /// Each client has the time of its last use.
-    clients: Mutex<BTreeMap<(Principal, RawCf), (Client, Instant)>>,
-    /// It is held while a client connects, so that a burst of first calls makes one connection.
-    connecting: tokio::sync::Mutex<()>,
+    clients: Arc<Mutex<BTreeMap<ClientKey, (Client, Instant)>>>,
+    /// The clients that are connecting. A burst of first calls waits for the same one.
+    connecting: Mutex<BTreeMap<ClientKey, Connecting>>,
+    /// When the last check of the cluster's id began. A running check holds the lock.
+    id_checked_at: tokio::sync::Mutex<Instant>,
     /// The registrations, and when they were read.
     gateways: Mutex<Option<(Vec<GatewayRegistration>, Instant)>>,
     /// The address of the gateway that was reached last, which is tried first.
@@ -50,8 +58,9 @@ impl Cluster {
             security,
             schedulers,
             server_stopping: stopping,
-            clients: Mutex::default(),
-            connecting: tokio::sync::Mutex::default(),
+            clients: Arc::default(),
+            connecting: Mutex::default(),
+            id_checked_at: Instant::now().into(),
             gateways: Mutex::default(),
             last_gateway: Mutex::default(),
         }
@@ -77,40 +86,62 @@ impl Cluster {
         }
     }
 
-    fn connected_client(&self, key: &(Principal, RawCf)) -> Option<Client> {
+    fn connected_client(&self, key: &ClientKey) -> Option<Client> {
         let mut clients = self.clients.lock();
         let (client, used_at) = clients.get_mut(key)?;
         *used_at = Instant::now();
         Some(client.clone())
     }
 
-    async fn connect_client(&self, key: (Principal, RawCf)) -> client::Result<Client> {
-        // While no scheduler answers, the attempts must not wait for each other in turn.
-        let _turn = timeout(REQUEST_TIMEOUT, self.connecting.lock()).await;
-        if let Some(client) = self.connected_client(&key) {
-            return Ok(client);
-        }
-        let (principal, cf) = key.clone();
-        let security = self.security.on_behalf_of(principal);
+    async fn connect_client(&self, key: ClientKey) -> client::Result<Client> {
+        let connecting = {
+            let mut all = self.connecting.lock();
+            all.retain(|_, connecting| connecting.peek().is_none());
+            if let Some(client) = self.connected_client(&key) {
+                return Ok(client);
+            }
+            all.entry(key).or_insert_with_key(|key| self.begin_connecting(key.clone())).clone()
+        };
+        timeout(CONNECT_WAIT, connecting).await.unwrap_or_else(|_| {
+            let reason = format!("no scheduler has answered within {CONNECT_WAIT:?}");
+            Err(client::Error::Unreachable(reason))
+        })
+    }
+
+    fn begin_connecting(&self, (principal, cf): ClientKey) -> Connecting {
+        let security = self.security.on_behalf_of(principal.clone());
         let schedulers = (self.schedulers)();
-        let client = Client::connect_with(&schedulers, Settings::default(), &security);
-        let client = client.await?.in_column_family(cf);
-        let mut clients = self.clients.lock();
-        // The relay's own client knows the stores, also while no scheduler answers.
-        clients.retain(|(principal, _), (_, used_at)| {
-            *principal == Principal::OwnClient || used_at.elapsed() < UNUSED_TIMEOUT
-        });
-        clients.insert(key, (client.clone(), Instant::now()));
-        Ok(client)
+        let clients = Arc::clone(&self.clients);
+        let connect = async move {
+            let client = Client::connect_with(&schedulers, Settings::default(), &security);
+            let client = client.await?.in_column_family(cf);
+            let mut clients = clients.lock();
+            // The relay's own client knows the stores, also while no scheduler answers.
+            clients.retain(|(principal, _), (_, used_at)| {
+                *principal == Principal::OwnClient || used_at.elapsed() < UNUSED_TIMEOUT
+            });
+            clients.insert((principal, cf), (client.clone(), Instant::now()));
+            Ok(client)
+        };
+        let connecting = connect.boxed().shared();
+        tokio::spawn(connecting.clone());
+        connecting
     }
 
     /// Drops the clients of another cluster. The id of a scheduler's cluster changes when it is
     /// recovered. All others stay, because they go on serving while no scheduler answers.
+    ///
+    /// Calls tend to fail together, so one check serves all that were waiting when it began.
     pub async fn drop_outdated_clients(&self) {
-        let security = self.security.on_behalf_of(Principal::OwnClient);
-        let schedulers = (self.schedulers)();
-        if let Ok(new) = Client::connect_with(&schedulers, Settings::default(), &security).await {
-            self.clients.lock().retain(|_, (client, _)| client.cluster_id() == new.cluster_id());
+        let failed_at = Instant::now();
+        let mut checked_at = self.id_checked_at.lock().await;
+        if *checked_at > failed_at {
+            return;
+        }
+        *checked_at = Instant::now();
+        let Ok(own) = self.own_client().await else { return };
+        if let Some(id) = own.scheduler().cluster_served_at(&(self.schedulers)()).await {
+            self.clients.lock().retain(|_, (client, _)| client.cluster_id() == id);
         }
     }
 
@@ -250,8 +281,7 @@ impl TunnelTargets for Cluster {
             if !is_flotilla(&target, &self.security).await? {
                 return Err(foreign());
             }
-            let connected = timeout(REQUEST_TIMEOUT, connect_tcp(&target)).await;
-            connected.unwrap_or_else(|late| Err(late.into())).map_err(|error| error.to_string())
+            connect_tcp(&target).await.map_err(|error| error.to_string())
         })
     }
 }

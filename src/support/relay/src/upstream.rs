@@ -21,7 +21,8 @@ use tonic::codegen::StdError;
 use tonic::codegen::http::{HeaderValue, Request, Response, StatusCode, Uri, Version, header};
 use tonic::{Code, Status};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a call waits for its connection, whose handshake goes on for later calls.
+const CONNECT_WAIT: Duration = Duration::from_secs(1);
 /// A connection with open calls, or one to the leading scheduler, is pinged after this silence.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// The time for the answer. The caller's own pings reach only the relay, so they notice nothing.
@@ -126,7 +127,8 @@ impl Upstream {
             });
             entry.clone()
         };
-        match connecting.await {
+        let late = |_| Err(format!("no answer within {CONNECT_WAIT:?}"));
+        match tokio::time::timeout(CONNECT_WAIT, connecting).await.unwrap_or_else(late) {
             Ok(sender) => Ok(Upstream { authority: address.to_owned(), identity, sender }),
             Err(reason) => Err(Failure::NotSent(format!("cannot reach {address}: {reason}"))),
         }
@@ -184,10 +186,7 @@ async fn connect(
     security: Security,
     kind: ConnectionKind,
 ) -> Result<SendRequest<Body>, String> {
-    match tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(open(&address, &security, kind))).await {
-        Ok(opened) => opened.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no answer within {CONNECT_TIMEOUT:?}")),
-    }
+    Box::pin(open(&address, &security, kind)).await.map_err(|error| error.to_string())
 }
 
 async fn open(

@@ -4,14 +4,18 @@
 //! come from the network. tonic's own TLS is not used, because a channel that connects again would
 //! keep the certificate with which it was created.
 //!
+//! A machine that is down accepts no connection, and that is noticed soon. A handshake gets much
+//! more time: one that is broken off at a busy server must be repeated, which adds to its load.
+//!
 //! The public functions return boxed futures. The body of an `async fn` is compiled in each crate
 //! that awaits it, and these bodies contain the clients of HTTP/2 and TLS.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
@@ -23,11 +27,15 @@ use tonic::transport::{Channel, Endpoint, Error, Uri};
 use crate::address::Address;
 use crate::counted::Counted;
 use crate::credentials::server_name;
-use crate::names::{NAMES, own_listener};
+use crate::names::NAMES;
 use crate::peer_secret::{PeerSecret, SECRET_RECEIVED};
 use crate::preamble::{Preamble, TUNNEL_OPENED};
 use crate::state::{Detour, Security};
 
+/// The time in which a machine must accept a connection.
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time until a connection is ready for its first request. Servers allow the same.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The port of an address without one, as in tonic's own connector.
 const HTTP_PORT: u16 = 80;
 /// The most that is read of a server's reason for refusing a tunnel.
@@ -57,10 +65,7 @@ async fn present(secret: &PeerSecret, stream: &mut Box<dyn Stream>) -> io::Resul
 impl Security {
     /// Connects to an endpoint, whose scheme is `http` in any case.
     pub fn connect<'a>(&'a self, endpoint: &'a Endpoint) -> BoxFuture<'a, Result<Channel, Error>> {
-        match self.needs_connector(endpoint) {
-            true => Box::pin(endpoint.connect_with_connector(Connector::new(self))),
-            false => Box::pin(endpoint.connect()),
-        }
+        Box::pin(endpoint.connect_with_connector(Connector::new(self)))
     }
 
     /// Like [`Security::connect`], and adds the bytes that arrive to `received`. They show progress
@@ -82,24 +87,12 @@ impl Security {
 
     /// Like [`Security::connect`], but the first call makes the connection.
     pub fn connect_lazy(&self, endpoint: &Endpoint) -> Channel {
-        match self.needs_connector(endpoint) {
-            true => endpoint.connect_with_connector_lazy(Connector::new(self)),
-            false => endpoint.connect_lazy(),
-        }
-    }
-
-    /// tonic's own connector serves plaintext to an IP address.
-    fn needs_connector(&self, endpoint: &Endpoint) -> bool {
-        let address = endpoint.uri().authority().filter(|authority| authority.port().is_some());
-        let has_name = address.is_some_and(|one| one.as_str().parse::<SocketAddr>().is_err());
-        let is_own = address.is_some_and(|one| own_listener(one.as_str()).is_some());
-        let has_preamble = !self.is_direct() || self.peer_secret().is_some();
-        has_name || is_own || self.connects_with_tls() || has_preamble
+        endpoint.connect_with_connector_lazy(Connector::new(self))
     }
 
     /// Opens a connection to `host:port` that is ready for its first request.
     pub fn open<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
-        Box::pin(async move {
+        Box::pin(within(OPEN_TIMEOUT, async move {
             let mut stream = self.reach(address).await?;
             if let Some(secret) = self.peer_secret() {
                 present(secret, &mut stream).await?;
@@ -108,7 +101,7 @@ impl Security {
                 stream.write_all(&Preamble::OnBehalfOf(principal.clone()).encode()).await?;
             }
             Ok(stream)
-        })
+        }))
     }
 
     async fn reach(&self, address: &str) -> io::Result<Box<dyn Stream>> {
@@ -155,9 +148,15 @@ impl Security {
 
 /// Connects to `host:port` without TLS.
 pub async fn connect_tcp(address: &str) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(&NAMES.resolve(address).await?[..]).await?;
+    let resolved = NAMES.resolve(address).await?;
+    let stream = within(ACCEPT_TIMEOUT, TcpStream::connect(&resolved[..])).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
+}
+
+async fn within<T>(limit: Duration, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {limit:?}"));
+    tokio::time::timeout(limit, step).await.map_err(late)?
 }
 
 /// The address from which a socket on `any` reaches one of the servers; not loopback if possible.

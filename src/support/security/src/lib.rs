@@ -51,7 +51,7 @@ pub use self::config::{SecurityConfig, SecurityError, TlsMode};
 pub use self::connect::{RESTORE_AGENT, Stream, connect_tcp, host_port, interface_to};
 pub use self::names::{await_any_name, dial_locally};
 pub use self::own_node::OwnNode;
-pub use self::pages::connection_refusal;
+pub use self::pages::{connection_refusal, is_connection_refusal};
 pub use self::peer_secret::{PeerSecret, SECRET_RECEIVED};
 pub use self::peers::Peers;
 pub use self::preamble::{Preamble, Principal, TUNNEL_OPENED};

@@ -41,7 +41,7 @@ pub fn dial_locally(address: &str, mut listening: SocketAddr) {
 }
 
 /// The listener of this process, if [`dial_locally`] has got that address.
-pub(crate) fn own_listener(address: &str) -> Option<SocketAddr> {
+fn own_listener(address: &str) -> Option<SocketAddr> {
     OWN_ADDRESS.get().filter(|(own, _)| own == address).map(|(_, listening)| *listening)
 }
 

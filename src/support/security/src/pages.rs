@@ -32,6 +32,11 @@ pub fn connection_refusal(reason: &str) -> Status {
     status
 }
 
+/// Whether a status comes from [`connection_refusal`].
+pub fn is_connection_refusal(status: &Status) -> bool {
+    status.metadata().contains_key(REFUSED_KEY)
+}
+
 impl Security {
     /// Why TLS, or the lack of it, has made a call to `address` fail. The status of the call may
     /// report only a broken connection: in TLS 1.3 a server refuses after the handshake has ended
@@ -112,5 +117,5 @@ fn io_causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a i
 /// refused or has broken, and not by a timeout, which would only occur again.
 fn may_be_refusal(status: &Status) -> bool {
     let timed_out = io_causes(status).any(|cause| cause.kind() == io::ErrorKind::TimedOut);
-    status.metadata().contains_key(REFUSED_KEY) || (status.source().is_some() && !timed_out)
+    is_connection_refusal(status) || (status.source().is_some() && !timed_out)
 }

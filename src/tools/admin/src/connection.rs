@@ -23,7 +23,7 @@ pub fn connect_lazily(address: &str, security: &Security) -> Result<Channel, Str
     let endpoint =
         endpoint.map_err(|error| format!("'{address}' is not a valid address: {error}"))?;
     let endpoint = endpoint.http2_keep_alive_interval(PING_TIME).keep_alive_timeout(PING_TIME);
-    Ok(security.connect_lazy(&endpoint.connect_timeout(Duration::from_secs(1)).tcp_nodelay(true)))
+    Ok(security.connect_lazy(&endpoint))
 }
 
 /// Whether a server answers at this address that is not a scheduler.

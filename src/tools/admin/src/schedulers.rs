@@ -21,7 +21,6 @@ use proto::metapb::Region;
 use proto::pdpb::{AskBatchSplitRequest, GetMembersResponse, RequestHeader, SplitId};
 use proto::scheduler_calls::{HasHeader, SchedulerCall, rpc};
 use security::Security;
-use tonic::transport::Endpoint;
 
 use crate::connection::CALL_TIMEOUT;
 use crate::error::Error;
@@ -49,10 +48,8 @@ impl Admin {
         timeout: Duration,
         security: &Security,
     ) -> Result<Admin, Error> {
-        // Pings keep the connection of an idle shell alive.
-        let configure = |endpoint: Endpoint| endpoint.keep_alive_while_idle(true);
         let (scheduler, members) =
-            Scheduler::reach(endpoints, security, configure, CALL_TIMEOUT).await?;
+            Scheduler::reach(endpoints, security, |endpoint| endpoint, timeout).await?;
         let security = scheduler.security().clone();
         let cluster_id = members.header.map_or(0, |header| header.cluster_id);
         Ok(Admin { scheduler: scheduler.into(), cluster_id, timeout, security })

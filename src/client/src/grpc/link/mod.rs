@@ -12,6 +12,7 @@
 //!    stops takes connections that are never served, and a write on one would be in doubt.
 //! 4. A store that stops answers what it has read, and says so. The other requests in flight then
 //!    count as not sent.
+//! 5. A request that is dropped while it waits is never sent.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -53,7 +54,6 @@ const GREETING_ID: u64 = 0;
 
 const UNKNOWN_COMMAND: &str = "an empty response: the store may be of an earlier version";
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// On a link, a ping may wait behind megabytes, so its own time limit is only a last resort. Its
@@ -246,6 +246,14 @@ impl Pending {
     }
 }
 
+impl Drop for Pending {
+    fn drop(&mut self) {
+        if !self.response.is_terminated() {
+            self.link.shared().withdraw(self.id);
+        }
+    }
+}
+
 impl Shared {
     fn time_to_silence(&self) -> Duration {
         let outbox = self.0.lock();
@@ -277,9 +285,14 @@ impl Shared {
 
     /// Removes a request whose caller has stopped waiting. Returns whether it may have been sent.
     fn cancel(&self, id: u64) -> bool {
+        self.0.lock().in_flight.remove(&id);
+        !self.withdraw(id)
+    }
+
+    /// Removes a request if it has not been sent. Returns whether it was removed.
+    fn withdraw(&self, id: u64) -> bool {
         let mut outbox = self.0.lock();
-        outbox.in_flight.remove(&id);
-        outbox.waiting.remove(|request| request.id == id).is_none()
+        id > outbox.last_taken_id && outbox.waiting.remove(|request| request.id == id).is_some()
     }
 
     /// Connects and serves requests until the connection fails. Returns the reason.
@@ -449,20 +462,20 @@ pub(crate) async fn connect(
 ) -> Result<Channel, String> {
     let endpoint = endpoint(address)?
         .http2_keep_alive_interval(LINK_PING_INTERVAL)
-        .keep_alive_timeout(LINK_PING_TIMEOUT)
-        .keep_alive_while_idle(true);
+        .keep_alive_timeout(LINK_PING_TIMEOUT);
     let connected = security.connect_counted(&endpoint, received).await;
     connected.map(Channel::Network).map_err(|error| format!("{address}: {}", root_cause(&error)))
 }
 
-/// Connection settings, the same for stores and schedulers.
+/// Connection settings, the same for stores and schedulers. Pings find a dead connection before a
+/// call needs it.
 pub(crate) fn endpoint(address: &str) -> Result<Endpoint, String> {
     let uri = format!("http://{}", host_port(address));
     let endpoint = Endpoint::from_shared(uri).map_err(|error| format!("{address}: {error}"))?;
     Ok(endpoint
-        .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+        .keep_alive_while_idle(true)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(2 * WINDOW_BYTES)
         .tcp_nodelay(true))
@@ -480,9 +493,6 @@ pub(crate) fn describe(status: &Status) -> String {
 pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {
-        if source.downcast_ref().map(std::io::Error::kind) == Some(std::io::ErrorKind::TimedOut) {
-            return format!("no answer within {CONNECT_TIMEOUT:?}");
-        }
         cause = source;
     }
     cause.to_string()

@@ -138,6 +138,14 @@ async fn a_timeout_removes_the_request() {
 }
 
 #[tokio::test]
+async fn a_request_that_is_dropped_while_it_waits_is_never_sent() {
+    let (_never_accepting, address) = listen().await;
+    let link = Link::open(&address, &Security::default());
+    drop(link.clone().start(RequestCmd::RawGet(RawGetRequest::default()), 64));
+    assert!(link.0.0.0.lock().waiting.is_empty());
+}
+
+#[tokio::test]
 async fn a_connection_that_only_acknowledges_packets_breaks() {
     let (_never_accepting, address) = listen().await;
     let link = Link::open(&address, &Security::default());

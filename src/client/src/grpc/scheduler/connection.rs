@@ -1,30 +1,29 @@
 //! One call to one member of the scheduler.
 
+use std::error::Error as _;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use proto::channel::Channel;
 use proto::pdpb::ResponseHeader;
 use proto::scheduler_calls::HasHeader;
-use security::{Security, host_port};
-use tokio::sync::OnceCell;
+use security::{Security, host_port, is_connection_refusal};
 use tokio::time::timeout;
 use tonic::transport::Endpoint;
-use tonic::{Response, Status};
+use tonic::{Code, Response, Status};
 
+use super::dialer::{Dial, Dialer};
 use super::error::SchedulerError;
 use crate::core::silence::Silence;
 use crate::grpc::clock::Clock;
-use crate::grpc::link::{endpoint, root_cause};
 
-/// A connection to one member, made at its first use and on the runtime of that caller.
+/// The calls to one member from one failure to the next. Its successor has the same channel.
 #[derive(Debug)]
 pub struct Connection {
     /// The address of the member, as `host:port`.
     pub address: String,
-    security: Security,
-    configure: fn(Endpoint) -> Endpoint,
-    channel: OnceCell<Result<Channel, String>>,
+    dialer: Arc<Dialer>,
     clock: Clock,
     silence: Mutex<Silence>,
     /// Whether the member was silent while another one led. The call that finds out holds the lock.
@@ -33,11 +32,14 @@ pub struct Connection {
 
 impl Connection {
     pub(super) fn new(url: &str, security: &Security, configure: fn(Endpoint) -> Endpoint) -> Self {
+        let address = host_port(url);
+        Connection::over(Dialer::new(address.clone(), security, configure), address)
+    }
+
+    fn over(dialer: Arc<Dialer>, address: String) -> Connection {
         Connection {
-            address: host_port(url),
-            security: security.clone(),
-            configure,
-            channel: OnceCell::new(),
+            address,
+            dialer,
             clock: Clock::start(),
             silence: Mutex::default(),
             is_replaced: tokio::sync::Mutex::default(),
@@ -61,24 +63,20 @@ impl Connection {
         self.silence.lock().time_left(self.clock.now())
     }
 
-    /// A new connection with the same settings.
+    /// A connection to another member, with the same settings.
     pub(super) fn to(&self, url: &str) -> Connection {
-        Connection::new(url, &self.security, self.configure)
+        let address = host_port(url);
+        Connection::over(self.dialer.to(address.clone()), address)
+    }
+
+    /// A connection over the same channel, which knows of no failure or silence.
+    pub(super) fn successor(&self) -> Arc<Connection> {
+        Arc::new(Connection::over(Arc::clone(&self.dialer), self.address.clone()))
     }
 
     /// The channel, or why connecting has failed. All callers share one attempt.
     pub async fn channel(&self) -> Result<Channel, String> {
-        self.channel.get_or_init(|| Box::pin(self.connect())).await.clone()
-    }
-
-    async fn connect(&self) -> Result<Channel, String> {
-        if let Some(channel) = self.security.in_process_channel(&self.address) {
-            return Ok(channel);
-        }
-        let endpoint = endpoint(&self.address).map_err(|_| "not a valid address")?;
-        let endpoint = endpoint.user_agent(proto::USER_AGENT).map_err(|error| error.to_string())?;
-        let connected = self.security.connect(&(self.configure)(endpoint)).await;
-        connected.map(Channel::Network).map_err(|error| root_cause(&error))
+        self.dialer.dial().channel.clone().await
     }
 
     /// Makes a call and checks the header of the response. The cluster id 0 matches any.
@@ -88,21 +86,48 @@ impl Connection {
         limit: Duration,
         rpc: impl FnOnce(Channel) -> F,
     ) -> Result<R, SchedulerError> {
-        let unreachable = |reason| SchedulerError::Unreachable(self.address.clone(), reason);
-        let channel = self.channel().await.map_err(unreachable)?;
-        let status = match timeout(limit, Box::pin(rpc(channel))).await {
+        let late = || self.unreachable(format!("no answer within {limit:?}"));
+        let dial = self.dialer.dial();
+        let channel = timeout(limit, dial.channel.clone()).await.map_err(|_| late())?;
+        let channel = channel.map_err(|reason| self.unreachable(reason))?;
+        match timeout(limit, Box::pin(rpc(channel))).await {
             Ok(Ok(response)) => {
                 self.note_answer();
-                return self.check(cluster_id, response.into_inner());
+                let checked = self.check(cluster_id, response.into_inner());
+                match checked {
+                    Err(SchedulerError::OtherCluster(..)) => dial.note_failure(),
+                    _ => dial.note_success(),
+                }
+                checked
             }
-            Ok(Err(status)) => status,
-            Err(_) => return Err(unreachable(format!("no answer within {limit:?}"))),
-        };
-        let cause = timeout(limit, self.security.diagnose(&self.address, &status)).await;
-        Err(match cause {
-            Ok(Some(cause)) => unreachable(cause),
-            _ => SchedulerError::Status(self.address.clone(), status),
-        })
+            Ok(Err(status)) => Err(Box::pin(self.explain(&dial, status, limit)).await),
+            Err(_) => {
+                dial.note_failure();
+                Err(late())
+            }
+        }
+    }
+
+    /// The search for a cause needs another connection, so it is made only if the member may have
+    /// refused this one.
+    async fn explain(&self, dial: &Dial, status: Status, limit: Duration) -> SchedulerError {
+        // A status that the member has sent has no source.
+        let is_of_connection = status.source().is_some() || is_connection_refusal(&status);
+        match status.code() {
+            Code::Unavailable | Code::ResourceExhausted if !is_of_connection => dial.note_failure(),
+            _ => dial.note_break(),
+        }
+        if !dial.is_accepted() {
+            let diagnosis = self.dialer.security.diagnose(&self.address, &status);
+            if let Ok(Some(cause)) = timeout(limit, diagnosis).await {
+                return self.unreachable(cause);
+            }
+        }
+        SchedulerError::Status(self.address.clone(), status)
+    }
+
+    fn unreachable(&self, reason: String) -> SchedulerError {
+        SchedulerError::Unreachable(self.address.clone(), reason)
     }
 
     /// Checks the cluster id before the error: a refusal by another cluster, such as a scheduler

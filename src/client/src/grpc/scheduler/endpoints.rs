@@ -44,6 +44,14 @@ impl Endpoints {
         self.order.iter().map(|known| known.address.clone()).collect()
     }
 
+    /// A connection that uses the channel to this address, if the address is known.
+    pub(super) fn connection_to(&self, url: &str) -> Arc<Connection> {
+        match self.position(&host_port(url)) {
+            Some(at) => self.order[at].successor(),
+            None => Arc::new(self.order[0].to(url)),
+        }
+    }
+
     fn position(&self, address: &str) -> Option<usize> {
         self.order.iter().position(|known| known.address == address)
     }
@@ -109,10 +117,10 @@ impl Endpoints {
         self.order.rotate_left(1);
     }
 
-    /// Replaces a connection that has failed. Its later failures are ignored.
+    /// Replaces a connection that has failed by its successor. Its later failures are ignored.
     pub(super) fn report_failure(&mut self, failed: &Arc<Connection>) {
         if let Some(at) = self.order.iter().position(|known| Arc::ptr_eq(known, failed)) {
-            self.order[at] = Arc::new(failed.to(&failed.address));
+            self.order[at] = failed.successor();
             self.leader_unknown |= at == 0;
         }
     }

@@ -18,17 +18,18 @@ use super::{Connection, Scheduler, SchedulerError, get_members};
 const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 
 impl Scheduler {
-    /// Like [`Scheduler::new`] and then [`Scheduler::members`], but it also works behind a
-    /// forwarded port. Connections to stores must then use [`Scheduler::security`].
+    /// Like [`Scheduler::new`] and then [`Scheduler::members`], but it has `patience` with slow
+    /// members. It also works behind a forwarded port. Connections to stores must then use
+    /// [`Scheduler::security`].
     pub fn reach<'a>(
         addresses: &'a [String],
         security: &'a Security,
         configure: fn(Endpoint) -> Endpoint,
-        timeout: Duration,
+        patience: Duration,
     ) -> BoxFuture<'a, Result<(Scheduler, GetMembersResponse), SchedulerError>> {
         Box::pin(async move {
             let direct = Scheduler::new(addresses, security, configure)?;
-            let members = direct.members(timeout).await?;
+            let members = direct.await_members(patience).await?;
             let entry = direct.endpoints.lock().in_use();
             let may_need_tunnels = members.is_port_forwarded && security.is_direct();
             if !may_need_tunnels || reaches_a_member(&entry, &members).await {
@@ -61,6 +62,6 @@ async fn reaches_a_member(entry: &Connection, response: &GetMembersResponse) -> 
             });
         }
     }
-    // The limit of a call does not cover its connection.
+    // A call has its limit once for its connection, and once for its answer.
     tokio::time::timeout(PROBE_TIMEOUT, probes.any(ready)).await.unwrap_or(false)
 }

@@ -9,6 +9,7 @@
 //! timeout if its member is silent and another one leads.
 
 mod connection;
+mod dialer;
 mod endpoints;
 mod error;
 mod forwarded_port;
@@ -137,6 +138,26 @@ impl Scheduler {
         let (_, members) = self.try_each(timeout, is_final, &get_members).await?;
         self.endpoints.lock().learn(&members);
         Ok(members)
+    }
+
+    /// Like [`Scheduler::members`]. While a member is slow rather than down, it is asked again with
+    /// twice the time, until the `patience` is used up.
+    async fn await_members(
+        &self,
+        patience: Duration,
+    ) -> Result<GetMembersResponse, SchedulerError> {
+        let mut timeout = REQUEST_TIMEOUT;
+        let first_began = Instant::now();
+        loop {
+            let began = Instant::now();
+            let outcome = self.members(timeout).await;
+            let was_slow = began.elapsed() >= REQUEST_TIMEOUT;
+            timeout = (2 * timeout).min(patience.saturating_sub(first_began.elapsed()));
+            match outcome {
+                Err(error) if error.is_transient() && was_slow && timeout > RETRY_PAUSE => {}
+                outcome => return outcome,
+            }
+        }
     }
 
     /// The last known leader; it is looked up after a failure. While there is none, the members

@@ -56,8 +56,9 @@ impl Scheduler {
     pub(crate) async fn connect(
         endpoints: &[String],
         security: &Security,
+        patience: Duration,
     ) -> Result<Scheduler, Error> {
-        let reached = Scheduler::reach(endpoints, security, |endpoint| endpoint, REQUEST_TIMEOUT);
+        let reached = Scheduler::reach(endpoints, security, |endpoint| endpoint, patience);
         let (scheduler, members) = reached.await?;
         match members.header {
             Some(header) => Ok(scheduler.identified(header.cluster_id, 0)),

@@ -11,7 +11,6 @@ use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use proto::pdpb::GetMembersResponse;
 use security::host_port;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Connection, REQUEST_TIMEOUT, Scheduler, SchedulerError, get_members};
@@ -164,16 +163,15 @@ impl Scheduler {
             // An answer may have named new members.
             for address in self.addresses() {
                 if asked.insert(address.clone()) {
-                    // The connection is new, since an old one may be dead without an error.
-                    let member = self.endpoints.lock().in_use().to(&address);
-                    answers.push(self.ask(Arc::new(member)));
+                    let member = self.endpoints.lock().connection_to(&address);
+                    answers.push(self.ask(member));
                 }
             }
             if answered.len() == asked.len() {
                 return found;
             }
             let (member, response) = tokio::select! {
-                Some(Ok(answer)) = answers.next() => answer,
+                Some(answer) = answers.next() => answer,
                 Some(member) = pauses.next() => {
                     answers.push(self.ask(member));
                     continue;
@@ -196,13 +194,21 @@ impl Scheduler {
         }
     }
 
-    /// The call runs in a task, so that no handshake is broken off when the search ends.
-    fn ask(&self, member: Arc<Connection>) -> JoinHandle<Answer> {
-        let cluster_id = self.cluster_id();
-        tokio::spawn(async move {
-            let response = member.call(cluster_id, REQUEST_TIMEOUT, get_members).await;
-            (member, response)
-        })
+    async fn ask(&self, member: Arc<Connection>) -> Answer {
+        let response = member.call(self.cluster_id(), REQUEST_TIMEOUT, get_members).await;
+        (member, response)
+    }
+
+    /// The id of the cluster that the first member to answer serves. After a recovery, it is not
+    /// that of this client.
+    pub async fn cluster_served_at(&self, addresses: &[String]) -> Option<u64> {
+        for address in addresses {
+            let member = self.endpoints.lock().connection_to(address);
+            if let Ok(response) = member.call(0, REQUEST_TIMEOUT, get_members).await {
+                return Some(response.header?.cluster_id);
+            }
+        }
+        None
     }
 }
 

@@ -1,7 +1,7 @@
 //! The scheduler client against members in this process, with leader changes and failed members.
 
 use std::collections::BTreeSet;
-use std::future::ready;
+use std::future::{pending, ready};
 use std::sync::Arc;
 
 use futures::future::join_all;
@@ -12,6 +12,7 @@ use proto::pdpb::{
 };
 use security::host_port;
 use tonic::Streaming;
+use tonic::transport::server::TcpConnectInfo;
 
 use super::*;
 use crate::error::Error;
@@ -30,6 +31,10 @@ struct SharedState {
     clock: u64,
     timestamp_messages: u32,
     member_requests: u32,
+    /// The ports from which calls have come, one for each connection.
+    caller_ports: BTreeSet<(usize, u16)>,
+    /// How long a member needs to list the members.
+    delay: Duration,
 }
 
 #[derive(Clone)]
@@ -44,8 +49,14 @@ fn header() -> Option<ResponseHeader> {
 
 impl Member {
     fn route(self, call: Call) -> Reply {
+        let caller = call.extensions().get().and_then(TcpConnectInfo::remote_addr);
+        self.state.lock().caller_ports.insert((self.number, caller.expect("over TCP").port()));
         match call.uri().path() {
-            "/pdpb.PD/GetMembers" => unary(call, move |_: GetMembersRequest| Ok(self.members())),
+            "/pdpb.PD/GetMembers" => {
+                let delay = tokio::time::sleep(self.state.lock().delay);
+                let reply = unary(call, move |_: GetMembersRequest| Ok(self.members()));
+                delay.then(|()| reply).boxed()
+            }
             "/pdpb.PD/AllocID" => unary(call, move |_: AllocIdRequest| self.alloc_id()),
             "/pdpb.PD/Tso" => streaming(call, move |requests: Streaming<TsoRequest>| {
                 let member = self.clone();
@@ -128,7 +139,8 @@ impl Members {
 
     async fn connect(&self, through: usize) -> Arc<Scheduler> {
         let endpoints = [self.address(through)];
-        Arc::new(Scheduler::connect(&endpoints, &Security::default()).await.expect("it answers"))
+        let connected = Scheduler::connect(&endpoints, &Security::default(), TIMEOUT).await;
+        Arc::new(connected.expect("it answers"))
     }
 }
 
@@ -165,6 +177,28 @@ async fn requests_fail_only_until_there_is_a_new_leader() {
     assert!(error.to_string().contains("another member is the leader"), "{error}");
     members.set_leader(2);
     assert_eq!(scheduler.alloc_id().await.unwrap(), 2);
+}
+
+#[tokio::test]
+async fn failed_calls_and_searches_use_the_connections_that_exist() {
+    let members = Members::start(3).await;
+    let scheduler = members.connect(0).await;
+    members.set_leader(usize::MAX);
+    for _ in 0..5 {
+        scheduler.alloc_id().await.expect_err("there is no leader");
+        let unanswered = |_| pending::<Result<Response<AllocIdResponse>, Status>>();
+        scheduler.call_leader(Duration::from_millis(1), unanswered).await.unwrap_err();
+        assert_eq!(scheduler.cluster_served_at(&[members.address(2)]).await, Some(CLUSTER));
+    }
+    assert_eq!(members.state.lock().caller_ports.len(), 3);
+}
+
+#[tokio::test]
+async fn a_client_connects_to_a_member_that_needs_longer_than_a_request_may() {
+    let members = Members::start(1).await;
+    members.state.lock().delay = REQUEST_TIMEOUT * 5 / 4;
+    assert_eq!(members.connect(0).await.cluster_id(), CLUSTER);
+    assert_eq!(members.state.lock().caller_ports.len(), 1);
 }
 
 fn lazy(addresses: &[String], cluster_id: u64) -> Scheduler {
