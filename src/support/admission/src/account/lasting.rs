@@ -18,9 +18,21 @@ impl Account {
     pub(crate) fn lasting_memory(&self) -> LastingMemory {
         LastingMemory { in_quota: self.lasting.count(0), in_pool: self.memory.count(0) }
     }
+
+    /// Whether the caller could hold this many more bytes of lasting memory.
+    pub(super) fn has_lasting_room_for(&self, bytes: usize) -> bool {
+        self.lasting.count(0).has_room_for(bytes)
+    }
 }
 
 impl LastingMemory {
+    /// Counts bytes that are allocated already, whatever is free.
+    pub(crate) fn count(mut self, bytes: usize) -> LastingMemory {
+        self.in_quota.resize(bytes);
+        self.in_pool.resize(bytes);
+        self
+    }
+
     /// Counts `bytes` from now on, unless the caller has no room for the growth.
     pub fn try_resize(&mut self, bytes: usize) -> bool {
         let growth = bytes.saturating_sub(self.in_quota.bytes());

@@ -50,6 +50,8 @@ struct State {
     eager_backlogs: usize,
     paused_reader: Option<Waker>,
     unsent_bytes: usize,
+    /// The unsent bytes of watches, which are not among the others.
+    paused_bytes: usize,
     sending: Progress,
     read_bytes: u64,
     /// Checks since a request of HTTP/1.1 began whose headers are incomplete.
@@ -89,6 +91,7 @@ impl Traffic {
             eager_backlogs: 0,
             paused_reader: None,
             unsent_bytes: 0,
+            paused_bytes: 0,
             sending: Progress::default(),
             read_bytes: 0,
             header_checks: 0,
@@ -148,6 +151,14 @@ impl Traffic {
         }
     }
 
+    pub(crate) fn add_paused(&self, bytes: usize) {
+        self.state.lock().paused_bytes += bytes;
+    }
+
+    pub(crate) fn remove_paused(&self, bytes: usize) {
+        self.state.lock().paused_bytes -= bytes;
+    }
+
     /// The periodic check, from any thread. Returns why the connection must be closed.
     pub(crate) fn check(&self, is_http2: bool) -> Option<Exceeded> {
         let state = &mut *self.state.lock();
@@ -158,14 +169,17 @@ impl Traffic {
             state.take(0);
         }
         let is_in_headers = state.backlogs == 0 && state.unread.bytes() > 0;
-        let is_pending = is_in_headers || state.unsent_bytes > 0;
+        // Watches may pause while they leave the caller's other watches as much as they hold.
+        let is_crowding = !self.account.has_lasting_room_for(state.paused_bytes);
+        let due_bytes = state.unsent_bytes + if is_crowding { state.paused_bytes } else { 0 };
+        let is_pending = is_in_headers || due_bytes > 0;
         state.probe = is_pending.then(|| state.runtime.spawn(async {}));
         state.header_checks += u32::from(is_in_headers && state.unsent_bytes == 0);
         if state.header_checks > CHECKS_MAX {
             return Some(Exceeded::SlowHeaders);
         }
         let is_short = self.account.memory.pool.is_short();
-        state.sending.is_too_slow(state.unsent_bytes, is_short).then_some(Exceeded::SlowResponse)
+        state.sending.is_too_slow(due_bytes, is_short).then_some(Exceeded::SlowResponse)
     }
 }
 
@@ -278,6 +292,19 @@ pub(crate) mod tests {
         let traffic = traffic();
         traffic.add_unsent(100);
         assert!((0..100).all(|_| traffic.check(true).is_none()));
+        assert_eq!(check(&traffic, CHECKS_MAX).await, Some(Exceeded::SlowResponse));
+    }
+
+    #[tokio::test]
+    async fn watches_may_pause_until_they_crowd_out_the_others_of_their_caller() {
+        let traffic = traffic();
+        let pause = |bytes| {
+            traffic.add_paused(bytes);
+            traffic.account.lasting_memory().count(bytes)
+        };
+        let _first = pause(40 << 20);
+        assert_eq!(check(&traffic, 100).await, None);
+        let _second = pause(40 << 20);
         assert_eq!(check(&traffic, CHECKS_MAX).await, Some(Exceeded::SlowResponse));
     }
 

@@ -17,7 +17,9 @@ use tonic::codegen::http::{self, HeaderMap};
 
 use super::Call;
 use super::schema::{Framing, Method};
+use crate::account::lasting::LastingMemory;
 use crate::account::memory::{LARGE_BYTES, Reservation};
+use crate::account::traffic::Traffic;
 
 /// A frame takes this much in the queue of a connection, besides its data.
 const FRAME_BYTES: usize = 512;
@@ -51,6 +53,8 @@ pub(crate) struct ResponseBody {
     call: Arc<Call>,
     framing: Framing,
     may_pause: bool,
+    /// Whether it is a watch of the API for transactional keys.
+    is_watch: bool,
     /// The memory of the result until it is encoded. On a stream it counts tonic's buffer, which
     /// keeps the size of the largest message.
     memory: Option<Reservation>,
@@ -60,7 +64,7 @@ impl ResponseBody {
     pub(crate) fn wrap(
         mut response: http::Response<Body>,
         call: Arc<Call>,
-        Method { mut framing, may_pause, .. }: Method,
+        Method { mut framing, may_pause, is_for_keys, .. }: Method,
     ) -> http::Response<Body> {
         if let Some(body) = response.extensions_mut().remove::<Arc<Mutex<Body>>>() {
             *response.body_mut() = std::mem::take(&mut *body.lock());
@@ -71,10 +75,16 @@ impl ResponseBody {
         }
         let memory =
             response.extensions_mut().remove::<Arc<Reservation>>().and_then(Arc::into_inner);
-        response.map(|body| Body::new(ResponseBody { body, call, framing, may_pause, memory }))
+        let is_watch = may_pause && is_for_keys;
+        response.map(|body| {
+            Body::new(ResponseBody { body, call, framing, may_pause, is_watch, memory })
+        })
     }
 
     fn count(&mut self, data: Bytes) -> Bytes {
+        if self.is_watch {
+            return Bytes::from_owner(UnsentChanges::new(data, &self.call));
+        }
         let empty = || self.call.account.memory.count(0);
         let mut bytes = data.len();
         let mut memory = self.memory.take().unwrap_or_else(empty);
@@ -120,6 +130,33 @@ impl http_body::Body for ResponseBody {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
+    }
+}
+
+/// A frame of a watch. It counts as lasting memory, so unread watches leave room for other calls.
+struct UnsentChanges {
+    data: Bytes,
+    traffic: Arc<Traffic>,
+    _memory: LastingMemory,
+}
+
+impl UnsentChanges {
+    fn new(data: Bytes, call: &Call) -> UnsentChanges {
+        call.traffic.add_paused(data.len());
+        let _memory = call.account.lasting_memory().count(data.len() + FRAME_BYTES);
+        UnsentChanges { data, traffic: Arc::clone(&call.traffic), _memory }
+    }
+}
+
+impl AsRef<[u8]> for UnsentChanges {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
+impl Drop for UnsentChanges {
+    fn drop(&mut self) {
+        self.traffic.remove_paused(self.data.len());
     }
 }
 
