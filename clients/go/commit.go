@@ -147,7 +147,8 @@ func (db *DB) send(ctx context.Context, deadline time.Time, request *keyspb.Comm
 			grpc.Trailer(&call.trailer), grpc.Peer(&call.peer))
 		failure := failureOf(err, connection, call.trailer)
 		// gRPC names the peer only if it has opened a stream, without which nothing was sent.
-		if failure != nil && failure.Kind == ErrUnavailable && call.peer.Addr != nil {
+		hasArrived := call.peer.Addr != nil
+		if failure != nil && failure.Kind == ErrUnavailable && hasArrived && call.trailer[notWrittenTrailer] == nil {
 			mayTakeEffect = true
 		}
 		return failure

@@ -19,6 +19,8 @@ const (
 	firstBackoff        = 4 * time.Millisecond
 	backoffMax          = 500 * time.Millisecond
 	keyTrailer          = "flotilla-key-bin"
+	// A node says with this trailer that the copy of a commit which it has received never takes effect.
+	notWrittenTrailer = "flotilla-not-written"
 )
 
 // A backoff makes random pauses whose upper bound doubles.

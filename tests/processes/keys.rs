@@ -8,12 +8,15 @@ use bytes::Bytes;
 use client::Database;
 use client::database::{ErrorKind, Writes};
 use futures::future::join_all;
+use futures::stream;
 use proto::keyspb::keys_client::KeysClient;
 use proto::keyspb::mutation::Kind;
 use proto::keyspb::{
     Add, CommitRequest, Condition, Mutation, Put, Range, ReadRequest, ReadResponse, WatchRequest,
     WatchResponse,
 };
+use proto::pdpb::TsoRequest;
+use proto::pdpb::pd_client::PdClient;
 use serde_json::{Value, json};
 use tonic::transport::Channel;
 use tonic::{Code, Streaming};
@@ -211,6 +214,35 @@ async fn each_failure_is_a_status_that_names_its_cause() {
     stub.commit(blind((0..10_000).map(|number| put(&format!("n/{number}"), "")))).await.unwrap();
     stub.commit(blind([delete(prefix("n/"))])).await.unwrap();
     assert_eq!(contents(stub).await, ["text=many"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_commit_that_waits_in_vain_says_that_it_was_not_written() {
+    let cluster = Cluster::start(1).await;
+    let stub = &mut stub(&cluster.endpoints[0]).await;
+    let db = Database::from(cluster.client(patient()).await);
+    let mut holder = db.begin(client::Mode::Pessimistic).await.unwrap();
+    holder.put("k", "held").await.unwrap();
+    // Without a deadline, the node gives up within ten seconds.
+    let status = stub.commit(blind([put("k", "v")])).await.unwrap_err();
+    assert!(status.code() == Code::Unavailable && status.message().contains("locked"), "{status}");
+    assert!(status.metadata().contains_key("flotilla-not-written"), "{status}");
+    holder.rollback().await.unwrap();
+    assert_eq!(contents(stub).await, [""; 0]);
+}
+
+/// Without this news, a serializable transaction of Rust would take two writes instead of one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_timestamps_of_a_new_cluster_allow_a_commit_with_reads_in_one_write() {
+    let cluster = Cluster::start(1).await;
+    let header = cluster.client(patient()).await.scheduler().header();
+    let is_allowed = async || {
+        let address = format!("http://{}", cluster.endpoints[0]);
+        let request = TsoRequest { header, count: 1, ..TsoRequest::default() };
+        let responses = PdClient::connect(address).await.ok()?.tso(stream::iter([request])).await;
+        responses.ok()?.into_inner().message().await.ok()??.allows_bound_with_reads.then_some(())
+    };
+    wait_for_async("a timestamp that allows it", is_allowed).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

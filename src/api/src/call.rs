@@ -54,8 +54,9 @@ impl<'a, S: Server> Call<'a, S> {
     /// Gets the caller's client, and fails unless its schedulers have a cluster.
     pub(crate) async fn begin(server: &'a S) -> Result<Call<'a, S>, Status> {
         let client = server.client().await.map_err(|error| failure_at(server, &error))?;
-        match client.require_regions().await {
-            Ok(()) => Ok(Call { server, client }),
+        let call = Call { server, client };
+        match call.client_in_time().require_regions().await {
+            Ok(()) => Ok(call),
             // The new scheduler of a recovery has no regions at first, and another cluster's id.
             Err(Error::Refused(reason)) => {
                 server.check_cluster_id();
@@ -91,34 +92,15 @@ impl<'a, S: Server> Call<'a, S> {
 
     /// The timestamp of a snapshot that the caller has named in `field`, or a new one.
     pub(crate) async fn snapshot(&self, field: &'static str, at: &str) -> Result<u64, Status> {
-        let at = self.client.timestamp_or_now(field, self.timestamp_of(at)?).await;
+        let at = self.client_in_time().timestamp_or_now(field, self.timestamp_of(at)?).await;
         at.map_err(|error| self.failure(&error))
     }
 
-    /// Runs `work` with a client that gives up before the caller's deadline, so that the caller
-    /// learns who holds a lock.
-    ///
-    /// If it gives up for another reason than a lock, the deadline passes first. Only then does the
-    /// caller allow more time for its next attempt, which a slow call needs.
-    pub(crate) async fn before_deadline<T, F: Future<Output = client::Result<T>>>(
-        &self,
-        work: impl FnOnce(Client) -> F,
-    ) -> Result<T, Status> {
-        let usual = self.client.settings();
-        let clock = self.client.transport();
-        let began = clock.now();
-        let time_left = self.server.time_left().unwrap_or(Duration::MAX);
-        let budget = usual.budget.min(time_left - time_left / RESPONSE_PARTS);
-        let outcome = work(self.client.with_settings(Settings { budget, ..usual })).await;
-        let is_slow = match &outcome {
-            Err(Error::Timeout { .. }) => true,
-            Err(Error::Undetermined(_)) => clock.now().since(began) >= budget,
-            _ => false,
-        };
-        if is_slow && budget < usual.budget {
-            clock.sleep_until(began + time_left).await;
-        }
-        outcome.map_err(|error| self.failure(&error))
+    /// A client that stops trying shortly before the caller's deadline, so that the caller learns
+    /// what has held its call up. What it has sent by then, it still finishes.
+    pub(crate) fn client_in_time(&self) -> Client {
+        let patience = self.server.time_left().map(|left| left - left / RESPONSE_PARTS);
+        self.client.with_settings(Settings { patience, ..self.client.settings() })
     }
 }
 

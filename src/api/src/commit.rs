@@ -13,6 +13,7 @@ use ring::digest::{SHA256, digest};
 use tonic::Status;
 
 use crate::call::{Call, Server};
+use crate::failure::mark_if_not_written;
 use crate::ranges::{key_range, keys_of};
 
 /// Serves one `Commit`. If the future is dropped, an attempt that has begun goes on.
@@ -20,6 +21,10 @@ pub async fn commit(
     server: &impl Server,
     request: CommitRequest,
 ) -> Result<CommitResponse, Status> {
+    serve(server, request).await.map_err(mark_if_not_written)
+}
+
+async fn serve(server: &impl Server, request: CommitRequest) -> Result<CommitResponse, Status> {
     let identity = identity_of(&request);
     let CommitRequest { at, reads, conditions, mutations, id: _ } = request;
     let call = Call::begin(server).await?;
@@ -33,8 +38,8 @@ pub async fn commit(
     let prefixes = server.gateway_prefixes().await.map_err(|error| call.failure(&error))?;
     spare_gateway_rows(&mut request.writes, &prefixes)?;
 
-    let version =
-        call.before_deadline(|client| async move { client.commit(request).await }).await?;
+    let version = call.client_in_time().commit(request).await;
+    let version = version.map_err(|error| call.failure(&error))?;
     Ok(CommitResponse { version, at: call.cursor(version) })
 }
 

@@ -7,6 +7,8 @@ use tonic::{Code, Status};
 
 /// The trailer that names the key of a conflict or of a false condition.
 const KEY_TRAILER: &str = "flotilla-key-bin";
+/// The trailer that tells a node's own `UNAVAILABLE` from that of a proxy or a broken connection.
+const NOT_WRITTEN_TRAILER: &str = "flotilla-not-written";
 /// The libraries of gRPC refuse trailers above 8 KiB, so a long key or text is cut.
 const KEY_BYTES_MAX: usize = 2 << 10;
 const TEXT_BYTES_MAX: usize = 1 << 10;
@@ -34,6 +36,14 @@ pub(crate) fn status(error: &Error) -> Status {
     if let Some(key) = key {
         let key = MetadataValue::from_bytes(&key[..key.len().min(KEY_BYTES_MAX)]);
         status.metadata_mut().insert_bin(KEY_TRAILER, key);
+    }
+    status
+}
+
+/// A commit ends with `UNAVAILABLE` only if this copy of it has not taken effect, and never will.
+pub(crate) fn mark_if_not_written(mut status: Status) -> Status {
+    if status.code() == Code::Unavailable {
+        status.metadata_mut().insert(NOT_WRITTEN_TRAILER, MetadataValue::from_static("1"));
     }
     status
 }

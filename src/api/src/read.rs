@@ -1,7 +1,7 @@
 //! `Read`: one page of keys and ranges at a snapshot.
 
 use client::txn::request::KEYS_MAX;
-use client::{Keys, PageOptions};
+use client::{Error, Keys, PageOptions};
 use proto::keyspb::{ReadRequest, ReadResponse, Row};
 use tonic::Status;
 
@@ -14,6 +14,9 @@ const ROWS_DEFAULT: usize = 1_000;
 const PAGE_BYTES: usize = 2 << 20;
 /// A read of at most this many single keys reserves memory only for what it has found.
 const FEW_KEYS: usize = 16;
+/// If their values are larger, they are read again like a page. So few large values are on their
+/// way at a time: small ones pass them, and none is fetched for a caller that has left.
+const UNRESERVED_BYTES_MAX: u32 = 256 << 10;
 
 /// Serves one `Read`.
 pub async fn read(server: &impl Server, request: ReadRequest) -> Result<ReadResponse, Status> {
@@ -29,17 +32,21 @@ pub async fn read(server: &impl Server, request: ReadRequest) -> Result<ReadResp
     let call = Call::begin(server).await?;
     let at = call.snapshot("at", &at).await?;
 
-    let options = PageOptions { limit, reverse, keys_only };
     let is_small = keys.len() <= FEW_KEYS && keys.iter().all(|it| matches!(it, Keys::One(_)));
     let mut bytes = if is_small { 0 } else { PAGE_BYTES };
     let page = loop {
         if !server.try_cover_result(bytes) {
             server.reserve_result(bytes).await;
         }
-        let keys = keys.clone();
-        let read =
-            call.before_deadline(|client| async move { client.read_page(at, keys, options).await });
-        let page = read.await?;
+        let value_bytes_max = (bytes == 0).then_some(UNRESERVED_BYTES_MAX);
+        let options = PageOptions { limit, reverse, keys_only, value_bytes_max };
+        let page = match call.client_in_time().read_page(at, keys.clone(), options).await {
+            Err(Error::TooLarge { .. }) if bytes == 0 => {
+                bytes = PAGE_BYTES;
+                continue;
+            }
+            page => page.map_err(|error| call.failure(&error))?,
+        };
         bytes = page.size_bytes();
         // Without memory the page is dropped, so that the call holds none while it waits.
         if server.try_cover_result(bytes) {

@@ -110,7 +110,7 @@ impl Client {
     /// was returned before this call. The upper bits are milliseconds since 1970, the lowest 18
     /// bits a counter.
     pub async fn timestamp(&self) -> Result<u64> {
-        self.last_of_timestamps(1, self.settings.budget).await
+        self.last_of_timestamps(1, self.settings.trying_time()).await
     }
 
     /// Like [`Client::timestamp`], as a step of a call with this deadline.

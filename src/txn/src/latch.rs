@@ -14,8 +14,11 @@
 //! have one, and is the first in those that are created while it is pending. Ranges are latched one
 //! after the other.
 //!
+//! A command that has waited for a lock may go ahead of all blocked commands. That too is one step,
+//! so the queues still agree on the order.
+//!
 //! # Invariants
-//! 1. A command runs if and only if no earlier pending command shares a key with it.
+//! 1. A command runs if and only if no command before it shares a key with it.
 //! 2. Empty queues are removed, so nothing leaks.
 //!
 //! There are no shared latches: commands that only read their keys are short.
@@ -58,6 +61,29 @@ impl Latches {
             }
             behind += usize::from(!queue.is_empty());
             queue.push_back(id);
+        }
+        self.block(id, behind)
+    }
+
+    /// Like [`Latches::acquire`], but only commands that are running come before this one.
+    pub fn acquire_ahead(&mut self, id: CommandId, keys: &[Key]) -> bool {
+        if self.range.is_some() {
+            return self.acquire(id, keys);
+        }
+        let mut behind = 0;
+        for key in keys {
+            let queue = self.queues.entry(key.clone()).or_default();
+            match queue.front().map(|first| self.blocked.get_mut(first)) {
+                Some(None) => {
+                    queue.insert(1, id);
+                    behind += 1;
+                }
+                Some(Some(queues_of_first)) => {
+                    *queues_of_first += 1;
+                    queue.push_front(id);
+                }
+                None => queue.push_back(id),
+            }
         }
         self.block(id, behind)
     }
@@ -173,6 +199,18 @@ mod tests {
         assert_eq!(latches.release(id(1), &keys("ab")), vec![]);
         assert_eq!(latches.release(id(2), &keys("c")), vec![id(3)]);
         assert_eq!(latches.release(id(3), &keys("bc")), vec![]);
+        assert!(latches.is_empty());
+    }
+
+    #[test]
+    fn a_command_that_goes_ahead_waits_only_for_running_ones() {
+        let mut latches = Latches::default();
+        assert!(latches.acquire(id(2), &keys("a")));
+        assert!(!latches.acquire(id(3), &keys("ab")));
+        assert!(!latches.acquire_ahead(id(1), &keys("abc")));
+        assert_eq!(latches.release(id(2), &keys("a")), vec![id(1)]);
+        assert_eq!(latches.release(id(1), &keys("abc")), vec![id(3)]);
+        assert_eq!(latches.release(id(3), &keys("ab")), vec![]);
         assert!(latches.is_empty());
     }
 

@@ -1,4 +1,5 @@
-//! The wait queue: pessimistic lock requests that are blocked by another transaction's lock.
+//! The wait queue: pessimistic lock requests and guarded prewrites that are blocked by another
+//! transaction's lock.
 //!
 //! A blocked request releases its latches and waits at the key of the lock. When the lock is
 //! released, one waiting request of that key is woken and runs again from the start.
@@ -10,6 +11,11 @@
 //! first, because a retried transaction keeps its start timestamp, so it moves forward with each
 //! retry and cannot starve. The same order at every key also causes fewer deadlocks than the order
 //! of arrival.
+//!
+//! # Prewrites
+//! A commit waits only in the order of its keys, so the deadlock detector is not told. A woken
+//! prewrite gets its latches before the commands that have arrived meanwhile. Otherwise the caller
+//! that has just committed would take the key again and again.
 //!
 //! # Invariants
 //! 1. No wake-up is lost. A request enters the queue while it still holds the latch of the key, so
@@ -45,6 +51,8 @@ pub struct Waiter {
     pub leadership: Leadership,
     /// The end of the wait, counted from the caller's time origin.
     pub deadline: Duration,
+    /// The size of the request, if it is a prewrite.
+    pub prewrite_bytes: Option<usize>,
 }
 
 /// The requests that wait at one key, ordered by start timestamp.
@@ -55,6 +63,7 @@ pub struct WaitQueue {
     waiters: BTreeMap<CommandId, Waiter>,
     by_key: BTreeMap<Key, KeyQueue>,
     deadlines: BTreeSet<(Duration, CommandId)>,
+    prewrite_bytes: usize,
 }
 
 impl WaitQueue {
@@ -64,6 +73,7 @@ impl WaitQueue {
         let deadline = waiter.deadline;
         self.by_key.entry(key).or_default().insert((waiter.start_ts, id));
         self.deadlines.insert((deadline, id));
+        self.prewrite_bytes += waiter.prewrite_bytes.unwrap_or(0);
         let twice = self.waiters.insert(id, waiter);
         assert!(twice.is_none(), "{id:?} waits already");
     }
@@ -139,6 +149,11 @@ impl WaitQueue {
         self.deadlines.first().map(|&(deadline, _)| deadline)
     }
 
+    /// The size of all prewrites that wait.
+    pub fn prewrite_bytes(&self) -> usize {
+        self.prewrite_bytes
+    }
+
     pub fn len(&self) -> usize {
         self.waiters.len()
     }
@@ -156,6 +171,7 @@ impl WaitQueue {
     fn remove(&mut self, id: CommandId) -> Option<Waiter> {
         let waiter = self.waiters.remove(&id)?;
         self.deadlines.remove(&(waiter.deadline, id));
+        self.prewrite_bytes -= waiter.prewrite_bytes.unwrap_or(0);
         if let Some(queue) = self.by_key.get_mut(&waiter.key) {
             queue.remove(&(waiter.start_ts, id));
             if queue.is_empty() {
@@ -187,6 +203,7 @@ mod tests {
             tag: Bytes::new(),
             leadership: LEADERSHIP,
             deadline: Duration::from_millis(deadline_ms),
+            prewrite_bytes: None,
         }
     }
 

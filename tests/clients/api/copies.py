@@ -56,6 +56,15 @@ class Copies(Case):
         db = self.behind_proxy(itertools.repeat(lambda _: None), timeout=2)
         self.assert_error(db.attempt("add", key=self.prefix, amount=1), "UnknownOutcome")
 
+    def test_a_commit_is_not_written_only_if_the_node_has_said_so_of_each_copy(self):
+        def not_written(_):
+            return status("unavailable")._replace(not_written=True)
+
+        refusals = [not_written, answer("permission_denied")]
+        db = self.behind_proxy([*refusals, drop_reply, *refusals])
+        self.assert_refused(db, "add", key=self.prefix, amount=1)
+        self.assert_error(db.attempt("add", key=self.prefix, amount=1), "UnknownOutcome")
+
     def test_a_rejected_commit_without_reads_is_made_anew(self):
         db = self.behind_proxy([answer("out_of_range"), answer("aborted", self.prefix)])
         db.call("add", key=self.prefix, amount=1)

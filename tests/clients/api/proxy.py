@@ -37,6 +37,8 @@ class Reply(NamedTuple):
     body: bytes
     key: bytes | None = None
     verbatim: tuple[int, str] | None = None
+    # Whether a gRPC status has the trailer by which a node says that this copy of a commit was not written.
+    not_written: bool = False
 
 
 def status(code, key=None):
@@ -159,6 +161,8 @@ class GrpcHandler:
         reply = reply or status("unavailable")
         if reply.key:
             context.set_trailing_metadata([("flotilla-key-bin", reply.key)])
+        if reply.not_written:
+            context.set_trailing_metadata([("flotilla-not-written", "1")])
         context.abort(grpc.StatusCode[reply.code.upper()], reply.body.decode())
 
 

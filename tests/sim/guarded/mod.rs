@@ -11,6 +11,7 @@
 //! # Files
 //! - `world`: the cluster, and the futures that run between its events
 //! - `script`: the phases of a run, and the clients
+//! - `contention`: drills in which commits must make progress, before the faults begin
 //! - `requests`: the keys, and random requests
 //! - `node`: stands for the port of a node, and calls the handlers
 //! - `messages`: converts requests and statuses
@@ -18,6 +19,7 @@
 //! - `history`: what clients were told, compared at the end with all versions that stores applied
 //! - `replay`: executes the requests that took effect, in the order of their timestamps
 
+mod contention;
 mod history;
 mod messages;
 mod node;

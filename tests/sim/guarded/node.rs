@@ -19,7 +19,7 @@ const PAGE_ROWS_MAX: u64 = 6;
 /// A node as one call sees it. It has no gateways, and memory without limit.
 pub(super) struct Node {
     pub(super) client: Client,
-    time_left: Option<Duration>,
+    pub(super) time_left: Option<Duration>,
 }
 
 impl api::Server for Node {
@@ -81,11 +81,17 @@ pub(super) fn call<T: 'static>(
     result
 }
 
-/// Has a node run a new copy of a request.
-pub(super) fn commit(world: &Rc<World>, node: usize, number: usize) -> oneshot::Receiver<Reply> {
+/// Has a node run a new copy of a request. `adjust` may change the settings of that call.
+pub(super) fn commit(
+    world: &Rc<World>,
+    node: usize,
+    number: usize,
+    adjust: impl FnOnce(&mut Node) + 'static,
+) -> oneshot::Receiver<Reply> {
     let (copy, request, is_ordinary) = world.history.borrow_mut().add_copy(number);
     let shared = Rc::clone(world);
     call(world, node, async move |mut node| {
+        adjust(&mut node);
         let relayed_for = Some(copy.address());
         node.client = node.client.with_settings(Settings { relayed_for, ..node.client.settings() });
         let reply = match is_ordinary {

@@ -8,6 +8,7 @@ use client::txn::request::{Request, Write};
 use futures::channel::oneshot;
 use futures::future::{join, join_all, join3};
 
+use super::contention;
 use super::history::Reply;
 use super::node::{self, any_node};
 use super::requests::{Draw, Knowledge};
@@ -28,6 +29,7 @@ const STEPS_MS: &[u64] = &[1, 5, 20, 200];
 pub(super) async fn run(world: Rc<World>) {
     commit_until_success(&world).await;
     commit_slowly(&world).await;
+    Box::pin(contention::drill(&world)).await;
     begin_faults(&world);
     let watcher = Watcher::new(&world);
     let clients = join_all((0..CLIENTS).map(|_| Box::pin(run_client(&world))));
@@ -182,7 +184,7 @@ async fn commit(world: &Rc<World>, known: &Knowledge) -> Option<u64> {
 /// Has a node run a new copy of a request. There is no reply if the node crashes.
 fn send(world: &Rc<World>, number: usize) -> oneshot::Receiver<Reply> {
     let node = any_node(world);
-    let reply = node::commit(world, node, number);
+    let reply = node::commit(world, node, number, |_| {});
     if world.has_faults.get() {
         world.executor.spawn(WORLD, disturb(Rc::clone(world), node));
     }

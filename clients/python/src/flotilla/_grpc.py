@@ -61,7 +61,8 @@ class Stub:
 def failure(endpoint: str, status: Any) -> Failure:
     """Converts the `RpcError` of either kind of channel."""
     code, message = status.code(), status.details() or status.code().name
-    key = next((value for name, value in status.trailing_metadata() or () if name == "flotilla-key-bin"), None)
+    trailers = {name: value for name, value in status.trailing_metadata() or ()}
+    key = trailers.get("flotilla-key-bin")
     error: Error
     match code.name:
         case "ABORTED":
@@ -73,8 +74,9 @@ def failure(endpoint: str, status: Any) -> Failure:
         case "INVALID_ARGUMENT" | "PERMISSION_DENIED" | "UNAUTHENTICATED" | "UNIMPLEMENTED":
             error = Refused(message)
         case name:
-            maybe_sent = not (name == "UNAVAILABLE" and message.startswith(NOT_CONNECTED))
-            return Failure(f"{endpoint}: {message}", timed_out=name == "DEADLINE_EXCEEDED", maybe_sent=maybe_sent)
+            is_unsent = name == "UNAVAILABLE" and message.startswith(NOT_CONNECTED)
+            may_write = not is_unsent and "flotilla-not-written" not in trailers
+            return Failure(f"{endpoint}: {message}", timed_out=name == "DEADLINE_EXCEEDED", may_write=may_write)
     return Failure(message, error)
 
 

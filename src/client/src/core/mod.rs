@@ -23,6 +23,7 @@ pub mod breaks;
 pub mod cache;
 pub mod call;
 pub mod classify;
+mod contention;
 pub(crate) mod raw_extension;
 pub mod request;
 pub mod route_key;

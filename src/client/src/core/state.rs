@@ -10,6 +10,7 @@ use proto::metapb::{Peer, PeerRole, Region};
 
 use super::backoff::{Backoff, Jitter};
 use super::cache::RegionCache;
+use super::contention::ContendedKeys;
 use super::session::SessionPool;
 use super::space_waits::SpaceWaits;
 use super::time::Instant;
@@ -39,6 +40,22 @@ pub struct Settings {
     /// as the name of the caller.
     #[doc(hidden)]
     pub relayed_for: Option<IpAddr>,
+    /// The part of the budget for which the caller of a node waits. After it, a call neither waits
+    /// for a lock nor repeats a request that was refused. But it finishes what it has sent.
+    #[doc(hidden)]
+    pub patience: Option<Duration>,
+}
+
+impl Settings {
+    /// The time for which a call keeps trying.
+    pub(crate) fn trying_time(&self) -> Duration {
+        self.patience.map_or(self.budget, |patience| patience.min(self.budget))
+    }
+
+    /// When a call with this deadline stops trying.
+    pub(crate) fn end_of_trying(&self, deadline: Instant) -> Instant {
+        deadline - (self.budget - self.trying_time())
+    }
 }
 
 /// How writes to raw keys are retried.
@@ -63,6 +80,7 @@ impl Default for Settings {
             lock_ttl: Duration::from_secs(20),
             write_mode: WriteMode::ExactlyOnce,
             relayed_for: None,
+            patience: None,
         }
     }
 }
@@ -78,6 +96,7 @@ pub struct Core {
     pub settings: Settings,
     /// Outcomes of other clients' transactions, as far as they are known.
     pub txn_statuses: TxnStatusCache,
+    pub(crate) contended: ContendedKeys,
     pub(crate) space_waits: SpaceWaits,
     pub(super) unresponsive: UnresponsiveStores,
     /// The scheduler did not respond lately. Until this time it is not asked about regions that are
@@ -96,6 +115,7 @@ impl Core {
             sessions: SessionPool::default(),
             settings,
             txn_statuses: TxnStatusCache::default(),
+            contended: ContendedKeys::default(),
             space_waits: SpaceWaits::default(),
             unresponsive: UnresponsiveStores::default(),
             scheduler_down_until: Instant(0),

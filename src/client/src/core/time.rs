@@ -1,6 +1,6 @@
 //! Points in monotonic time. The core never reads a clock: its functions take `now` as an argument.
 
-use std::ops::Add;
+use std::ops::{Add, Sub};
 use std::time::Duration;
 
 /// Nanoseconds since an origin that the driver chooses (the start of the client, or of the
@@ -21,5 +21,14 @@ impl Add<Duration> for Instant {
     fn add(self, delay: Duration) -> Instant {
         let nanos = u64::try_from(delay.as_nanos()).unwrap_or(u64::MAX);
         Instant(self.0.saturating_add(nanos))
+    }
+}
+
+impl Sub<Duration> for Instant {
+    type Output = Instant;
+
+    /// The result is never before the origin.
+    fn sub(self, span: Duration) -> Instant {
+        Instant(self.0.saturating_sub(u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)))
     }
 }

@@ -158,6 +158,13 @@ impl Command {
         }
     }
 
+    /// Makes a store refuse a read of single keys whose values exceed this size.
+    pub(crate) fn limit_values(&mut self, bytes_max: u32) {
+        if let Some(context) = self.context_of_read() {
+            context.value_bytes_max = bytes_max;
+        }
+    }
+
     fn context_of_read(&mut self) -> Option<&mut kvrpcpb::Context> {
         let context = match self {
             Command::Get(r) => &mut r.context,
@@ -175,6 +182,17 @@ impl Command {
         let Command::PessimisticLock(request) = self else { return };
         let wait = (left / 2).min(WAIT_MAX).max(Duration::from_millis(1));
         request.wait_timeout = i64::try_from(wait.as_millis()).unwrap_or(i64::MAX);
+    }
+
+    /// Lets a prewrite wait for its turn at a locked key, but no longer than `left`.
+    pub(crate) fn allow_wait(&mut self, left: Duration) {
+        let Command::Prewrite(request) = self else { return };
+        request.wait_timeout = left.min(WAIT_MAX).as_millis() as u64;
+    }
+
+    /// Whether the command commits locks or rolls them back. Other transactions wait for that.
+    pub(crate) fn ends_locks(&self) -> bool {
+        matches!(self, Command::Commit(_) | Command::BatchRollback(_))
     }
 
     /// Whether the command locks the primary key of its transaction.

@@ -289,13 +289,13 @@ fn encode_command(command: &Command, context: Context) -> RequestCmd {
         ($request:expr, $cmd:ident) => {{
             let mut request = $request.clone();
             // These fields come from the command, everything else from `context`.
-            let Context { resolved_locks, disk_full_opt, isolation_level, not_fill_cache, .. } =
-                request.context.take().unwrap_or_default();
+            let own = request.context.take().unwrap_or_default();
             request.context = Some(Context {
-                resolved_locks,
-                disk_full_opt,
-                isolation_level,
-                not_fill_cache,
+                resolved_locks: own.resolved_locks,
+                disk_full_opt: own.disk_full_opt,
+                isolation_level: own.isolation_level,
+                not_fill_cache: own.not_fill_cache,
+                value_bytes_max: own.value_bytes_max,
                 ..context
             });
             RequestCmd::$cmd(request)

@@ -7,7 +7,11 @@
 //! A large prewrite locks its primary before it sends the other parts. Otherwise, transactions of
 //! the same keys would each lock some parts and abort each other. Their rollbacks take so long that
 //! the next attempts meet them, and none ever commits.
+//!
+//! The parts of a contended prewrite run one at a time, [in the order of their
+//! keys](FanOut::keep_key_order).
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,6 +76,7 @@ pub(crate) struct FanOut {
     /// The parts of a large prewrite that wait for the lock of its primary.
     after_primary: Vec<Request>,
     running: FuturesUnordered<BoxFuture<'static, Ended>>,
+    is_in_key_order: bool,
     is_looking_up: bool,
     is_stopped: bool,
     is_lost: bool,
@@ -90,6 +95,7 @@ impl FanOut {
             waiting: Vec::new(),
             after_primary: Vec::new(),
             running: FuturesUnordered::new(),
+            is_in_key_order: false,
             is_looking_up: false,
             is_stopped: false,
             is_lost: false,
@@ -129,20 +135,43 @@ impl FanOut {
 
     /// The next part that can start. It splits requests, or begins a look-up for them.
     fn next_waiting(&mut self) -> Option<Request> {
-        while self.waiting.is_empty() && !self.is_looking_up {
-            let whole = self.unsplit.pop()?;
+        while (self.waiting.is_empty() || self.is_in_key_order) && !self.is_looking_up {
+            let Some(whole) = self.unsplit.pop() else { break };
             match self.client.with_core(|core| split(&whole, &mut core.regions)) {
                 Ok(parts) => {
                     if let ([part], true) = (&parts[..], self.covers_ranges) {
                         self.unsplit.extend(rest_of(whole, part));
                     }
-                    self.waiting = parts;
-                    self.put_primary_first();
+                    self.add_waiting(parts);
                 }
                 Err(missing) => self.start_look_up(whole, missing),
             }
         }
-        self.waiting.pop()
+        // The request that is being looked up may have the lowest key.
+        self.waiting.pop_if(|_| !(self.is_in_key_order && self.is_looking_up))
+    }
+
+    fn add_waiting(&mut self, parts: Vec<Request>) {
+        if self.is_in_key_order {
+            self.waiting.extend(parts);
+            self.waiting
+                .sort_by_cached_key(|part| Reverse(keys_of(part).into_iter().min().cloned()));
+        } else {
+            self.waiting = parts;
+            self.put_primary_first();
+        }
+    }
+
+    /// From now on, a part starts only when all with lower keys have ended.
+    pub(crate) fn keep_key_order(&mut self) {
+        self.is_in_key_order = true;
+        self.parts_max = 1;
+        let withheld = std::mem::take(&mut self.after_primary);
+        self.add_waiting(withheld);
+    }
+
+    pub(crate) fn is_in_key_order(&self) -> bool {
+        self.is_in_key_order
     }
 
     /// Without the lock of the primary, other clients take the other locks for abandoned ones.
@@ -161,7 +190,9 @@ impl FanOut {
     }
 
     fn start(&mut self, mut request: Request, prepare: impl Fn(&mut Command, Duration)) {
-        let client = self.client.clone();
+        let mut client = self.client.clone();
+        // The outcome of a lost attempt has to be found out, even if the caller has left.
+        client.settings.patience.take_if(|_| self.is_lost);
         let began = client.now();
         let deadline = self.deadline_from(began);
         if let Request::Txn(command) = &mut request {
@@ -234,24 +265,29 @@ impl FanOut {
         self.waiting.append(&mut self.after_primary);
     }
 
-    /// The keys that still wait for the lock of the primary. After an attempt without a response
-    /// there are none, because that attempt may have had them all.
+    /// The keys that still wait for the lock of the primary, or for those of lower keys. After an
+    /// attempt without a response there are none, because that attempt may have had them all.
     pub(crate) fn withheld_keys(&self) -> BTreeSet<&Bytes> {
-        let keys = self.after_primary.iter().flat_map(|part| match part {
-            Request::Txn(command) if !self.is_lost => command.keys(),
-            _ => Vec::new(),
-        });
-        keys.collect()
+        let withheld = if self.is_in_key_order { &self.waiting } else { &self.after_primary };
+        withheld.iter().filter(|_| !self.is_lost).flat_map(keys_of).collect()
     }
 
-    /// How many parts have been started.
-    pub(crate) fn started(&self) -> usize {
-        self.started
+    /// Whether one part of a prewrite has been started, which has the primary.
+    pub(crate) fn has_started_only_primary(&self) -> bool {
+        self.started == 1 && self.waiting.is_empty()
     }
 
     /// Whether an attempt of a command that can decide its transaction ever got no response.
     pub(crate) fn is_lost(&self) -> bool {
         self.is_lost
+    }
+}
+
+/// The keys of a transaction's command.
+fn keys_of(part: &Request) -> Vec<&Bytes> {
+    match part {
+        Request::Txn(command) => command.keys(),
+        _ => Vec::new(),
     }
 }
 

@@ -21,7 +21,7 @@ use proto::kvrpcpb::{Mutation, Op, PessimisticLockRequest};
 
 use super::execution::{Execution, Role};
 use super::read_set::ReadSet;
-use super::validation::validate;
+use super::validation::Validation;
 use crate::client::Client;
 use crate::core::state::Core;
 use crate::core::time::Instant;
@@ -74,7 +74,8 @@ pub(super) async fn acquire(
     let mut reads = ReadSet::default();
     request.read.iter().for_each(|key| reads.add_key(key));
     let reads = reads.since(request.start_ts);
-    validate(client, &reads, request.start_ts, acquired.for_update_ts, deadline).await?;
+    let validation = Validation { reads: &reads, changes: &[], start_ts: request.start_ts };
+    validation.run(client, acquired.for_update_ts, deadline).await?;
 
     acquisition.unconfirmed = None;
     Ok(acquired)

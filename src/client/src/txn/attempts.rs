@@ -61,5 +61,5 @@ impl Attempts<'_> {
 /// The last time at which a commit is tried again. One that the deadline cuts off has an unknown
 /// outcome, so a tenth of the budget is left for it.
 pub(super) fn last_start_before(deadline: Instant, settings: &Settings) -> Instant {
-    Instant(0) + deadline.since(Instant(0)).saturating_sub(settings.budget / 10)
+    settings.end_of_trying(deadline).min(deadline - settings.budget / 10)
 }

@@ -12,9 +12,12 @@
 //! A pessimistic transaction makes the same check when it locks a key that it has read, up to the
 //! timestamp of that lock ([`super::acquire`]).
 
-use proto::flotillapb::{ChangesRequest, ChangesResponse};
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+
+use proto::flotillapb::{ChangesRequest, ChangesResponse, KeyChange};
 use proto::gateway_rows::shared_prefix_bytes;
-use proto::kvrpcpb::ReadRange;
+use proto::kvrpcpb::{Mutation, Op, ReadRange};
 
 use super::execution::{Execution, Role};
 use crate::client::Client;
@@ -22,26 +25,46 @@ use crate::core::time::Instant;
 use crate::core::txn_command::{Answer, Command};
 use crate::error::{Conflict, Error, Result};
 
-/// Fails with a conflict if a key of `reads` has changed since it was read, up to the timestamp
-/// `at`.
-pub(super) async fn validate(
-    client: &Client,
-    reads: &[ReadRange],
-    start_ts: u64,
-    at: u64,
-    deadline: Instant,
-) -> Result<()> {
-    let mut unchecked = Vec::from_iter(reads.iter().map(|read| changes_of(read, at)));
-    while !unchecked.is_empty() {
-        let mut execution = Execution::new(client, Role::Validator { start_ts, at }, deadline);
-        for page in execution.run(std::mem::take(&mut unchecked)).await? {
-            let (Command::Changes(request), Answer::Changes(page)) = page else {
-                return Err(page.1.unexpected());
-            };
-            unchecked.extend(check_page(request, page, start_ts)?);
+/// What a transaction must find unchanged.
+pub(super) struct Validation<'a> {
+    pub(super) reads: &'a [ReadRange],
+    /// The keys that these change under a guard are left out. The guard says what they require.
+    pub(super) changes: &'a [Mutation],
+    pub(super) start_ts: u64,
+}
+
+impl Validation<'_> {
+    /// Fails with a conflict if a key has changed since it was read, up to the timestamp `at`.
+    pub(super) async fn run(&self, client: &Client, at: u64, deadline: Instant) -> Result<()> {
+        let mut unchecked = Vec::from_iter(self.reads.iter().map(|read| changes_of(read, at)));
+        while !unchecked.is_empty() {
+            let role = Role::Validator { start_ts: self.start_ts, at };
+            let mut execution = Execution::new(client, role, deadline);
+            for page in execution.run(std::mem::take(&mut unchecked)).await? {
+                let (Command::Changes(request), Answer::Changes(page)) = page else {
+                    return Err(page.1.unexpected());
+                };
+                self.check_changes(&page.changes)?;
+                unchecked.extend(rest_after(request, page)?);
+            }
         }
+        Ok(())
     }
-    Ok(())
+
+    fn check_changes(&self, found: &[KeyChange]) -> Result<()> {
+        let is_guarded = |it: &&Mutation| it.guard.is_some() && it.op() != Op::Lock;
+        let guarded = self.changes.iter().filter(is_guarded).map(|mutation| &mutation.key);
+        let guarded = LazyCell::new(|| BTreeSet::from_iter(guarded));
+        let Some(change) = found.iter().find(|change| !guarded.contains(&change.key)) else {
+            return Ok(());
+        };
+        Err(Error::Conflict(Box::new(Conflict {
+            key: change.key.clone(),
+            start_ts: self.start_ts,
+            other_start_ts: change.start_ts,
+            other_commit_ts: change.commit_ts,
+        })))
+    }
 }
 
 fn changes_of(ReadRange { start_key, end_key, after }: &ReadRange, up_to: u64) -> Command {
@@ -56,25 +79,24 @@ fn changes_of(ReadRange { start_key, end_key, after }: &ReadRange, up_to: u64) -
     })
 }
 
-/// Fails if the page has a change. Returns the rest of the request, if the page has ended early.
-fn check_page(
-    request: ChangesRequest,
-    page: ChangesResponse,
-    start_ts: u64,
-) -> Result<Option<Command>> {
-    if let Some(change) = page.changes.into_iter().next() {
-        return Err(Error::Conflict(Box::new(Conflict {
-            key: change.key,
-            start_ts,
-            other_start_ts: change.start_ts,
-            other_commit_ts: change.commit_ts,
-        })));
-    }
-    let has_rest = !page.next_key.is_empty();
-    if page.resolved != request.up_to || (has_rest && page.next_key <= request.start_key) {
+/// What is left of a request after a page, which may have ended early at a time and at a key.
+fn rest_after(request: ChangesRequest, page: ChangesResponse) -> Result<Vec<Command>> {
+    let has_more_keys = !page.next_key.is_empty();
+    let has_more_time = page.resolved != request.up_to;
+    let has_moved = (request.after + 1..request.up_to).contains(&page.resolved);
+    if (has_more_time && !has_moved) || (has_more_keys && page.next_key <= request.start_key) {
         return Err(Error::Malformed("a page of changes outside of its request".to_owned()));
     }
-    Ok(has_rest.then(|| Command::Changes(ChangesRequest { start_key: page.next_key, ..request })))
+    let mut rest = Vec::new();
+    if has_more_time {
+        let end_key = if has_more_keys { &page.next_key } else { &request.end_key }.clone();
+        let later = ChangesRequest { after: page.resolved, end_key, ..request.clone() };
+        rest.push(Command::Changes(later));
+    }
+    if has_more_keys {
+        rest.push(Command::Changes(ChangesRequest { start_key: page.next_key, ..request }));
+    }
+    Ok(rest)
 }
 
 #[cfg(test)]
@@ -93,7 +115,8 @@ mod tests {
         let mut script = Script::new(&["g"]);
         let client = script.client.clone();
         let mut checked = Vec::new();
-        let validation = validate(&client, &reads, 5, 9, client.deadline());
+        let validation = Validation { reads: &reads, changes: &[], start_ts: 5 };
+        let validation = validation.run(&client, 9, client.deadline());
         let outcome = script.run(validation, |command, _| {
             let Command::Changes(ChangesRequest { start_key, end_key, .. }) = command else {
                 panic!("unexpected {command:?}")
@@ -109,5 +132,35 @@ mod tests {
         checked.sort();
         assert_eq!(outcome, Ok(()));
         assert_eq!(checked, ["a-g", "b-g", "c-g", "g-k", "g-z"]);
+    }
+
+    #[test]
+    fn a_key_that_the_commit_deletes_may_change_and_hides_no_other_change() {
+        let guard = Some(Default::default());
+        let deletion =
+            Mutation { op: Op::Del as i32, key: "a".into(), guard, ..Default::default() };
+        let reads = [ReadRange { start_key: "a".into(), end_key: "z".into(), after: 5 }];
+        let validation = Validation { reads: &reads, changes: &[deletion], start_ts: 5 };
+        for (later_key, is_valid) in [("a", true), ("b", false)] {
+            let mut script = Script::new(&[]);
+            let client = script.client.clone();
+            let outcome =
+                script.run(validation.run(&client, 9, client.deadline()), |command, _| {
+                    let Command::Changes(request) = command else {
+                        panic!("unexpected {command:?}")
+                    };
+                    let (key, resolved) =
+                        if request.after == 5 { ("a", 7) } else { (later_key, 9) };
+                    let change =
+                        KeyChange { key: key.into(), commit_ts: resolved, ..Default::default() };
+                    let changes = vec![change];
+                    answered(Answer::Changes(ChangesResponse {
+                        changes,
+                        resolved,
+                        ..Default::default()
+                    }))
+                });
+            assert_eq!(outcome.is_ok(), is_valid, "{outcome:?}");
+        }
     }
 }

@@ -11,6 +11,7 @@
 
 use std::borrow::Cow;
 use std::marker::PhantomData;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use proto::codec;
@@ -37,6 +38,8 @@ pub(super) struct TxnRead {
     /// `None` if the read skips no keys.
     visible: Option<VisibleKeys>,
     not_fill_cache: bool,
+    /// The caller's limit for a read of single keys.
+    value_bytes_max: Option<NonZeroU32>,
     counters: Arc<Counters>,
     /// These two are set for a read of changes.
     change_index: Option<ChangeIndex>,
@@ -61,6 +64,7 @@ impl TxnRead {
             read,
             visible: None,
             not_fill_cache: false,
+            value_bytes_max: None,
             counters,
             recent_commits: None,
         }
@@ -68,6 +72,11 @@ impl TxnRead {
 
     pub(super) fn not_filling_cache(self, not_fill_cache: bool) -> TxnRead {
         TxnRead { not_fill_cache, ..self }
+    }
+
+    /// Zero stands for no limit.
+    pub(super) fn with_values_up_to(self, bytes: u32) -> TxnRead {
+        TxnRead { value_bytes_max: NonZeroU32::new(bytes), ..self }
     }
 
     pub(super) fn seeing_only(self, visible: Option<VisibleKeys>) -> TxnRead {
@@ -112,6 +121,12 @@ impl TxnRead {
         };
         if let Some(error) = reply.corruption() {
             self.counters.report_corruption(error);
+        }
+        if let Some(max) = self.value_bytes_max.map(|max| u64::from(max.get()))
+            && value_bytes(&reply) as u64 > max
+        {
+            let limit = "value_bytes_max";
+            return Err(InvalidRequest::ReplyTooLarge { rpc: "a read", limit, max }.into());
         }
         let is_complete = is_complete_scan(&self.read, &reply, bytes_max);
         match &mut reply {
@@ -159,6 +174,17 @@ where
             Found::CompleteScan(reply) => R::respond_complete(reply),
             Found::Corruption(error) => R::failed(error),
         })
+    }
+}
+
+/// The size of the values that a read of single keys has found.
+fn value_bytes(reply: &Reply) -> usize {
+    match reply {
+        Reply::Get(Ok(Some(value))) => value.bytes.len(),
+        Reply::BatchGet(Ok(pairs)) => {
+            pairs.iter().flat_map(|(_, value)| value).map(|value| value.bytes.len()).sum()
+        }
+        _ => 0,
     }
 }
 

@@ -42,6 +42,7 @@ struct RequestInfo {
     encoded_bytes: usize,
     disk_full_opt: DiskFullOpt,
     not_fill_cache: bool,
+    value_bytes_max: u32,
 }
 
 /// What is needed to answer a command once it has ended.
@@ -75,6 +76,7 @@ impl KvHandlers {
             let ParsedRequest::Read(read) = work else { unreachable!("this request is a command") };
             let read = TxnRead::new(read, handlers.counters.clone(), &*handlers.backend);
             let read = read.not_filling_cache(info.not_fill_cache).seeing_only(visible);
+            let read = read.with_values_up_to(info.value_bytes_max);
             handlers.read_granted(info.header, read.for_request::<R>(), sink);
         });
     }
@@ -130,6 +132,7 @@ impl KvHandlers {
             encoded_bytes,
             disk_full_opt: context.map(Context::disk_full_opt).unwrap_or_default(),
             not_fill_cache: context.is_some_and(|context| context.not_fill_cache),
+            value_bytes_max: context.map_or(0, |context| context.value_bytes_max),
         })
     }
 

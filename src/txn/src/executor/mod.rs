@@ -115,6 +115,9 @@ pub enum Effect<T, E, H> {
     WaitStarted(deadlock::WaitForEdge),
     /// Report the end of the wait.
     WaitEnded(deadlock::WaitForEdge),
+    /// A wait has begun that is not reported. Call [`Executor::tick`] at the next deadline, as
+    /// after [`Effect::WaitStarted`].
+    TickDue,
     /// Fetch a timestamp from the scheduler, not an earlier one. Ends with
     /// [`Executor::on_timestamp`].
     FetchTimestamp(Leadership),
@@ -407,8 +410,9 @@ impl<T, E, H> Executor<T, E, H> {
             }
             _ => Effect::Reply { callback, result },
         });
-        self.release(id, &keys);
+        // Woken prewrites go ahead of the commands that wait for these latches.
         self.update_wait_queue(changed, task.woken_at);
+        self.release(id, &keys);
     }
 
     /// Removes the command's memory locks and returns its keys.
@@ -428,6 +432,9 @@ impl<T, E, H> Executor<T, E, H> {
         task.stage = Stage::Latching;
         let is_free = match task.command.latch_range() {
             Some(range) => self.latches.acquire_range(id, range.clone()),
+            None if task.woken_at.is_some() && task.command.is_guarded() => {
+                self.latches.acquire_ahead(id, &task.keys)
+            }
             None => self.latches.acquire(id, &task.keys),
         };
         if is_free {

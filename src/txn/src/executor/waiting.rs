@@ -3,12 +3,15 @@
 //! When a lock is released, the first command in the queue of its key is woken. If it ends without
 //! having taken the lock, the next one is woken. If the lock is taken, by it or by another
 //! transaction, the queue waits for that holder from then on.
+//!
+//! A woken prewrite that meets the lock of another key replies at once. All its keys may never be
+//! free at the same time, so its client goes on with fewer.
 
 use std::time::Duration;
 
 use super::task::{LockChanges, Stage};
 use super::{CommandId, CommandResult, Effect, Executor, Unavailable};
-use crate::command::{LockWait, Reply, WaitTimeout};
+use crate::command::{Command, LockWait, Reply, WaitTimeout};
 use crate::concurrency::Leadership;
 use crate::deadlock::{self, Deadlock};
 use crate::key::Key;
@@ -20,6 +23,9 @@ use crate::wait::Waiter;
 pub(super) const WAIT_DEFAULT: Duration = Duration::from_millis(1_000);
 /// Maximum wait time: clients give up after two seconds and must get a reply before.
 pub(super) const WAIT_MAX: Duration = Duration::from_millis(1_500);
+/// Maximum size of all waiting prewrites. A stream starts no request while 6 MiB of its writes are
+/// unanswered, and must still pass the commit for which these wait.
+const PREWRITE_BYTES_MAX: usize = 4 << 20;
 
 impl<T, E, H> Executor<T, E, H> {
     /// Ends waits whose deadline has passed.
@@ -81,20 +87,25 @@ impl<T, E, H> Executor<T, E, H> {
         let LockWait { key, lock, start_ts, tag, timeout, locked_reply } = wait;
         let holder = lock.start_ts;
         let is_full = self.queue.len() >= self.limits.waiters_max;
+        let room_bytes = PREWRITE_BYTES_MAX - self.queue.prewrite_bytes();
         let task = self.running(id);
         let deadline = *task.wait_until.get_or_insert_with(|| now + wait_time(timeout));
         let woken_at = task.woken_at.take();
         task.holder_changed_at = (woken_at.as_ref() == Some(&key)).then_some(now);
-        if is_full || deadline <= now {
+        let prewrite_bytes = matches!(*task.command, Command::Prewrite(_)).then_some(task.bytes);
+        let has_moved = woken_at.as_ref().is_some_and(|previous| *previous != key);
+        let must_reply = prewrite_bytes.is_some_and(|bytes| has_moved || bytes > room_bytes);
+        if is_full || deadline <= now || must_reply {
             self.finish(id, CommandResult::Reply(locked_reply), LockChanges::default());
         } else {
             task.stage = Stage::Waiting(locked_reply);
             let keys = task.keys.clone();
             let bytes = task.bytes;
             self.bytes -= bytes;
+            let key = key.clone();
             let waiter =
-                Waiter { id, start_ts, key: key.clone(), holder, tag, leadership, deadline };
-            self.effects.push(Effect::WaitStarted(edge_of(&waiter)));
+                Waiter { id, start_ts, key, holder, tag, leadership, deadline, prewrite_bytes };
+            self.effects.push(edge_of(&waiter).map_or(Effect::TickDue, Effect::WaitStarted));
             self.queue.push(waiter);
             self.release(id, &keys);
         }
@@ -130,8 +141,8 @@ impl<T, E, H> Executor<T, E, H> {
         }
         for before in self.queue.set_holder(key, holder) {
             self.task(before.id).holder_changed_at = Some(self.processed_at);
-            self.effects.push(Effect::WaitEnded(edge_of(&before)));
-            self.effects.push(Effect::WaitStarted(edge_of(&Waiter { holder, ..before })));
+            self.effects.extend(edge_of(&before).map(Effect::WaitEnded));
+            self.effects.extend(edge_of(&Waiter { holder, ..before }).map(Effect::WaitStarted));
         }
         for own in self.queue.take_own(key, holder) {
             self.resume(own);
@@ -140,7 +151,7 @@ impl<T, E, H> Executor<T, E, H> {
 
     /// Runs a command that was just removed from the queue.
     fn resume(&mut self, waiter: Waiter) {
-        self.effects.push(Effect::WaitEnded(edge_of(&waiter)));
+        self.effects.extend(edge_of(&waiter).map(Effect::WaitEnded));
         let task = self.task(waiter.id);
         task.woken_at = Some(waiter.key);
         let bytes = task.bytes;
@@ -154,7 +165,7 @@ impl<T, E, H> Executor<T, E, H> {
         waiter: Waiter,
         to_result: impl FnOnce(Reply) -> CommandResult<E>,
     ) {
-        self.effects.push(Effect::WaitEnded(edge_of(&waiter)));
+        self.effects.extend(edge_of(&waiter).map(Effect::WaitEnded));
         let Some(task) = self.tasks.remove(&waiter.id) else {
             unreachable!("{:?} is not pending", waiter.id);
         };
@@ -173,19 +184,21 @@ fn wait_time(timeout: WaitTimeout) -> Duration {
     }
 }
 
-fn edge_of(waiter: &Waiter) -> deadlock::WaitForEdge {
+/// Returns `None` for a prewrite, of which the deadlock detector is not told.
+fn edge_of(waiter: &Waiter) -> Option<deadlock::WaitForEdge> {
     let Waiter { start_ts, holder, key, tag, .. } = waiter;
-    deadlock::WaitForEdge {
+    waiter.prewrite_bytes.is_none().then(|| deadlock::WaitForEdge {
         waiter: *start_ts,
         holder: *holder,
         key: key.to_user(),
         tag: tag.clone(),
-    }
+    })
 }
 
 /// The reply to a wait that has timed out, `since` the lock has changed hands.
 fn timed_out(locked_reply: Reply, since: Option<Duration>) -> Reply {
-    if let (Reply::PessimisticLock(Err(errors)), Some(since)) = (&locked_reply, since)
+    if let Reply::PessimisticLock(Err(errors)) | Reply::Prewrite(Err(errors)) = &locked_reply
+        && let Some(since) = since
         && let Some(KeyError::Locked { key, lock }) = errors.first().cloned()
     {
         // Clients read 0 as a lock that has not changed hands.
@@ -195,11 +208,11 @@ fn timed_out(locked_reply: Reply, since: Option<Duration>) -> Reply {
     locked_reply
 }
 
-/// Replaces the `locked` error of the reply by another one. Only pessimistic lock requests can
-/// wait.
+/// Replaces the `locked` errors of a command that has waited by another one.
 fn with_error(locked_reply: Reply, error: KeyError) -> Reply {
     match locked_reply {
         Reply::PessimisticLock(_) => Reply::PessimisticLock(Err(vec![error])),
+        Reply::Prewrite(_) => Reply::Prewrite(Err(vec![error])),
         other => other,
     }
 }

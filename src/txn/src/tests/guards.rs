@@ -215,6 +215,22 @@ fn only_versions_in_what_was_read_are_conflicts() {
 }
 
 #[test]
+fn a_deletion_of_a_range_conflicts_only_with_keys_that_it_would_leave() {
+    let store = Store::new();
+    store.write(&[("a", put("1"))], 6, 7);
+    let deletion = |op, start_ts| {
+        let mut request = guarded(&[("a", op)], start_ts);
+        request.checks.reads = vec![ReadRange { keys: a_to_c(), after: 5.into() }];
+        request
+    };
+    assert!(matches!(store.refusal_of(deletion(MutationOp::Lock, 9)), KeyError::Conflict { .. }));
+    assert_eq!(store.commit_ts_of(deletion(MutationOp::Delete, 10)), 11);
+    store.write(&[("b", put("1"))], 12, 13);
+    let refusal = store.refusal_of(deletion(MutationOp::Delete, 20));
+    assert!(matches!(refusal, KeyError::Conflict { key, .. } if key == "b"));
+}
+
+#[test]
 fn a_commit_between_the_two_runs_is_seen() {
     let store = Store::new();
     let second_run = store.first_run(after_reading(ReadKeys::One(k("a")), "b", 10));

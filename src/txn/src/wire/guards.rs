@@ -4,7 +4,7 @@ use proto::counter;
 use proto::kvrpcpb::{self, Op, PrewriteRequest};
 
 use super::validation::{InvalidRequest, KEYS_MAX, count, range, unset};
-use crate::command::{Checks, Guard, ReadKeys, ReadRange};
+use crate::command::{Checks, Guard, ReadKeys, ReadRange, WaitTimeout};
 use crate::key::Key;
 use crate::time_stamp::TimeStamp;
 
@@ -14,6 +14,7 @@ pub(super) fn checks(request: &PrewriteRequest) -> Result<Checks, InvalidRequest
     if !request.mutations.iter().any(has_guard) {
         unset("identity without guards", request.identity.is_some())?;
         unset("reads without guards", !request.reads.is_empty())?;
+        unset("wait_timeout without guards", request.wait_timeout != 0)?;
         return Ok(Checks::default());
     }
     unset("mutations with and without guards", !request.mutations.iter().all(has_guard))?;
@@ -36,6 +37,7 @@ pub(super) fn checks(request: &PrewriteRequest) -> Result<Checks, InvalidRequest
         },
         reads: request.reads.iter().map(read_range).collect(),
         validating_at: None,
+        wait: (request.wait_timeout > 0).then_some(WaitTimeout::Millis(request.wait_timeout)),
     })
 }
 

@@ -175,6 +175,7 @@ impl Cluster {
                 Effect::ReplyIfLeader { leadership, callback, result } => {
                     self.answer_if_leader(store, leadership, callback, result);
                 }
+                Effect::TickDue => self.schedule_tick(store),
                 Effect::WaitStarted(wait) => {
                     self.tell_detector(store, wait, true);
                     self.schedule_tick(store);

@@ -28,7 +28,7 @@ class Failure:
     message: str
     error: Error | None = None
     timed_out: bool = False
-    maybe_sent: bool = True
+    may_write: bool = True
 
 
 # An operation yields a call, and gets its response or `Failure`; or it yields the seconds to sleep.

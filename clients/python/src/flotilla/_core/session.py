@@ -73,7 +73,7 @@ class Session:
                 if maybe_written and not isinstance(reply.error, Conflict | ConditionFailed):
                     raise UnknownOutcome(reply.message)
                 raise reply.error
-            maybe_written |= is_commit and reply.maybe_sent
+            maybe_written |= is_commit and reply.may_write
             # A timeout says less about the cause than an earlier failure does.
             if not (reason and reply.timed_out):
                 reason = reply.message

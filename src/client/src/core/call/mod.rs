@@ -16,6 +16,8 @@
 //!    is known, and never uses that number again.
 //! 4. Nothing is sent twice without a backoff, except for a bounded number of immediate retries.
 
+mod sessions;
+
 use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -76,6 +78,8 @@ pub struct Call {
     mode: WriteMode,
     relayed_for: Option<IpAddr>,
     budget: Duration,
+    /// The end of the budget, in which a request is not repeated if nothing depends on it.
+    finishing_time: Duration,
     deadline: Instant,
     backoff: Backoff,
     wait_until: Option<Instant>,
@@ -111,11 +115,14 @@ impl Call {
         // An append or a swap must never be applied twice, whatever the write mode.
         let mode =
             if request.needs_session() { WriteMode::ExactlyOnce } else { settings.write_mode };
+        let ends_locks = matches!(&*request, Request::Txn(command) if command.ends_locks());
+        let trying_time = if ends_locks { settings.budget } else { settings.trying_time() };
         Call {
             request,
             mode,
             relayed_for: settings.relayed_for,
             budget: settings.budget,
+            finishing_time: settings.budget - trying_time,
             deadline: now + settings.budget,
             backoff: Backoff::new(settings.backoff_min, settings.backoff_max),
             wait_until: None,
@@ -151,7 +158,7 @@ impl Call {
     /// What to do next.
     pub fn poll(&mut self, core: &mut Core, now: Instant) -> Step {
         assert!(self.in_flight.is_none(), "polled while an attempt is in flight");
-        if self.outcome.is_none() && now >= self.deadline {
+        if self.outcome.is_none() && now >= self.end() {
             self.expire(core);
         }
         if self.session.is_some()
@@ -166,12 +173,20 @@ impl Call {
         }
         if let Some(until) = self.wait_until {
             if now < until {
-                return Step::Wait(until.min(self.deadline));
+                return Step::Wait(until.min(self.end()));
             }
             self.wait_until = None;
             self.immediate_retries = 0;
         }
         self.route(core, now)
+    }
+
+    /// When the call gives up. That is before the deadline if it only waits to try again.
+    fn end(&self) -> Instant {
+        match self.wait_until.is_some() && self.ambiguous.is_none() {
+            true => self.deadline - self.finishing_time,
+            false => self.deadline,
+        }
     }
 
     fn route(&mut self, core: &mut Core, now: Instant) -> Step {
@@ -222,40 +237,6 @@ impl Call {
         }
         let timeout = self.attempt_timeout(core, &payload, now);
         self.dispatch(region, epoch, peer, payload, timeout)
-    }
-
-    /// Takes a session for the region, unless the call has one that fits. An ambiguous write keeps
-    /// its session. Returns false if a new client id is needed first.
-    fn ensure_session(&mut self, core: &mut Core, region: RegionId) -> bool {
-        if let Some(session) = &self.session {
-            let fits = self.ambiguous.is_some()
-                || self.opening == Some(region)
-                || core.sessions.is_open_in(session.client_id, region);
-            if fits {
-                return true;
-            }
-            // The keys belong to another region now.
-            self.return_session(core);
-        }
-        self.session = core.sessions.take(region).or_else(|| core.sessions.take_for_opening());
-        self.session.is_some()
-    }
-
-    fn session_payload(&mut self, core: &Core, region: RegionId) -> Payload {
-        let session = self.session.as_ref().expect("picked by the caller");
-        let client_id = session.client_id;
-        let sequence = session.next_sequence;
-        // If the write is ambiguous, the region that holds the keys now either knows the session or
-        // has forgotten it; in neither case may it be opened again.
-        if self.ambiguous.is_some() || core.sessions.is_open_in(client_id, region) {
-            // This also cancels an opening that failed in another region.
-            self.opening = None;
-            self.written_to = Some(region);
-            let request = Arc::clone(&self.request);
-            return Payload::Request { request, session: Some((client_id, sequence)) };
-        }
-        self.opening = Some(region);
-        Payload::OpenSession { client_id }
     }
 
     /// The request as it is sent now. The TTL of a lock counts from the start of its transaction
@@ -413,27 +394,6 @@ impl Call {
         self.finish(Ok(reply));
     }
 
-    fn on_session_expired(&mut self, core: &mut Core, now: Instant, region: RegionId) {
-        self.retire_session(core);
-        core.sessions.retire_idle_in(region);
-        if std::mem::replace(&mut self.met_expired_session, true) {
-            // After a long pause all have expired. Trying each would use up the budget.
-            while let Some(session) = core.sessions.take(region) {
-                core.sessions.retire(session.client_id);
-            }
-        }
-        match self.ambiguous.take() {
-            Some(reason) => {
-                let reason = format!("{reason}; then the session expired");
-                self.finish(Err(Error::Undetermined(reason)));
-            }
-            None => {
-                self.last_failure = "the session expired".into();
-                self.retry_immediately(core, now);
-            }
-        }
-    }
-
     fn on_refused(&mut self, core: &mut Core, reason: String) {
         match self.ambiguous.take() {
             Some(first) => {
@@ -556,7 +516,7 @@ impl Call {
         }
         self.return_session(core);
         let error = match self.got_response {
-            true => Error::Timeout { budget: self.budget, last },
+            true => Error::Timeout { budget: self.budget - self.finishing_time, last },
             false => Error::Unreachable(last),
         };
         self.finish(Err(error));
@@ -565,26 +525,6 @@ impl Call {
     /// The caller stops waiting. The session is retired, because the write may still be in flight.
     pub fn abandon(&mut self, core: &mut Core) {
         self.retire_session(core);
-    }
-
-    fn return_session(&mut self, core: &mut Core) {
-        assert!(self.ambiguous.is_none(), "a session with an ambiguous write was returned");
-        self.opening = None;
-        let written_to = self.written_to.take();
-        if let Some(mut session) = self.session.take() {
-            // Not reused even if the write was refused: the region may have stored the refusal as
-            // the reply to this number.
-            session.next_sequence += u64::from(written_to.is_some());
-            core.sessions.put_back(session, written_to);
-        }
-    }
-
-    fn retire_session(&mut self, core: &mut Core) {
-        self.opening = None;
-        self.written_to = None;
-        if let Some(session) = self.session.take() {
-            core.sessions.retire(session.client_id);
-        }
     }
 
     fn finish(&mut self, outcome: Result<Reply>) {

@@ -12,7 +12,7 @@ use proto::ids::RegionId;
 use proto::keys::successor;
 use proto::limits::{BATCH_GET_KEYS_MAX, BATCH_OPS_MAX};
 
-pub(crate) use self::txn::{end_within, halves as command_halves, region_of_one_phase};
+pub(crate) use self::txn::{cut_after, end_within, halves as command_halves, region_of_one_phase};
 use super::cache::RegionCache;
 use super::request::Request;
 use super::route_key::{LookupRange, Missing};

@@ -144,22 +144,42 @@ pub(crate) fn region_of_one_phase(
     mutations[1..].iter().all(|other| route.contains(&encode(&other.key))).then(|| route.id())
 }
 
-/// Splits a prewrite. Only the part with the primary lists the secondaries, for async commit.
-/// One-phase commit is possible only if there is a single part.
+/// A mutation, and its pessimistic action if the prewrite has any.
+type Item = (Mutation, Option<i32>);
+
+/// Returns the mutations of a prewrite, and the request without them.
+fn take_apart(whole: &PrewriteRequest) -> (Vec<Item>, PrewriteRequest) {
+    let mut rest = whole.clone();
+    let actions = take(&mut rest.pessimistic_actions).into_iter().map(Some);
+    let actions = actions.chain(std::iter::repeat(None));
+    (take(&mut rest.mutations).into_iter().zip(actions).collect(), rest)
+}
+
 fn split_prewrite(
     whole: &PrewriteRequest,
     regions: &mut RegionCache,
 ) -> Result<Vec<Command>, LookupRange> {
-    let mut rest = whole.clone();
-    let actions = take(&mut rest.pessimistic_actions).into_iter().map(Some);
-    let actions = actions.chain(std::iter::repeat(None));
-    let items: Vec<(Mutation, Option<i32>)> =
-        take(&mut rest.mutations).into_iter().zip(actions).collect();
+    let (items, rest) = take_apart(whole);
     let find_region = || region_of_one_phase(&whole.mutations, &whole.primary_lock, regions);
     let parts = match whole.try_one_pc.then(find_region).flatten() {
         Some(region) => vec![(region, items)],
         None => group(items, |(m, _)| (&m.key, mutation_bytes(m)), regions)?,
     };
+    Ok(prewrites(rest, parts))
+}
+
+/// Splits the prewrite of one region into the keys up to `last`, and the others if there are any.
+pub(crate) fn cut_after(whole: &PrewriteRequest, last: &Bytes) -> Vec<Command> {
+    let (items, rest) = take_apart(whole);
+    let halves: [Vec<Item>; 2] = items.into_iter().partition(|(it, _)| it.key <= *last).into();
+    let halves = halves.into_iter().filter(|items| !items.is_empty());
+    prewrites(rest, halves.map(|items| (RegionId::default(), items)).collect())
+}
+
+/// Only the part with the primary lists the secondaries, for async commit. One-phase commit is
+/// possible only if there is a single part.
+fn prewrites(mut rest: PrewriteRequest, parts: Vec<(RegionId, Vec<Item>)>) -> Vec<Command> {
+    let all_secondaries = take(&mut rest.secondaries);
     let mut keys_in: BTreeMap<RegionId, u64> = BTreeMap::new();
     for (region, items) in &parts {
         *keys_in.entry(*region).or_default() += items.len() as u64;
@@ -170,22 +190,22 @@ fn split_prewrite(
         rest.reads.clear();
         rest.min_commit_ts = 0;
     }
-    let part = |(region, items): (RegionId, Vec<(Mutation, Option<i32>)>)| {
-        let has_primary = items.iter().any(|(m, _)| m.key == whole.primary_lock);
-        let secondaries = if has_primary { whole.secondaries.clone() } else { Vec::new() };
+    let part = |(region, items): (RegionId, Vec<Item>)| {
+        let has_primary = items.iter().any(|(m, _)| m.key == rest.primary_lock);
+        let secondaries = if has_primary { all_secondaries.clone() } else { Vec::new() };
         let (mutations, actions): (Vec<_>, Vec<_>) = items.into_iter().unzip();
         Command::Prewrite(PrewriteRequest {
             mutations,
             pessimistic_actions: actions.into_iter().flatten().collect(),
             secondaries,
-            try_one_pc: whole.try_one_pc && is_single,
+            try_one_pc: rest.try_one_pc && is_single,
             // `txn_size` only tells few keys from many, so a part that is split again keeps the
             // earlier count.
-            txn_size: keys_in[&region].max(whole.txn_size),
+            txn_size: keys_in[&region].max(rest.txn_size),
             ..rest.clone()
         })
     };
-    Ok(parts.into_iter().map(part).collect())
+    parts.into_iter().map(part).collect()
 }
 
 /// Splits a batched read whose response would be too large in two; with a single key it becomes a

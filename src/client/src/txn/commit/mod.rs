@@ -11,7 +11,7 @@
 //!    back in the background.
 //! 2. **Get the commit timestamp** from the scheduler (`timestamp_above`). It is requested only
 //!    when all locks exist, so a reader with a later timestamp finds the lock or the committed
-//!    value. A serializable transaction then validates its reads at this timestamp (`validate`).
+//!    value. A serializable transaction then validates its reads there ([`Validation`]).
 //! 3. **Commit the primary** (`commit_primary`). The store replaces its lock by a commit record.
 //!    This one write commits the transaction. It is refused if the lock has expired and another
 //!    client has rolled it back. If a reader has raised the lock's `min_commit_ts` above the commit
@@ -42,7 +42,7 @@
 //! The prewrite is one command for an [`Execution`], which resolves the locks of other
 //! transactions and then repeats the command. Its [fan-out](crate::region::fan_out) splits the
 //! command by region, and a [`crate::core::Call`] retries each part until the region's leader has
-//! answered.
+//! answered. Guarded commits of the same keys take turns there.
 //!
 //! # Invariants
 //! 1. The primary is committed only after all prewrites have succeeded.
@@ -62,7 +62,7 @@ pub(crate) use self::plan::{PessimisticLocks, Plan};
 use super::execution::{Execution, Role};
 use super::heart_beat::{PrimaryLock, ttl_ms};
 use super::key_error::{KeyErrorKind, classify_key_error};
-use super::validation::validate;
+use super::validation::Validation;
 use crate::client::Client;
 use crate::core::time::Instant;
 use crate::core::txn_command::{Answer, Command};
@@ -127,15 +127,18 @@ impl Commit<'_> {
     async fn prewrite(&mut self, lower_bound: u64) -> Result<Prewritten> {
         let request = self.plan.prewrite(lower_bound, self.lock_ttl_ms);
         let mut execution = Execution::new(self.client, Role::Writer, self.deadline);
+        if self.plan.may_take_turns() {
+            execution.allow_turns(&self.plan.mutations);
+        }
         let error = match execution.run(vec![Command::Prewrite(request)]).await {
             Ok(answers) => return self.on_prewritten(answers),
             Err(error) => error,
         };
         // A region that refuses a prewrite has written no lock.
         let is_refused = matches!(error.class(), Class::Conflict | Class::Refused);
-        if !(is_refused && execution.fan_out.started() == 1) {
-            self.plan.forget_unsent(&execution.fan_out.withheld_keys());
-            self.cleanup = Some(self.plan.rollback());
+        if !(is_refused && execution.fan_out.has_started_only_primary()) {
+            self.plan.forget_unsent(&execution.unlocked_keys());
+            self.cleanup = (!self.plan.mutations.is_empty()).then(|| self.plan.rollback());
         }
         Err(error)
     }
@@ -177,8 +180,9 @@ impl Commit<'_> {
     async fn second_phase(&mut self, follows: u64) -> Result<u64> {
         loop {
             let commit_ts = self.timestamp_above(follows).await?;
-            let Plan { reads, start_ts, .. } = &self.plan;
-            validate(self.client, reads, *start_ts, commit_ts, self.deadline).await?;
+            let Plan { reads, mutations, start_ts, .. } = &self.plan;
+            let validation = Validation { reads, changes: mutations, start_ts: *start_ts };
+            validation.run(self.client, commit_ts, self.deadline).await?;
             if let Some(commit_ts) = self.commit_primary(commit_ts).await? {
                 return Ok(commit_ts);
             }
@@ -251,3 +255,5 @@ fn one_phase_commit_ts((request, answer): &(PrewriteRequest, PrewriteResponse)) 
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod turn_tests;

@@ -9,6 +9,7 @@ use proto::kvrpcpb::{
     Assertion, AssertionLevel, Context, DiskFullOpt, Identity, Mutation, Op, PrewriteRequest,
     ReadRange,
 };
+use proto::limits::{BATCH_OPS_MAX, WRITE_BYTES_MAX};
 
 use crate::client::Client;
 use crate::core::cache::RegionCache;
@@ -103,6 +104,18 @@ impl Plan {
             && client.with_core(|core| self.is_in_one_region(&mut core.regions))
     }
 
+    /// Only a guarded commit can still succeed after the holder of a lock has committed. A very
+    /// large one would take too long with one part at a time.
+    pub(super) fn may_take_turns(&self) -> bool {
+        self.mutations.iter().all(|mutation| mutation.guard.is_some())
+            && self.mutations.len() <= BATCH_OPS_MAX
+            && self.bytes() <= WRITE_BYTES_MAX
+    }
+
+    fn bytes(&self) -> usize {
+        self.mutations.iter().map(|it| it.key.len() + it.value.len()).sum()
+    }
+
     pub(super) fn has_shortcut(&self) -> bool {
         self.async_commit || self.one_pc
     }
@@ -135,7 +148,7 @@ impl Plan {
         if self.pessimistic.is_some() {
             return settings.lock_ttl;
         }
-        let bytes: usize = self.mutations.iter().map(|it| it.key.len() + it.value.len()).sum();
+        let bytes = self.bytes();
         (settings.commit_lock_ttl + TTL_PER_MIB * (bytes >> 20) as u32).min(settings.lock_ttl)
     }
 

@@ -14,9 +14,9 @@ use super::*;
 use crate::core::Attempt;
 use crate::test_script::{Script, answered, lock, locked, lost, region, unsent};
 
-const START: u64 = 900 << 18;
+pub(super) const START: u64 = 900 << 18;
 
-fn plan(keys: &[&str]) -> Plan {
+pub(super) fn plan(keys: &[&str]) -> Plan {
     let mutation = |key: &&str| Mutation {
         op: Op::Put as i32,
         key: Bytes::copy_from_slice(key.as_bytes()),
@@ -28,7 +28,7 @@ fn plan(keys: &[&str]) -> Plan {
     Plan { async_commit: false, one_pc: false, ..plan }
 }
 
-fn commit(
+pub(super) fn commit(
     script: &mut Script,
     plan: Plan,
     mut answer: impl FnMut(&Command, &mut u64) -> Attempt,
@@ -41,7 +41,7 @@ fn commit(
     })
 }
 
-fn prewritten(min_commit_ts: u64, one_pc_commit_ts: u64) -> Answer {
+pub(super) fn prewritten(min_commit_ts: u64, one_pc_commit_ts: u64) -> Answer {
     Answer::Prewrite(PrewriteResponse { min_commit_ts, one_pc_commit_ts, ..Default::default() })
 }
 
@@ -49,11 +49,11 @@ fn committed() -> Answer {
     Answer::Commit(CommitResponse::default())
 }
 
-fn refused(error: KeyError) -> Answer {
+pub(super) fn refused(error: KeyError) -> Answer {
     Answer::Prewrite(PrewriteResponse { errors: vec![error], ..Default::default() })
 }
 
-fn conflict() -> KeyError {
+pub(super) fn conflict() -> KeyError {
     let conflict = WriteConflict { conflict_commit_ts: START + 5, ..Default::default() };
     KeyError { conflict: Some(conflict), ..KeyError::default() }
 }

@@ -10,10 +10,12 @@
 //!    parts are awaited, because a definite failure of one of them decides the outcome.
 //! 2. A commit that holds some locks does not wait long for others: their holder may be waiting
 //!    for this transaction, and the deadlock detector only knows the waits of pessimistic locks.
+//!    Only a commit that takes [`turns`] waits on, for as long as its lock changes hands.
 //! 3. While locks are resolved, a command waits for them. So a failure to resolve them never ends
 //!    an async commit whose prewrites have all succeeded.
 
 mod answer;
+mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
@@ -37,12 +39,14 @@ use crate::region::fan_out::FanOut;
 /// How often locks are resolved before retries without a backoff.
 const IMMEDIATE_ROUNDS: u32 = 2;
 
-/// How long a prewrite that holds locks waits for a lock of a younger transaction.
+/// How long a prewrite that holds locks waits for a lock of a younger transaction. In key order it
+/// waits this long for any one holder, which may be of another kind and wait for it in turn.
 const WAIT_FOR_YOUNGER_MAX: Duration = Duration::from_secs(1);
 
 /// How long such a prewrite waits for a lock of an older transaction. This is shorter, so that of
 /// two prewrites that wait for each other the younger one fails and the older one gets through; but
-/// long enough for a running commit to finish.
+/// long enough for a running commit to finish. A commit that is better tried again in key order
+/// waits this long for any lock.
 const WAIT_FOR_OLDER_MAX: Duration = Duration::from_millis(100);
 
 /// Who runs the commands. That decides what becomes of the locks of live transactions.
@@ -76,6 +80,9 @@ pub(super) struct Execution {
     live_lock: Option<LockInfo>,
     /// Since when every round has met a live lock.
     waiting_since: Option<Instant>,
+    may_take_turns: bool,
+    /// When the last round began.
+    sent_at: Instant,
 }
 
 impl Execution {
@@ -99,6 +106,8 @@ impl Execution {
             pushed,
             live_lock: None,
             waiting_since: None,
+            may_take_turns: false,
+            sent_at: Instant::default(),
         }
     }
 
@@ -118,14 +127,24 @@ impl Execution {
         Ok(take(&mut self.answered))
     }
 
-    /// Sends commands, until each of their parts is answered or blocked.
+    /// Sends commands, until each of their parts is answered or blocked. In key order, the round
+    /// ends with the first that is blocked.
     async fn send(&mut self, commands: Vec<Command>) -> Result<()> {
         commands.into_iter().for_each(|command| self.fan_out.push(command));
+        let is_in_key_order = self.fan_out.is_in_key_order();
+        let finishing_time = self.deadline.since(self.last_start());
+        self.sent_at = self.client.now();
         let mut undetermined = None;
         loop {
-            let prepare = |command: &mut Command, time_left| {
+            if is_in_key_order && !self.blocked.is_empty() {
+                return Ok(());
+            }
+            let prepare = |command: &mut Command, time_left: Duration| {
                 command.ignore_locks_of(&self.pushed);
                 command.limit_lock_wait(time_left);
+                if is_in_key_order {
+                    command.allow_wait(time_left.saturating_sub(finishing_time));
+                }
             };
             let Some(part) = self.fan_out.next_with(prepare).await else {
                 return undetermined.map_or(Ok(()), Err);
@@ -152,17 +171,25 @@ impl Execution {
                 if command.locks_primary() {
                     self.fan_out.on_primary_locked();
                 }
+                if self.fan_out.is_in_key_order() {
+                    self.note_turn(&command, &answer);
+                    self.sent_at = self.client.now();
+                    self.waiting_since = None;
+                }
                 self.answered.push((command, answer));
             }
             CommandResult::Locked(locks, again, answered) => {
+                match self.fan_out.is_in_key_order() {
+                    true => self.blocked = self.after_vain_wait(again, &locks),
+                    false => self.blocked.push(again),
+                }
                 self.locks.extend(locks.into_iter().map(|lock| (lock.key.clone(), lock)));
-                self.blocked.push(again);
                 self.answered.extend(answered.map(|answered| *answered));
             }
             CommandResult::TooLarge(command, reason) => {
                 // The owner asks for less itself. All parts together would exceed its limit.
                 if let Some(limit) = self.read_bytes_max {
-                    return Err(Error::TooLarge { unit: "bytes", size: limit + 1, limit });
+                    return Err(exceeds(limit));
                 }
                 let smaller = command_halves(&command);
                 if smaller.is_empty() {
@@ -197,8 +224,17 @@ impl Execution {
     async fn wait_for_locks(&mut self, rounds: u32, backoff: &mut Backoff) -> Result<()> {
         let locks = Vec::from_iter(take(&mut self.locks).into_values());
         let first_lock = locks[0].clone();
-        let mut last_start = self.deadline;
-        if self.client.now() < self.deadline {
+        let was_in_key_order = self.fan_out.is_in_key_order();
+        let mut last_start = match self.fan_out.is_lost() {
+            true => self.deadline,
+            false => self.client.settings.end_of_trying(self.deadline),
+        };
+        if was_in_key_order && first_lock.duration_to_last_update_ms > 0 {
+            // The lock has changed hands, so its queue is moving.
+            self.waiting_since = None;
+            self.live_lock = Some(first_lock.clone());
+            last_start = self.last_start();
+        } else if self.client.now() < last_start {
             let caller = match self.role {
                 Role::Writer => ResolveFor::Writer,
                 Role::Reader { at } | Role::Validator { at, .. } => ResolveFor::Reader { at },
@@ -207,13 +243,15 @@ impl Execution {
                 resolve(&self.client, locks, caller, self.deadline).await?;
             self.pushed.extend(pushed);
             let is_blocked = live.is_some();
-            self.note_live_lock(live)?;
-            // A round that the deadline cuts off would turn a known failure into an unknown one.
-            if is_blocked && !self.fan_out.is_lost() && self.blocked.iter().any(Command::may_decide)
-            {
-                last_start = last_start_before(self.deadline, &self.client.settings);
+            if is_blocked && self.may_take_turns {
+                self.queue_behind(&first_lock.key);
             }
-            if is_blocked || rounds > IMMEDIATE_ROUNDS {
+            self.note_live_lock(live)?;
+            if is_blocked && self.blocked.iter().any(Command::may_decide) {
+                last_start = self.last_start();
+            }
+            let begins_to_queue = self.fan_out.is_in_key_order() && !was_in_key_order;
+            if !begins_to_queue && (is_blocked || rounds > IMMEDIATE_ROUNDS) {
                 let end = self.client.now() + self.client.with_core(|core| core.delay(backoff));
                 self.client.transport().sleep_until(end.min(last_start)).await;
             }
@@ -224,6 +262,15 @@ impl Execution {
         }
     }
 
+    /// The last time at which a round may begin that can commit. One that the deadline cuts off
+    /// would turn a known failure into an unknown one.
+    fn last_start(&self) -> Instant {
+        match self.fan_out.is_lost() {
+            true => self.deadline,
+            false => last_start_before(self.deadline, &self.client.settings),
+        }
+    }
+
     /// Fails instead of waiting longer for a live lock, if that could be a deadlock.
     fn note_live_lock(&mut self, live: Option<LockInfo>) -> Result<()> {
         let Some(lock) = live else {
@@ -231,7 +278,8 @@ impl Execution {
             return Ok(());
         };
         let now = self.client.now();
-        let waited = now.since(*self.waiting_since.get_or_insert(now));
+        let began = if self.fan_out.is_in_key_order() { self.sent_at } else { now };
+        let waited = now.since(*self.waiting_since.get_or_insert(began));
         if self.wait_max_for(&lock).is_some_and(|wait_max| waited >= wait_max) {
             return Err(aborted_to_avoid_deadlock(&lock));
         }
@@ -246,10 +294,21 @@ impl Execution {
             _ if self.fan_out.is_lost() => return None,
             // The older transaction would most likely commit first, which fails this validation.
             (Role::Validator { start_ts, .. }, _) => (start_ts, Duration::ZERO),
+            (_, Some(_)) if self.fan_out.is_in_key_order() => return Some(WAIT_FOR_YOUNGER_MAX),
+            (_, Some(_)) if self.may_take_turns => return Some(WAIT_FOR_OLDER_MAX),
             (_, Some((Command::Prewrite(done), _))) => (done.start_version, WAIT_FOR_OLDER_MAX),
             _ => return None,
         };
         Some(if start_ts <= lock.lock_version { WAIT_FOR_YOUNGER_MAX } else { wait_for_older })
+    }
+
+    /// The keys of a prewrite that has failed which cannot have a lock.
+    pub(super) fn unlocked_keys(&self) -> BTreeSet<&Bytes> {
+        let mut keys = self.fan_out.withheld_keys();
+        if self.fan_out.is_in_key_order() && !self.fan_out.is_lost() {
+            keys.extend(self.blocked.iter().flat_map(Command::keys));
+        }
+        keys
     }
 
     /// The error to report for a failure that does not rule out a commit by an attempt whose
@@ -287,6 +346,11 @@ impl Client {
         // After an error, other clients resolve the remaining locks.
         self.shared.background.start(async move { client.execute(command).await });
     }
+}
+
+/// The error of a read whose values exceed a limit by an unknown amount.
+pub(super) fn exceeds(limit: usize) -> Error {
+    Error::TooLarge { unit: "bytes", size: limit + 1, limit }
 }
 
 /// The error of a commit that already holds locks and met a lock of another transaction.

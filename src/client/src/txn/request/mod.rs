@@ -48,7 +48,7 @@ impl Client {
                 result => return result,
             };
             if !attempts.pause().await {
-                let budget = self.settings.budget;
+                let budget = self.settings.trying_time();
                 return Err(Error::Timeout { budget, last: error.to_string() });
             }
         }
@@ -56,7 +56,7 @@ impl Client {
 
     async fn attempt_commit(&self, prepared: &Arc<Prepared>, deadline: Instant) -> Result<u64> {
         let began = self.now();
-        let start_ts = self.timestamp_before(deadline).await?;
+        let start_ts = self.timestamp_before(self.settings.end_of_trying(deadline)).await?;
         self.require_bootstrapped()?;
         prepared.at().map_or(Ok(()), |at| check_not_after("at", at, start_ts))?;
         let history = self.history_check(prepared);

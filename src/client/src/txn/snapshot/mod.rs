@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use proto::errorpb::Cause;
 use proto::flotillapb::HistoryBreaks;
 use proto::gateway_rows::shared_prefix_bytes;
 use proto::keys::successor;
@@ -23,7 +24,7 @@ use crate::key_value::{KeyValue, all_owned, named, owned};
 use crate::readers::{Barrier, Reader, ReaderKind};
 use crate::region::scan::{PageSource, ScannedPage};
 use crate::scan_options::ScanOptions;
-use crate::txn::execution::{Execution, Role};
+use crate::txn::execution::{Execution, Role, exceeds};
 use crate::txn::{Answer, Command};
 
 /// Reads transactional data at one timestamp. Reads see all transactions that committed up to it,
@@ -36,6 +37,8 @@ pub struct Snapshot {
     checks_breaks: bool,
     ignores_locks: bool,
     includes_gateway_rows: bool,
+    /// A read of single keys fails with [`crate::Error::TooLarge`] beyond this size.
+    value_bytes_max: Option<u32>,
     /// No call lasts beyond this time, whatever its budget is.
     pub(super) last_deadline: Option<Instant>,
     pub(super) reader: Arc<Reader>,
@@ -60,6 +63,7 @@ impl Client {
             checks_breaks,
             ignores_locks: false,
             includes_gateway_rows: false,
+            value_bytes_max: None,
             last_deadline: None,
             reader,
         }
@@ -147,13 +151,17 @@ impl Snapshot {
         let deadline = self.deadline();
         // Most reads meet no lock and need no `Execution`.
         let command = self.isolated(Command::Get(get.clone()));
-        if let Answer::Get(answer) = self.client.command_for_key(command, deadline).await?
-            && answer.error.is_none()
-        {
-            if let Some(breaks) = self.later_breaks().await? {
-                self.check_key_history(&breaks, &get.key)?;
+        if let Answer::Get(answer) = self.client.command_for_key(command, deadline).await? {
+            let Some(error) = answer.error else {
+                if let Some(breaks) = self.later_breaks().await? {
+                    self.check_key_history(&breaks, &get.key)?;
+                }
+                return Ok(answer);
+            };
+            if let (Some(limit), Cause::ReplyTooLarge) = (self.value_bytes_max, error.abort_cause())
+            {
+                return Err(exceeds(limit as usize));
             }
-            return Ok(answer);
         }
         match Box::pin(self.read_part(Command::Get(get), deadline)).await? {
             (_, Answer::Get(answer)) => Ok(answer),
@@ -218,6 +226,9 @@ impl Snapshot {
         if self.ignores_locks {
             read.ignore_all_locks();
         }
+        if let Some(bytes_max) = self.value_bytes_max {
+            read.limit_values(bytes_max);
+        }
         read
     }
 
@@ -235,6 +246,9 @@ impl Snapshot {
         let role = Role::Reader { at: self.timestamp };
         let mut execution = Execution::new(&self.client, role, deadline);
         execution.read_bytes_max = bytes_max;
+        if let Some(limit) = self.value_bytes_max {
+            execution.read_bytes_max = Some(limit as usize);
+        }
         let answers = execution.run(vec![self.isolated(command)]).await?;
         if let Some(breaks) = self.later_breaks().await? {
             answers.iter().try_for_each(|(read, _)| self.check_history(&breaks, read))?;

@@ -44,6 +44,8 @@ pub struct PageOptions {
     pub reverse: bool,
     /// Return empty values.
     pub keys_only: bool,
+    /// A read of single keys fails with [`Error::TooLarge`] beyond this size.
+    pub value_bytes_max: Option<u32>,
 }
 
 /// The first rows of what was to be read.
@@ -89,6 +91,7 @@ impl Client {
     ) -> Result<RowPage> {
         let mut snapshot = self.snapshot_for(ReaderKind::Transaction, at);
         snapshot.checks_breaks = true;
+        snapshot.value_bytes_max = options.value_bytes_max;
         snapshot.last_deadline = Some(self.deadline());
         let page = snapshot.read_page(keys, options).await?;
         let now = self.latest_timestamp().map_or(at, |latest| latest.value);
@@ -154,7 +157,7 @@ impl Snapshot {
         let batch =
             BatchGetRequest { keys: keys.to_vec(), need_commit_ts: true, ..Default::default() };
         let found = match self.read_keys(batch, Some(BATCH_BYTES_MAX)).await {
-            Err(Error::TooLarge { .. }) => return Ok(false),
+            Err(Error::TooLarge { .. }) if self.value_bytes_max.is_none() => return Ok(false),
             found => found?,
         };
         for key in keys {
@@ -171,7 +174,7 @@ impl Snapshot {
 
     /// Reads the range that begins the page's rest, until the page is full.
     async fn add_range(&self, page: &mut RowPage, mut range: KeyRange) -> Result<()> {
-        let PageOptions { limit, reverse, keys_only } = page.options;
+        let PageOptions { limit, reverse, keys_only, .. } = page.options;
         // One more row tells whether the range has a rest, which mostly saves the caller a call.
         let wanted = u32::try_from(limit - page.rows.len() + 1).unwrap_or(u32::MAX);
         let limit = Some(wanted.into());

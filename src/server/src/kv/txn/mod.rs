@@ -250,6 +250,7 @@ impl Inner {
                     });
                     self.backend.confirm_leadership(leadership, reply);
                 }
+                Effect::TickDue => self.send_to_worker(Job::CheckDeadlines),
                 Effect::WaitStarted(wait) => {
                     self.detection.report(WaitEvent::Started(wait));
                     // The worker must end the wait at its deadline.

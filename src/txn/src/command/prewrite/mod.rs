@@ -18,7 +18,8 @@
 //! locked. A request that adds a key to a committed transaction fails.
 //!
 //! **Guards.** Flotilla's own commits state what they require of each key ([`guard`]), and one of
-//! them in one phase validates its other reads here ([`reads`]).
+//! them in one phase validates its other reads here ([`reads`]). They may also wait for a lock
+//! ([`crate::wait`]).
 
 mod check;
 mod guard;
@@ -30,7 +31,7 @@ use bytes::Bytes;
 use engine::KeyRange;
 
 use super::commit::{commit_lock, write_of};
-use super::outcome::{Done, Next, Outcome, Repeat};
+use super::outcome::{Done, LockWait, Next, Outcome, Repeat, WaitTimeout};
 use super::pessimistic_lock::already_committed;
 use super::write_size::check_lock_bytes;
 use crate::concurrency::Concurrency;
@@ -78,6 +79,8 @@ pub struct Checks {
     pub reads: Vec<ReadRange>,
     /// The commit timestamp, once the first run has chosen it.
     pub validating_at: Option<TimeStamp>,
+    /// How long the prewrite may wait for its turn at a locked key.
+    pub wait: Option<WaitTimeout>,
 }
 
 /// Keys that must have no version above `after`.
@@ -248,9 +251,24 @@ impl Prewrite {
             return Ok(Reply::Prewrite(Err(vec![error])).into());
         }
         if !locked.is_empty() {
-            return Ok(Reply::Prewrite(Err(locked)).into());
+            return Ok(self.blocked_by(locked));
         }
         self.write(snapshot, &mut reader, new_locks, own, concurrency)
+    }
+
+    /// Waits for the first of these locks, or reports them all.
+    fn blocked_by(&self, locked: Vec<KeyError>) -> Outcome {
+        match (self.checks.wait, locked.first()) {
+            (Some(timeout), Some(KeyError::Locked { key, lock })) => Outcome::Wait(LockWait {
+                key: Key::from_user(key),
+                lock: Lock::clone(lock),
+                start_ts: self.start_ts,
+                tag: Bytes::new(),
+                timeout,
+                locked_reply: Reply::Prewrite(Err(locked)),
+            }),
+            _ => Reply::Prewrite(Err(locked)).into(),
+        }
     }
 
     /// Commits or locks the keys, all of which have passed their checks.

@@ -13,11 +13,17 @@
 //!
 //! A version is a conflict. At a lock, or if there is too much to check, the keys are only locked,
 //! and the client validates as in any two-phase commit.
+//!
+//! The keys that the commit changes are left out, because their guards say what they require. So a
+//! deletion of a range does not fail for a new version of a key that it deletes anyway.
+
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
 
 use engine::{Cf, KeyRange};
 
 use super::guard::too_old;
-use super::{NewLock, Prewrite, ReadKeys};
+use super::{MutationOp, NewLock, Prewrite, ReadKeys};
 use crate::command::outcome::{Outcome, Repeat};
 use crate::concurrency::Concurrency;
 use crate::error::Error;
@@ -112,11 +118,17 @@ impl Prewrite {
         }
     }
 
+    fn changed_keys(&self) -> BTreeSet<&Key> {
+        let changes = self.last_of_each_key().filter(|mutation| mutation.op != MutationOp::Lock);
+        changes.map(|mutation| &mutation.key).collect()
+    }
+
     /// The second run.
     fn validate(&self, snapshot: &RegionSnapshot, commit_ts: TimeStamp) -> Checked {
         let mut reader = MvccReader::for_keys(snapshot, self.checks.reads.len());
         let mut keys_left = KEYS_MAX;
         let view = ReadView::at(commit_ts);
+        let changed = LazyCell::new(|| self.changed_keys());
         for read in &self.checks.reads {
             if read.after < snapshot.safe_point() {
                 return Ok(Err(Obstacle::Failed(too_old(read.after, &reader))));
@@ -128,7 +140,9 @@ impl Prewrite {
                 }
                 ReadKeys::Range(range) => {
                     let lock = LockScanner::new(snapshot, range, &view, false).next_row()?;
-                    (keys_written(snapshot, range, read.after, &mut keys_left)?, lock.is_some())
+                    let mut keys = keys_written(snapshot, range, read.after, &mut keys_left)?;
+                    keys.iter_mut().for_each(|keys| keys.retain(|key| !changed.contains(key)));
+                    (keys, lock.is_some())
                 }
             };
             for key in keys.iter().flatten() {

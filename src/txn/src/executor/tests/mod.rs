@@ -153,6 +153,7 @@ impl Lab {
             }
             Effect::Reply { .. }
             | Effect::ReplyIfLeader { .. }
+            | Effect::TickDue
             | Effect::WaitStarted(_)
             | Effect::WaitEnded(_) => unreachable!(),
         };
@@ -227,6 +228,7 @@ impl Lab {
                     let before = self.answers.insert(callback, result);
                     assert!(before.is_none(), "callback {callback} is answered twice");
                 }
+                Effect::TickDue => {}
                 Effect::WaitStarted(wait) => self.detected.push(wait),
                 Effect::WaitEnded(wait) => {
                     let at = self.detected.iter().position(|known| *known == wait);

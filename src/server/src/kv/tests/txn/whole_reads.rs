@@ -60,6 +60,26 @@ async fn our_own_client_gets_pages() {
 }
 
 #[tokio::test]
+async fn values_beyond_the_limit_of_a_caller_are_not_sent() {
+    let store = Store::new();
+    store.write(at(10), at(11), &[("a", "12345"), ("b", "12345")]).await;
+    for (value_bytes_max, expected) in [(4, [false; 2]), (9, [true, false]), (10, [true; 2])] {
+        let context = Some(Context { value_bytes_max, ..Default::default() });
+        let version = at(99);
+        let get =
+            GetRequest { context: context.clone(), key: bytes("a"), version, ..Default::default() };
+        let one = store.service.kv_get(own_call(get)).await.unwrap().into_inner();
+        let get =
+            BatchGetRequest { context, keys: keys(&["a", "b"]), version, ..Default::default() };
+        let both = store.service.kv_batch_get(own_call(get)).await.unwrap().into_inner();
+        assert_eq!([one.error.is_none(), both.error.is_none()], expected);
+        for refusal in one.error.iter().chain(&both.error) {
+            assert_eq!(refusal.abort_cause(), proto::errorpb::Cause::ReplyTooLarge);
+        }
+    }
+}
+
+#[tokio::test]
 async fn lock_scans_take_any_limit() {
     let store = Store::new();
     let mutations = (0..11_000).map(|number| put(&format!("k{number:05}"), "v")).collect();
