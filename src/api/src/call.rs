@@ -37,6 +37,9 @@ pub trait Server: Sync {
     /// Returns the memory of the result, and waits for this much.
     fn reserve_result(&self, bytes: usize) -> impl Future<Output = ()> + Send;
 
+    /// Keeps the memory of the result reserved until this is dropped, even beyond the call.
+    fn hold_result_memory(&self) -> Box<dyn Send>;
+
     /// The memory of a new watch, which is empty.
     fn watch_memory(&self) -> WatchMemory;
 

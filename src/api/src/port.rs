@@ -28,7 +28,7 @@ pub fn mount(cluster: Arc<Cluster>) -> Api {
         let admitted = Admitted {
             cluster: Arc::clone(&cluster),
             prefixes: Arc::clone(&prefixes),
-            memory: ResultMemory::new(caller.reservation()),
+            memory: Arc::new(ResultMemory::new(caller.reservation())),
             deadline: request.extensions().get().copied(),
             caller,
         };
@@ -77,7 +77,7 @@ struct Admitted {
     cluster: Arc<Cluster>,
     prefixes: Arc<GatewayPrefixes>,
     caller: Caller,
-    memory: ResultMemory,
+    memory: Arc<ResultMemory>,
     deadline: Option<Deadline>,
 }
 
@@ -105,6 +105,10 @@ impl Server for Admitted {
 
     fn reserve_result(&self, bytes: usize) -> impl Future<Output = ()> + Send {
         self.memory.restart_with(self.caller.reserve_result(bytes))
+    }
+
+    fn hold_result_memory(&self) -> Box<dyn Send> {
+        Box::new(Arc::clone(&self.memory))
     }
 
     fn watch_memory(&self) -> WatchMemory {

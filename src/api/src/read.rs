@@ -1,7 +1,8 @@
 //! `Read`: one page of keys and ranges at a snapshot.
 
 use client::txn::request::KEYS_MAX;
-use client::{Error, Keys, PageOptions};
+use client::{Client, Error, Keys, PageOptions, RowPage};
+use futures::channel::oneshot;
 use proto::keyspb::{ReadRequest, ReadResponse, Row};
 use tonic::Status;
 
@@ -40,7 +41,13 @@ pub async fn read(server: &impl Server, request: ReadRequest) -> Result<ReadResp
         }
         let value_bytes_max = (bytes == 0).then_some(UNRESERVED_BYTES_MAX);
         let options = PageOptions { limit, reverse, keys_only, value_bytes_max };
-        let page = match call.client_in_time().read_page(at, keys.clone(), options).await {
+        let client = call.client_in_time();
+        let keys = keys.clone();
+        let page = match is_small && bytes > 0 {
+            true => Box::pin(read_large_values(server, client, at, keys, options)).await,
+            false => client.read_page(at, keys, options).await,
+        };
+        let page = match page {
             Err(Error::TooLarge { .. }) if bytes == 0 => {
                 bytes = PAGE_BYTES;
                 continue;
@@ -64,4 +71,24 @@ pub async fn read(server: &impl Server, request: ReadRequest) -> Result<ReadResp
         rest: page.rest.into_iter().map(range_message).collect(),
         at: call.cursor(at),
     })
+}
+
+/// Reads in a task that holds the memory of the result until the stores have answered. Otherwise
+/// each caller that leaves would let the next one ask, while its own values are still on the way.
+async fn read_large_values(
+    server: &impl Server,
+    client: Client,
+    at: u64,
+    keys: Vec<Keys>,
+    options: PageOptions,
+) -> client::Result<RowPage> {
+    let memory = server.hold_result_memory();
+    let (sender, page) = oneshot::channel();
+    let reader = client.clone();
+    client.transport().spawn(Box::pin(async move {
+        // The caller may have left.
+        _ = sender.send(reader.read_page(at, keys, options).await);
+        drop(memory);
+    }));
+    page.await.unwrap_or_else(|_| Err(Error::Unreachable("the server is stopping".to_owned())))
 }

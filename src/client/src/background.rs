@@ -51,11 +51,15 @@ impl Background {
 
     /// Starts a task.
     pub(crate) fn start<T>(&self, task: impl Future<Output = T> + Send + 'static) {
+        self.transport.spawn(self.counted(task));
+    }
+
+    fn counted<T>(&self, task: impl Future<Output = T> + Send + 'static) -> BoxFuture<'static, ()> {
         let counted = CountedTask::new(&self.running);
-        self.transport.spawn(Box::pin(async move {
+        Box::pin(async move {
             task.await;
             drop(counted);
-        }));
+        })
     }
 
     /// Passes a message to the handler; without one, prints it to standard error.
@@ -109,7 +113,7 @@ impl<T> Future for RunToEnd<'_, T> {
 impl<T> Drop for RunToEnd<'_, T> {
     fn drop(&mut self) {
         if let Some(work) = self.work.take() {
-            self.background.start(work);
+            self.background.transport.resume(self.background.counted(work));
         }
     }
 }

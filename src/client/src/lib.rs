@@ -71,6 +71,8 @@ pub use client::Client;
 pub use database::Database;
 pub use error::{AbortCause, Class, Conflict, Error, ErrorKind, Result};
 pub use grpc::scheduler;
+#[doc(hidden)]
+pub use grpc::shared_task;
 pub use grpc::status::{ClusterStatus, MemberStatus, RegionRow, StoreRow};
 #[doc(hidden)]
 pub use grpc::stores::Stores;

@@ -60,6 +60,11 @@ pub trait Transport: Any + Debug + Send + Sync {
     /// Starts a task, which ends at the latest with the process.
     fn spawn(&self, task: BoxFuture<'static, ()>);
 
+    /// Like [`Transport::spawn`], for a future that the current task has begun.
+    fn resume(&self, task: BoxFuture<'static, ()>) {
+        self.spawn(task);
+    }
+
     /// A random number.
     fn random(&self) -> u64;
 

@@ -17,6 +17,9 @@
 //! prewrite gets its latches before the commands that have arrived meanwhile. Otherwise the caller
 //! that has just committed would take the key again and again.
 //!
+//! A pessimistic transaction keeps no order, so commits give way to it: its request is woken before
+//! all prewrites, and no prewrite waits for its lock.
+//!
 //! # Invariants
 //! 1. No wake-up is lost. A request enters the queue while it still holds the latch of the key, so
 //!    the release of the lock comes later; and the end of a woken request wakes the next one
@@ -55,13 +58,24 @@ pub struct Waiter {
     pub prewrite_bytes: Option<usize>,
 }
 
-/// The requests that wait at one key, ordered by start timestamp.
-type KeyQueue = BTreeSet<(TimeStamp, CommandId)>;
+/// The place of a request in the queue of its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Place {
+    is_prewrite: bool,
+    start_ts: TimeStamp,
+    id: CommandId,
+}
+
+impl Waiter {
+    fn place(&self) -> Place {
+        Place { is_prewrite: self.prewrite_bytes.is_some(), start_ts: self.start_ts, id: self.id }
+    }
+}
 
 #[derive(Debug, Default)]
 pub struct WaitQueue {
     waiters: BTreeMap<CommandId, Waiter>,
-    by_key: BTreeMap<Key, KeyQueue>,
+    by_key: BTreeMap<Key, BTreeSet<Place>>,
     deadlines: BTreeSet<(Duration, CommandId)>,
     prewrite_bytes: usize,
 }
@@ -71,16 +85,16 @@ impl WaitQueue {
         let id = waiter.id;
         let key = waiter.key.clone();
         let deadline = waiter.deadline;
-        self.by_key.entry(key).or_default().insert((waiter.start_ts, id));
+        self.by_key.entry(key).or_default().insert(waiter.place());
         self.deadlines.insert((deadline, id));
         self.prewrite_bytes += waiter.prewrite_bytes.unwrap_or(0);
         let twice = self.waiters.insert(id, waiter);
         assert!(twice.is_none(), "{id:?} waits already");
     }
 
-    /// Removes the oldest transaction's request at `key`.
+    /// Removes the first request at `key`.
     pub fn pop_oldest(&mut self, key: &Key) -> Option<Waiter> {
-        let &(_, id) = self.by_key.get(key)?.first()?;
+        let id = self.by_key.get(key)?.first()?.id;
         self.remove(id)
     }
 
@@ -93,7 +107,7 @@ impl WaitQueue {
     /// [`WaitQueue::take_own`].
     pub fn set_holder(&mut self, key: &Key, holder: TimeStamp) -> Vec<Waiter> {
         let mut before = Vec::new();
-        for &(_, id) in self.by_key.get(key).into_iter().flatten() {
+        for &Place { id, .. } in self.by_key.get(key).into_iter().flatten() {
             let Some(waiter) = self.waiters.get_mut(&id) else { continue };
             if waiter.holder != holder && waiter.start_ts != holder {
                 before.push(waiter.clone());
@@ -105,9 +119,12 @@ impl WaitQueue {
 
     /// Removes the requests at `key` whose own transaction holds the lock now.
     pub fn take_own(&mut self, key: &Key, holder: TimeStamp) -> Vec<Waiter> {
-        let queue = self.by_key.get(key).into_iter().flatten();
-        let own: Vec<_> = queue.filter(|(start_ts, _)| *start_ts == holder).copied().collect();
-        own.into_iter().filter_map(|(_, id)| self.remove(id)).collect()
+        self.take_at(key, |waiter| waiter.start_ts == holder)
+    }
+
+    /// Removes the prewrites that wait at `key`.
+    pub fn take_prewrites(&mut self, key: &Key) -> Vec<Waiter> {
+        self.take_at(key, |waiter| waiter.prewrite_bytes.is_some())
     }
 
     /// Removes the requests whose deadline has passed.
@@ -134,11 +151,7 @@ impl WaitQueue {
         holder: TimeStamp,
         key: &Key,
     ) -> Vec<Waiter> {
-        let queue = self.by_key.get(key).into_iter().flatten();
-        let own: Vec<_> = queue.filter(|(start_ts, _)| *start_ts == waiter).copied().collect();
-        let waits = |id: &CommandId| self.waiters.get(id).is_some_and(|w| w.holder == holder);
-        let own: Vec<_> = own.into_iter().map(|(_, id)| id).filter(waits).collect();
-        own.into_iter().filter_map(|id| self.remove(id)).collect()
+        self.take_at(key, |one| one.start_ts == waiter && one.holder == holder)
     }
 
     pub fn leaderships(&self) -> BTreeSet<Leadership> {
@@ -163,6 +176,12 @@ impl WaitQueue {
         self.waiters.is_empty() && self.by_key.is_empty() && self.deadlines.is_empty()
     }
 
+    fn take_at(&mut self, key: &Key, which: impl Fn(&Waiter) -> bool) -> Vec<Waiter> {
+        let queue = self.by_key.get(key).into_iter().flatten().map(|place| place.id);
+        let ids: Vec<_> = queue.filter(|id| self.waiters.get(id).is_some_and(&which)).collect();
+        ids.into_iter().filter_map(|id| self.remove(id)).collect()
+    }
+
     fn take(&mut self, which: impl Fn(&Waiter) -> bool) -> Vec<Waiter> {
         let ids: Vec<_> = self.waiters.values().filter(|w| which(w)).map(|w| w.id).collect();
         ids.into_iter().filter_map(|id| self.remove(id)).collect()
@@ -173,7 +192,7 @@ impl WaitQueue {
         self.deadlines.remove(&(waiter.deadline, id));
         self.prewrite_bytes -= waiter.prewrite_bytes.unwrap_or(0);
         if let Some(queue) = self.by_key.get_mut(&waiter.key) {
-            queue.remove(&(waiter.start_ts, id));
+            queue.remove(&waiter.place());
             if queue.is_empty() {
                 self.by_key.remove(&waiter.key);
             }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::txn::request::{Request, Write};
-use client::{KeyRange, Settings};
+use client::{KeyRange, Settings, TxnOptions};
 use futures::future::{join, join_all};
 use proto::keys::successor;
 
@@ -29,14 +29,19 @@ const ONSET: Duration = Duration::from_millis(250);
 pub(super) async fn drill(world: &Rc<World>) {
     let alone = time_alone(world).await;
     add_in_turn(world, alone).await;
+    lock_against_key_order(world, alone).await;
     delete_beside_writers(world, alone).await;
     miss_deadlines(world, alone).await;
 }
 
-/// Adds to the counters of the first and the last group, which mostly lie in different regions.
+/// The counters of the first and the last group, which mostly lie in different regions.
+fn counters(world: &World) -> [Bytes; 2] {
+    [0, world.keys.len() - 1].map(|at| Bytes::from(vec![world.keys[at][0], b'c']))
+}
+
+/// Adds to both counters. Either may be the primary.
 fn adds(world: &World) -> Vec<Write> {
-    let counter = |key: &Bytes| Write::Add(Bytes::from(vec![key[0], b'c']), 1);
-    let mut adds = vec![counter(&world.keys[0]), counter(&world.keys[world.keys.len() - 1])];
+    let mut adds = Vec::from(counters(world).map(|key| Write::Add(key, 1)));
     if world.chance(500) {
         adds.reverse();
     }
@@ -97,6 +102,30 @@ async fn add_in_turn(world: &Rc<World>, alone: Duration) {
     let is_starved = |caller: &u32| order.iter().filter(|one| *one == caller).count() < 2;
     if let Some(caller) = (0..CALLERS).find(is_starved) {
         world.violate(PROGRESS, format!("the caller {caller} has starved in {order:?}"));
+    }
+}
+
+/// A pessimistic transaction holds the higher counter, and then wants the lower one, which commits
+/// hold while they wait for it. They give way, and all succeed afterwards.
+async fn lock_against_key_order(world: &Rc<World>, alone: Duration) {
+    let [lower, higher] = counters(world);
+    let client = world.clients.borrow()[0].with_settings(Settings::default());
+    let locking = async {
+        let mut txn = client.begin(TxnOptions::pessimistic()).await?;
+        txn.put(higher, "0").await?;
+        let commits = join_all((0..CALLERS).map(|_| Box::pin(succeed(world, adds(world)))));
+        let second_lock = async {
+            world.sleep(time_for(1, alone)).await;
+            let began = world.executor.clock.now();
+            txn.put(lower, "0").await?;
+            let time = world.executor.clock.now() - began;
+            txn.rollback().await.map(|()| time)
+        };
+        join(commits, Box::pin(second_lock)).await.1
+    };
+    let outcome = Box::pin(locking).await;
+    if !outcome.as_ref().is_ok_and(|time| *time <= time_for(2, alone)) {
+        world.violate(PROGRESS, format!("a pessimistic lock has ended as {outcome:?}"));
     }
 }
 

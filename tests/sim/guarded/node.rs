@@ -43,6 +43,10 @@ impl api::Server for Node {
 
     async fn reserve_result(&self, _: usize) {}
 
+    fn hold_result_memory(&self) -> Box<dyn Send> {
+        Box::new(())
+    }
+
     fn watch_memory(&self) -> api::WatchMemory {
         Box::new(|_| true)
     }

@@ -10,6 +10,7 @@ mod link;
 #[cfg(test)]
 mod own_node_tests;
 pub mod scheduler;
+pub mod shared_task;
 pub(crate) mod status;
 pub(crate) mod stores;
 mod tso;
@@ -72,6 +73,11 @@ impl Transport for Connections {
 
     fn spawn(&self, task: BoxFuture<'static, ()>) {
         self.runtime.spawn(task);
+    }
+
+    /// Its timers belong to the runtime that has polled it so far, and end with that.
+    fn resume(&self, task: BoxFuture<'static, ()>) {
+        Handle::try_current().as_ref().unwrap_or(&self.runtime).spawn(task);
     }
 
     /// It comes from the operating system, by way of the standard hasher.
@@ -164,5 +170,32 @@ impl Transport for Connections {
     ) -> BoxFuture<'_, Result<GcResponse, Error>> {
         let request = GcRequest { change, ..GcRequest::default() };
         self.scheduler.call_with(Retry::Within(budget), request).err_into().boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::flotillapb::RawCf;
+    use security::Security;
+    use tokio::runtime::Builder;
+
+    use super::*;
+    use crate::{Client, Settings};
+
+    /// On another runtime, the work would panic at its timer.
+    #[test]
+    fn work_that_has_begun_ends_with_its_runtime() {
+        let runtime = || Builder::new_current_thread().enable_all().build().unwrap();
+        let [of_client, of_call] = [runtime(), runtime()];
+        let scheduler = Scheduler::new(&["a:1".to_owned()], &Security::default(), |it| it).unwrap();
+        let connections = of_client.block_on(async { Connections::new(scheduler.into()) });
+        let client = Client::over(Arc::new(connections), Settings::default(), RawCf::Default);
+        let caller = client.clone();
+        of_call.spawn(async move {
+            caller.shared.background.run_to_end(tokio::time::sleep(Duration::MAX)).await;
+        });
+        of_call.block_on(tokio::task::yield_now());
+        of_call.shutdown_background();
+        assert!(client.shared.background.until_idle().now_or_never().is_some());
     }
 }

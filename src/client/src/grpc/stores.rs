@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures::future::{BoxFuture, FutureExt, Shared, WeakShared};
+use futures::future::{BoxFuture, Shared, WeakShared};
 use parking_lot::Mutex;
 use proto::flotillapb::WaitForWriteRequest;
 use proto::ids::StoreId;
@@ -27,6 +27,7 @@ use tonic::Code;
 use super::clock::Clock;
 use super::link::{Link, NoResponse, Pending, RESPONSE_BYTES_MAX, identify};
 use super::scheduler::{Scheduler, SchedulerError};
+use super::shared_task::{STOPPING, spawn_shared};
 use crate::core::wire::{decode, encode_for};
 use crate::core::{Attempt, StoreRequest};
 use crate::transport::{LateRequest, RawExtension, Response, StoreFailure};
@@ -122,9 +123,9 @@ impl Stores {
         earlier.filter(|refresh| refresh.peek().is_none()).unwrap_or_else(|| {
             let scheduler = Arc::clone(&self.scheduler);
             let known = Arc::clone(&self.known);
-            let refresh = async move { get_addresses(&scheduler, &known).await }.boxed().shared();
             // The request outlives its callers, who wait too briefly to pass over a frozen member.
-            tokio::spawn(refresh.clone());
+            let request = async move { get_addresses(&scheduler, &known).await };
+            let refresh = spawn_shared(request, Err(STOPPING.to_owned()));
             *last = refresh.downgrade().map(|refresh| (refresh, Instant::now()));
             refresh
         })

@@ -56,9 +56,10 @@ impl Tso {
         match tokio::time::timeout(budget, response).await {
             Ok(response) => response.map_err(|_| ended())?,
             Err(_) => {
-                let cause = self.open_failure.lock().as_ref().map(|cause| format!(": {cause}"));
-                let last =
-                    format!("no scheduler member returns timestamps{}", cause.unwrap_or_default());
+                let last = match &*self.open_failure.lock() {
+                    Some(cause) => format!("no scheduler member returns timestamps: {cause}"),
+                    None => "the scheduler has not returned a timestamp yet".to_owned(),
+                };
                 Err(Error::Timeout { budget, last })
             }
         }

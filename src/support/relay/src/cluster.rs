@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admission::{Caller, CallerId, TunnelTargets};
+use client::shared_task::{STOPPING, SharedTask, spawn_shared};
 use client::{Client, RawCf, Settings, Stores};
-use futures::future::{BoxFuture, FutureExt, Shared};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use proto::flotillapb::{GatewayRegistration, HistoryRequest};
 use security::{Address, Principal, Security, connect_tcp, host_port};
@@ -33,7 +34,7 @@ pub(crate) type Stopping = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>
 /// Whose calls a client makes, and in which column family.
 type ClientKey = (Principal, RawCf);
 
-type Connecting = Shared<BoxFuture<'static, client::Result<Client>>>;
+type Connecting = SharedTask<client::Result<Client>>;
 
 /// What the calls that one server relays or executes have in common.
 pub struct Cluster {
@@ -123,9 +124,7 @@ impl Cluster {
             clients.insert((principal, cf), (client.clone(), Instant::now()));
             Ok(client)
         };
-        let connecting = connect.boxed().shared();
-        tokio::spawn(connecting.clone());
-        connecting
+        spawn_shared(connect, Err(client::Error::Unreachable(STOPPING.to_owned())))
     }
 
     /// Drops the clients of another cluster. The id of a scheduler's cluster changes when it is

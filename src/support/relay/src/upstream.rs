@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use admission::{Caller, CallerId, ConnectionKind, RELAYED};
-use futures::future::{BoxFuture, Shared};
-use futures::{FutureExt, TryFutureExt};
+use client::shared_task::{STOPPING, SharedTask, spawn_shared};
+use futures::FutureExt;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
@@ -54,7 +54,7 @@ impl From<Failure> for Status {
     }
 }
 
-type Connecting = Shared<BoxFuture<'static, Result<SendRequest<Body>, String>>>;
+type Connecting = SharedTask<Result<SendRequest<Body>, String>>;
 
 /// Whose rights and limits the target applies to the calls of a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -122,8 +122,7 @@ impl Upstream {
                 };
                 // The attempt goes on if this call is cancelled. Otherwise it would use up its time
                 // unpolled, and fail the next call.
-                let attempt = tokio::spawn(connect(address.to_owned(), security, kind));
-                attempt.unwrap_or_else(|ended| Err(ended.to_string())).boxed().shared()
+                spawn_shared(connect(address.to_owned(), security, kind), Err(STOPPING.to_owned()))
             });
             entry.clone()
         };

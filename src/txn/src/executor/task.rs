@@ -12,7 +12,6 @@ use crate::concurrency::Leadership;
 use crate::key::Key;
 use crate::modify::Modifies;
 use crate::record::Lock;
-use crate::time_stamp::TimeStamp;
 
 #[derive(Debug)]
 pub(super) struct Task<T, H> {
@@ -85,8 +84,8 @@ impl<T, H> Task<T, H> {
 pub(super) struct LockChanges {
     /// Keys whose locks were removed.
     pub(super) released: BTreeSet<Key>,
-    /// Keys that were locked, with the start timestamp of the holder.
-    pub(super) locked: BTreeMap<Key, TimeStamp>,
+    /// The new locks by their keys.
+    pub(super) locked: BTreeMap<Key, Lock>,
 }
 
 impl LockChanges {
@@ -100,7 +99,7 @@ impl LockChanges {
         let locked = modifies.as_slice().iter().filter_map(|modify| match modify {
             Op::Put { cf: Cf::Lock, key, value } => {
                 let key = Key::from_encoded(key.clone()).ok().filter(&watched)?;
-                Some((key, Lock::decode(value).ok()?.start_ts))
+                Some((key, Lock::decode(value).ok()?))
             }
             _ => None,
         });

@@ -53,8 +53,10 @@ impl<T, E, H> Executor<T, E, H> {
     pub fn on_leadership_lost(&mut self, leadership: Leadership) -> Vec<Effect<T, E, H>> {
         self.concurrency.clear_max_ts_synced(leadership);
         for waiter in self.queue.take_of_leadership(leadership) {
-            self.reply_to_waiter(waiter, |_| {
-                CommandResult::Unavailable(Unavailable::LeadershipLost)
+            self.reply_to_waiter(waiter, |locked| match locked {
+                // After the error, its client could not rule out that the prewrite has committed.
+                Reply::Prewrite(_) => CommandResult::Reply(locked),
+                _ => CommandResult::Unavailable(Unavailable::LeadershipLost),
             });
         }
         self.take_effects()
@@ -117,8 +119,11 @@ impl<T, E, H> Executor<T, E, H> {
     /// Updates the wait queue after a command has ended.
     pub(super) fn update_wait_queue(&mut self, changed: LockChanges, woken_at: Option<Key>) {
         let LockChanges { mut released, locked } = changed;
-        for (key, holder) in &locked {
-            self.set_holder(key, *holder);
+        for (key, lock) in &locked {
+            if lock.is_pessimistic() {
+                self.queue.take_prewrites(key).into_iter().for_each(|waiter| self.resume(waiter));
+            }
+            self.set_holder(key, lock.start_ts);
         }
         released.extend(woken_at.filter(|key| !locked.contains_key(key)));
         for key in &released {

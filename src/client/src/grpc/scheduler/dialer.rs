@@ -7,7 +7,6 @@
 use std::fmt;
 use std::sync::Arc;
 
-use futures::future::{BoxFuture, FutureExt, Shared};
 use parking_lot::Mutex;
 use proto::channel::Channel;
 use security::Security;
@@ -16,6 +15,7 @@ use tonic::transport::Endpoint;
 
 use crate::core::silence::DEAD_AFTER;
 use crate::grpc::link::{endpoint, root_cause};
+use crate::grpc::shared_task::{STOPPING, SharedTask, spawn_shared};
 
 /// Opens the channel at its first use, on the runtime of that caller, and again after a failure.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ pub(super) struct Dialer {
 
 /// One attempt to connect, and the channel that it has made.
 pub(super) struct Dial {
-    pub(super) channel: Shared<BoxFuture<'static, Result<Channel, String>>>,
+    pub(super) channel: SharedTask<Result<Channel, String>>,
     health: Mutex<Health>,
 }
 
@@ -61,9 +61,7 @@ impl Dialer {
         last.take_if(|dial| dial.has_failed());
         Arc::clone(last.get_or_insert_with(|| {
             let connecting = connect(self.address.clone(), self.security.clone(), self.configure);
-            let channel = connecting.boxed().shared();
-            // The handshake outlasts callers that stop waiting.
-            tokio::spawn(channel.clone());
+            let channel = spawn_shared(connecting, Err(STOPPING.to_owned()));
             Arc::new(Dial { channel, health: Mutex::default() })
         }))
     }

@@ -140,24 +140,29 @@ impl Scheduler {
         Ok(members)
     }
 
-    /// Like [`Scheduler::members`]. While a member is slow rather than down, it is asked again with
-    /// twice the time, until the `patience` is used up.
+    /// Like [`Scheduler::members`]. While a member is slow rather than down, all are asked again
+    /// with twice the time. This ends shortly before the `patience` does, with the failure of the
+    /// last whole round, so that the caller can still report that cause.
     async fn await_members(
         &self,
         patience: Duration,
     ) -> Result<GetMembersResponse, SchedulerError> {
+        let mut began = Instant::now();
+        let first_began = began;
         let mut timeout = REQUEST_TIMEOUT;
-        let first_began = Instant::now();
-        loop {
-            let began = Instant::now();
-            let outcome = self.members(timeout).await;
-            let was_slow = began.elapsed() >= REQUEST_TIMEOUT;
-            timeout = (2 * timeout).min(patience.saturating_sub(first_began.elapsed()));
-            match outcome {
-                Err(error) if error.is_transient() && was_slow && timeout > RETRY_PAUSE => {}
-                outcome => return outcome,
+        let mut outcome = self.members(timeout).await;
+        while outcome.as_ref().is_err_and(SchedulerError::is_transient)
+            && began.elapsed() >= REQUEST_TIMEOUT
+        {
+            began = Instant::now();
+            timeout = timeout.saturating_mul(2);
+            let time_left = (patience - patience / 10).saturating_sub(first_began.elapsed());
+            match tokio::time::timeout(time_left, self.members(timeout)).await {
+                Ok(later) => outcome = later,
+                Err(_) => break,
             }
         }
+        outcome
     }
 
     /// The last known leader; it is looked up after a failure. While there is none, the members

@@ -26,7 +26,7 @@ use proto::kvrpcpb::LockInfo;
 
 use self::answer::{CommandResult, classify_answer};
 use super::attempts::last_start_before;
-use super::key_error::still_locked;
+use super::key_error::{is_pessimistic, still_locked};
 use super::resolver::{Resolution, ResolveFor, resolve};
 use crate::client::Client;
 use crate::core::backoff::Backoff;
@@ -45,8 +45,8 @@ const WAIT_FOR_YOUNGER_MAX: Duration = Duration::from_secs(1);
 
 /// How long such a prewrite waits for a lock of an older transaction. This is shorter, so that of
 /// two prewrites that wait for each other the younger one fails and the older one gets through; but
-/// long enough for a running commit to finish. A commit that is better tried again in key order
-/// waits this long for any lock.
+/// long enough for a running commit to finish. A commit that may take turns waits this long if it
+/// is out of key order, or for a pessimistic lock, whose holder keeps no order.
 const WAIT_FOR_OLDER_MAX: Duration = Duration::from_millis(100);
 
 /// Who runs the commands. That decides what becomes of the locks of live transactions.
@@ -294,7 +294,9 @@ impl Execution {
             _ if self.fan_out.is_lost() => return None,
             // The older transaction would most likely commit first, which fails this validation.
             (Role::Validator { start_ts, .. }, _) => (start_ts, Duration::ZERO),
-            (_, Some(_)) if self.fan_out.is_in_key_order() => return Some(WAIT_FOR_YOUNGER_MAX),
+            (_, Some(_)) if self.fan_out.is_in_key_order() && !is_pessimistic(lock) => {
+                return Some(WAIT_FOR_YOUNGER_MAX);
+            }
             (_, Some(_)) if self.may_take_turns => return Some(WAIT_FOR_OLDER_MAX),
             (_, Some((Command::Prewrite(done), _))) => (done.start_version, WAIT_FOR_OLDER_MAX),
             _ => return None,

@@ -170,8 +170,8 @@ impl Traffic {
         }
         let is_in_headers = state.backlogs == 0 && state.unread.bytes() > 0;
         // Watches may pause while they leave the caller's other watches as much as they hold.
-        let is_crowding = !self.account.has_lasting_room_for(state.paused_bytes);
-        let due_bytes = state.unsent_bytes + if is_crowding { state.paused_bytes } else { 0 };
+        let leaves_no_room = !self.account.has_lasting_room_for(state.paused_bytes);
+        let due_bytes = state.unsent_bytes + if leaves_no_room { state.paused_bytes } else { 0 };
         let is_pending = is_in_headers || due_bytes > 0;
         state.probe = is_pending.then(|| state.runtime.spawn(async {}));
         state.header_checks += u32::from(is_in_headers && state.unsent_bytes == 0);
@@ -296,7 +296,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn watches_may_pause_until_they_crowd_out_the_others_of_their_caller() {
+    async fn watches_may_pause_until_they_leave_no_room_for_others() {
         let traffic = traffic();
         let pause = |bytes| {
             traffic.add_paused(bytes);

@@ -256,17 +256,20 @@ impl Prewrite {
         self.write(snapshot, &mut reader, new_locks, own, concurrency)
     }
 
-    /// Waits for the first of these locks, or reports them all.
+    /// Waits for the first of these locks, or reports them all. The holder of a pessimistic lock
+    /// may want any key next, so the client must decide how long it holds its own.
     fn blocked_by(&self, locked: Vec<KeyError>) -> Outcome {
         match (self.checks.wait, locked.first()) {
-            (Some(timeout), Some(KeyError::Locked { key, lock })) => Outcome::Wait(LockWait {
-                key: Key::from_user(key),
-                lock: Lock::clone(lock),
-                start_ts: self.start_ts,
-                tag: Bytes::new(),
-                timeout,
-                locked_reply: Reply::Prewrite(Err(locked)),
-            }),
+            (Some(timeout), Some(KeyError::Locked { key, lock })) if !lock.is_pessimistic() => {
+                Outcome::Wait(LockWait {
+                    key: Key::from_user(key),
+                    lock: Lock::clone(lock),
+                    start_ts: self.start_ts,
+                    tag: Bytes::new(),
+                    timeout,
+                    locked_reply: Reply::Prewrite(Err(locked)),
+                })
+            }
             _ => Reply::Prewrite(Err(locked)).into(),
         }
     }
