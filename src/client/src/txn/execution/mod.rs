@@ -133,6 +133,8 @@ impl Execution {
         commands.into_iter().for_each(|command| self.fan_out.push(command));
         let is_in_key_order = self.fan_out.is_in_key_order();
         let finishing_time = self.deadline.since(self.last_start());
+        // A wait shortens the life of the lock that follows it, which must outlast a heartbeat.
+        let wait_max = self.client.settings.commit_lock_ttl / 3;
         self.sent_at = self.client.now();
         let mut undetermined = None;
         loop {
@@ -143,7 +145,7 @@ impl Execution {
                 command.ignore_locks_of(&self.pushed);
                 command.limit_lock_wait(time_left);
                 if is_in_key_order {
-                    command.allow_wait(time_left.saturating_sub(finishing_time));
+                    command.allow_wait(time_left.saturating_sub(finishing_time).min(wait_max));
                 }
             };
             let Some(part) = self.fan_out.next_with(prepare).await else {
@@ -243,7 +245,8 @@ impl Execution {
                 resolve(&self.client, locks, caller, self.deadline).await?;
             self.pushed.extend(pushed);
             let is_blocked = live.is_some();
-            if is_blocked && self.may_take_turns {
+            // Locks of quick commits are gone before their status is known, and new ones follow.
+            if self.may_take_turns && (is_blocked || rounds > 1) {
                 self.queue_behind(&first_lock.key);
             }
             self.note_live_lock(live)?;

@@ -26,7 +26,7 @@ impl Execution {
         }
     }
 
-    /// A live transaction holds `key`, which is the lowest key that has blocked this round.
+    /// Other transactions keep locking `key`, which is the lowest key that has blocked this round.
     pub(super) fn queue_behind(&mut self, key: &Bytes) {
         let now = self.client.now();
         self.client.with_core(|core| core.contended.note(key, now));
