@@ -107,16 +107,23 @@ timed/%:
 	@TIMEFORMAT='make $* took %0R s, and %0U + %0S s of processor time'; \
 		time MAKEFLAGS= $(MAKE) --no-print-directory --assume-old=deps --assume-old=build $*
 
+# Stored clusters call the ports that they once had, and a node of another test that has such a port stops. So they run
+# while no other cluster does, which in `verify` is before `test`.
+STORED_DATA ?= stored-data
+verify: export STORED_DATA :=
+
 .PHONY: test verify
 test: planted-apply deps ## units, stages, real processes, simulator seeds and the data of earlier releases
 	$(call parts,2,workspace-tests-build system-tools)
-	$(call parts,2,workspace-tests some-seeds stored-data test-support)
+	$(call parts,1,$(STORED_DATA) test-support)
+	$(call parts,2,workspace-tests some-seeds)
 
 # Downloads run beside the compiler. Most tests wait more than they compute, so they run side by side, the longest first.
 # Those of etcd's API run many clusters at once, and leave no processor for others.
 verify: planted-apply deps ## all that must pass: `lint`, `test`, and the folders below without long parts
 	$(call parts,1,lint)
 	$(call parts,2,workspace-tests-build test-tools peers-build)
+	$(call parts,1,stored-data)
 	$(call parts,3,test test-clients-api test-packaging test-backups test-clients-juicefs test-monitoring go-and-java \
 		test-clients-rust test-clients-examples test-interop-raft-rs test-bench)
 	$(call parts,1,etcd-short)
